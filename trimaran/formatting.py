@@ -1,4 +1,4 @@
-"""Text for sizes, rates, durations and counts, and names that are safe to print. `peer/page/static/parts.js` has the same for the page."""
+"""Text for sizes, rates, durations and counts, and names that are safe to print. `peer/page/static/format.js` has the same for the page."""
 
 from __future__ import annotations
 

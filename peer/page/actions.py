@@ -70,14 +70,14 @@ class Actions:
     """Validates and executes the actions of all browser tabs. Use it only on the event loop."""
 
     def __init__(
-        self, board: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
+        self, store: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
     ) -> None:
         self._host = host
         self._other_clusters = other_clusters
         self._previews = previews
         self._local = LocalFiles(host)
         self.copies: set[str] = set()  # Paths of uploaded files that are not shared yet.
-        self._downloads = Downloads(board, host)
+        self._downloads = Downloads(store, host)
 
     async def stop(self) -> None:
         """Cancel the downloads that were started from the web UI."""
@@ -115,9 +115,8 @@ class Actions:
                 return await own_copies.name_for(self._host, chosen.group, Path(chosen.path))
             case "page.share_copy":
                 return await self._share_copy(_parse(arguments, CopyArguments))
-            case (
-                "page.guest_link"
-            ):  # The RPC method can also write a torrent file, so its arguments are limited.
+            case "page.guest_link":
+                # The RPC method can also write a torrent file, so its arguments are limited.
                 link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
                 return await perform(self._host, "links.create", link, lambda callback, value: None)
             case "page.dismiss":

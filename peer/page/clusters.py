@@ -26,8 +26,8 @@ READ_SECONDS: Final = 5.0
 class ClusterDocuments:
     """Polls the daemons of the other clusters for their group names."""
 
-    def __init__(self, board: Board, host: Host) -> None:
-        self._board = board
+    def __init__(self, store: Board, host: Host) -> None:
+        self._store = store
         self._home = host.options.home_folder
 
     def _other_homes(self) -> list[Path]:
@@ -47,12 +47,12 @@ class ClusterDocuments:
     async def _read_groups(self, home: Path) -> None:
         key = f"elsewhere/{home}"
         # Show the saved names until that cluster's trackers respond.
-        self._board.put(key, sorted({*groups_of(home), *(self._board[key] or ())}))
+        self._store.put(key, sorted({*groups_of(home), *(self._store[key] or ())}))
         if not has_background_peer(home):  # Polling must not start a daemon.
             return
         with suppress(TrimaranError):
             groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
-            self._board.put(key, [group.name for group in groups])
+            self._store.put(key, [group.name for group in groups])
 
     async def open_page(self, home: str) -> str:
         """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""

@@ -66,8 +66,8 @@ class _Job(Struct, frozen=True):
 class Downloads:
     """The download queues of all shares. Use it only on the event loop."""
 
-    def __init__(self, board: Board, host: Host) -> None:
-        self._board = board
+    def __init__(self, store: Board, host: Host) -> None:
+        self._store = store
         self._host = host
         # These three are keyed by GROUP/NAME. A share has a task exactly as long as it has a queue.
         self._queues: dict[str, list[_Job]] = {}  # The first job is the running one.
@@ -92,12 +92,12 @@ class Downloads:
             raise NotFoundError(
                 "This prompt has expired. Nothing was changed.", code="no-question", hint="Download it again."
             )
-        self._board.remove(f"problem/{reply.shared}")
+        self._store.remove(f"problem/{reply.shared}")
         await self._enqueue(*parse_shared_name(reply.shared), replace(job, consent=reply.consent))
 
     def dismiss(self, shared: str) -> None:
         """Remove the error or prompt of a share."""
-        self._board.remove(f"problem/{shared}")
+        self._store.remove(f"problem/{shared}")
         self._awaiting_consent.pop(shared, None)
 
     async def _enqueue(self, group: str, name: str, job: _Job) -> None:
@@ -137,14 +137,14 @@ class Downloads:
                 except (TrimaranError, OSError) as error:
                     self._publish_error(shared, queue[0], user_error(error, self._host.home.folder))
                 del queue[0]
-                self._board.put(f"gets/{shared}", (self._board[f"gets/{shared}"] or 0) + 1)
+                self._store.put(f"gets/{shared}", (self._store[f"gets/{shared}"] or 0) + 1)
         finally:
             del self._tasks[shared], self._queues[shared]
-            self._board.remove(f"start/{shared}")
+            self._store.remove(f"start/{shared}")
 
     async def _get(self, group: str, name: str, job: _Job) -> GetReport:
         def publish_progress(progress: Progress) -> None:
-            self._board.put(f"start/{group}/{name}", {"state": progress.state, "reason": progress.message})
+            self._store.put(f"start/{group}/{name}", {"state": progress.state, "reason": progress.message})
 
         # A paused download can last for days, and no event signals its end.
         while await own_copies.gets_others(self._host, group, name, job.only):  # noqa: ASYNC110
@@ -167,9 +167,9 @@ class Downloads:
             self._awaiting_consent[shared] = job
         elif error.code == "target-exists":  # This job joined a download from the command line, which failed.
             problem["hint"] = "Download it again."
-        self._board.put(f"problem/{shared}", problem)
+        self._store.put(f"problem/{shared}", problem)
 
     def _publish_trashed(self, shared: str, report: GetReport) -> None:
         if report.trashed_changes:
             message = f"Moved your version of {format_names(report.trashed_changes)} to the trash."
-            self._board.put(f"problem/{shared}", {"message": message, "is_notice": True})
+            self._store.put(f"problem/{shared}", {"message": message, "is_notice": True})

@@ -53,8 +53,8 @@ _FULL_REFRESH: Final = Change()
 class GroupDocuments:
     """Keeps the group, file, tracker and account documents current. Use it only on the event loop."""
 
-    def __init__(self, board: Board, host: Host) -> None:
-        self._board = board
+    def __init__(self, store: Board, host: Host) -> None:
+        self._store = store
         self._host = host
         self._changes: set[Change] = set()  # Events that have not been processed yet.
         self._change_counts = Counter[str]()  # The `changes` field of each group.
@@ -86,13 +86,13 @@ class GroupDocuments:
                 f"file/{group.name}/{file.name}": self._describers[file.group](file)
                 for file in known.files(group.name)
             }
-            self._board.put(
+            self._store.put(
                 f"group/{group.name}",
                 msgspec.to_builtins(group)
                 | {"members": [], "requests": [], "is_key": is_key_user(user or "")},
             )
-            self._board.replace_all(f"file/{group.name}/", listed)
-            self._board.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
+            self._store.replace_all(f"file/{group.name}/", listed)
+            self._store.put("account", {"user": user, "as_of": known.rights.heard_at_ms(group.name)})
         self._queue_change(_FULL_REFRESH)  # Replace the cached state when a tracker responds.
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -110,9 +110,9 @@ class GroupDocuments:
 
     def _publish_error(self, key: str, error: TrimaranError) -> None:
         """Replace a document with an error. `since` is the Unix time of the first consecutive failure."""
-        previous = self._board[key]
+        previous = self._store[key]
         since = previous["since"] if previous and "error" in previous else time.time()
-        self._board.put(key, {"error": ErrorDocument.of(error), "since": since})
+        self._store.put(key, {"error": ErrorDocument.of(error), "since": since})
 
     def _queue_change(self, change: Change) -> None:
         if change.group and change.name is None:
@@ -137,7 +137,7 @@ class GroupDocuments:
                 self._refresh_seconds = max(
                     REFRESH_SECONDS, REFRESH_PAUSE_FACTOR * (time.monotonic() - started_at)
                 )
-                self._board.put("account", {"user": (await accounts.saved(self._host)).user})
+                self._store.put("account", {"user": (await accounts.saved(self._host)).user})
             else:
                 counts = Counter(change.group for change in changes)
                 whole_groups = {
@@ -148,7 +148,7 @@ class GroupDocuments:
                 if whole_groups:
                     await self._read_groups(whole_groups)
                 for change in changes:
-                    if change.group not in whole_groups and self._board[f"group/{change.group}"] is not None:
+                    if change.group not in whole_groups and self._store[f"group/{change.group}"] is not None:
                         await self._read_file(f"{change.group}/{change.name}")
         except BaseException:
             self._queue_change(_FULL_REFRESH)
@@ -162,9 +162,9 @@ class GroupDocuments:
         own = {
             group.name: msgspec.to_builtins(group) for group in await groups.list_groups(self._host, own=True)
         }
-        for name in self._board.names_below("group/") - own.keys():
-            self._board.replace_all(f"file/{name}/", {})
-            self._board.remove(f"group/{name}")
+        for name in self._store.names_below("group/") - own.keys():
+            self._store.replace_all(f"file/{name}/", {})
+            self._store.remove(f"group/{name}")
             self._describers.pop(name, None)
         for name, group in own.items():
             if names is None or name in names:
@@ -186,8 +186,8 @@ class GroupDocuments:
         if is_admin or group["role"] == "member":
             group |= await groups.config(self._host, name, None)
         self._describers[name] = with_rights(user, group["role"], group.get("editors"))
-        self._board.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
-        self._board.replace_all(
+        self._store.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
+        self._store.replace_all(
             f"file/{name}/",
             {f"file/{name}/{file.name}": self._describers[file.group](file) for file in listed},
         )
@@ -198,9 +198,9 @@ class GroupDocuments:
             with suppress(TrimaranError):  # The file is shown even if its replicas cannot be counted.
                 counted = await self._host.read(t.ListCopies(file.group, file.name))
                 file = msgspec.structs.replace(file, copies=counted.copies)
-            self._board.put(f"file/{shared}", self._describers[file.group](file))
+            self._store.put(f"file/{shared}", self._describers[file.group](file))
         except (DeniedError, NotFoundError):
-            self._board.remove(f"file/{shared}")
+            self._store.remove(f"file/{shared}")
 
     async def _read_status(self) -> None:
         try:
@@ -208,7 +208,7 @@ class GroupDocuments:
         except TrimaranError as error:
             self._publish_error("trackers", error)
             raise
-        self._board.put(
+        self._store.put(
             "trackers", msgspec.to_builtins(msgspec.convert(status, Trackers, from_attributes=True))
         )
         await asyncio.sleep(STATUS_SECONDS)

@@ -63,14 +63,14 @@ class PageServer:
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
         self._port = 0
         self._start_lock = asyncio.Lock()
-        self._board = Board()
-        other_clusters = ClusterDocuments(self._board, host)
+        self._store = Board()
+        other_clusters = ClusterDocuments(self._store, host)
         self._previews = Previews(host, self._access.is_valid)
-        self._actions = Actions(self._board, host, other_clusters, self._previews)
+        self._actions = Actions(self._store, host, other_clusters, self._previews)
         self._readers: tuple[Reader, ...] = (
-            partial(keep_reading_transfers, self._board, host),
-            GroupDocuments(self._board, host).keep_reading,
-            partial(keep_reading_followed, self._board, host),
+            partial(keep_reading_transfers, self._store, host),
+            GroupDocuments(self._store, host).keep_reading,
+            partial(keep_reading_followed, self._store, host),
             other_clusters.keep_reading,
         )
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
@@ -79,7 +79,7 @@ class PageServer:
     @property
     def has_tabs(self) -> bool:
         """Whether any browser tab is connected to the event stream."""
-        return self._board.has_tabs
+        return self._store.has_tabs
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class PageServer:
         await response.prepare(request)
         if not self._reader_tasks:
             self._reader_tasks = [asyncio.create_task(_run_reader(reader)) for reader in self._readers]
-        tab = self._board.open_tab()
+        tab = self._store.open_tab()
         self._streams.add(request.protocol)
         try:
             while True:
@@ -169,8 +169,8 @@ class PageServer:
             return response  # The tab was closed.
         finally:
             self._streams.discard(request.protocol)
-            self._board.close_tab(tab)
-            if not self._board.has_tabs:
+            self._store.close_tab(tab)
+            if not self._store.has_tabs:
                 self._stop_readers()
 
     def _stop_readers(self) -> None:

@@ -30,28 +30,28 @@ OBSTACLES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 
 
-async def keep_reading_transfers(board: Board, host: Host) -> None:
+async def keep_reading_transfers(store: Board, host: Host) -> None:
     """Update the transfer, copy, speed and limits documents until cancelled."""
     async for _ in _ticks(TRANSFERS_SECONDS):
         rows = await files.ps(host)
-        board.replace_all(
+        store.replace_all(
             "transfer/",
             {
                 f"transfer/{row.group}/{row.name}/{row.manifest_id}": row
                 for row in own_copies.own_rows(host, rows)
             },
         )
-        board.replace_all(
+        store.replace_all(
             "copy/", {f"copy/{shared}": state for shared, state in own_copies.unusual(host).items()}
         )
         # Count each manifest once, because several groups can share the same content.
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
         down = sum(row.rate_bytes_per_second for row in rows) + read_bytes_per_second(host)
-        board.put("speed", {"down": round(down), "up": sum(up.values())})
-        board.put("limits", host.settings.limits)
+        store.put("speed", {"down": round(down), "up": sum(up.values())})
+        store.put("limits", host.settings.limits)
 
 
-async def keep_reading_followed(board: Board, host: Host) -> None:
+async def keep_reading_followed(store: Board, host: Host) -> None:
     """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
     async for _ in _ticks(FOLLOWED_SECONDS):
         documents = {}
@@ -59,7 +59,7 @@ async def keep_reading_followed(board: Board, host: Host) -> None:
             found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
             extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
             documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | extra
-        board.replace_all("followed/", documents)
+        store.replace_all("followed/", documents)
 
 
 async def _ticks(seconds_min: float) -> AsyncIterator[None]:

@@ -1,121 +1,206 @@
-// The files of a group: its shares, a folder in one, or what a search finds. Also what is done with the chosen rows.
+// The file browser of a group. `Shares` lists the top level and searches all shares, and `Folder` lists a
+// folder inside one share. Both have a bar with bulk actions for the selected rows.
 
 import { html, useMemo, useState } from "/preact.js";
-import { PeerError } from "/peer.js";
-import { attempt, runJob } from "/jobs.js";
-import { folderAddress, withSearch } from "/place.js";
-import { COLUMNS, Cells, askToRemove, escaped, get, patternOf, remove, situation, situationOf } from "/rows.js";
-import { itemOfShare, sorted, useFolder, useSearch } from "/sources.js";
-import { MARKED_MAX, Table, sourceOf, useChoice } from "/table.js";
-import { Icon, NAMES_SHOWN, Name, Trouble, counted, say } from "/parts.js";
+import { ApiError } from "/api.js";
+import { ErrorNote, Icon, SafeName, showToast } from "/components.js";
+import { NAMES_SHOWN, pluralize } from "/format.js";
+import { runJob, runSingleJob } from "/jobs.js";
+import { folderRoute, withSearch } from "/routes.js";
+import {
+  COLUMNS,
+  Cells,
+  confirmRemoval,
+  escapePattern,
+  itemStatus,
+  patternOf,
+  removeShare,
+  shareStatus,
+  startDownload,
+} from "/rows.js";
+import { itemOfShare, sortItems, useFolder, useSearch } from "/sources.js";
+import { MARKED_MAX, Table, arraySource, useSelection } from "/table.js";
 
-const PATTERN_BYTES_MAX = 60_000; // the peer takes a request of 64 KiB
+const PATTERN_BYTES_MAX = 60_000; // The daemon accepts request bodies of up to 64 KiB.
 
-async function getPatterns(file, only) {
+/** Download the files of a share that match the patterns in `only`, or all files if it is empty. */
+async function downloadPatterns(file, only) {
   if (only.length > MARKED_MAX + 1 || new Blob([JSON.stringify(only)]).size > PATTERN_BYTES_MAX) {
-    throw new PeerError({ message: `Too many files of ${file.name} are chosen one by one.`, hint: "Choose fewer, or their whole folder." });
+    throw new ApiError({
+      message: `Too many files of ${file.name} are selected individually.`,
+      hint: "Select fewer, or the whole folder.",
+    });
   }
-  await get(file, only);
+  await startDownload(file, only);
 }
 
-/** It changes when the marks of a share's files may have changed. */
+/** Return a value that changes whenever the local state of a share's files may have changed. */
 const revisionOf = ({ row, gets }) => `${row?.state} ${row?.manifest_id} ${row?.reason} ${gets}`;
 
-function Bar({ choice, onGet, onRemove, children }) {
-  if (!choice.count) return html`<div class="bar quiet" role="status">${children}</div>`;
-  const then = (work) => async () => (await work()) && choice.clear();
-  return html`<div class="bar chosen"><strong role="status">${choice.count.toLocaleString("en")} chosen</strong>
-    <button class="main" onClick=${then(onGet)}><${Icon} name="down"/>Get</button>
-    ${onRemove && html`<button class="danger" onClick=${then(onRemove)}>Remove</button>`}
-    <button class="plain" onClick=${choice.clear}>Clear</button></div>`;
+/** Shows the bulk actions while rows are selected, and otherwise its children. */
+function SelectionBar({ selection, onGet, onRemove, children }) {
+  if (!selection.count) {
+    return html`<div class="bar quiet" role="status">${children}</div>`;
+  }
+  const clearAfter = (work) => async () => (await work()) && selection.clear();
+  return html`<div class="bar chosen"><strong role="status">${selection.count.toLocaleString("en")} selected</strong>
+    <button class="main" onClick=${clearAfter(onGet)}><${Icon} name="down"/>Download</button>
+    ${onRemove && html`<button class="danger" onClick=${clearAfter(onRemove)}>Remove</button>`}
+    <button class="plain" onClick=${selection.clear}>Clear</button></div>`;
 }
 
 const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2>${children}</div>`;
 
-/** The top of a group. A search also looks inside its folders. */
+/** The top level of a group. A search also covers the contents of its shared folders. */
 export function Shares({ group, files, localOf, search, order, onOrder, onOpen }) {
   const shares = useMemo(() => files.map(itemOfShare), [files]);
-  // Those on this computer first, because their lists are here.
-  const folders = useMemo(() => files.filter((file) => file.kind === "folder").sort((one, other) =>
-    Boolean(localOf(other).row) - Boolean(localOf(one).row) || (one.shared_at < other.shared_at ? 1 : -1)), [files]);
+  // Search local folders first, because their manifests need no fetch. Then search the newest first.
+  const folders = useMemo(
+    () =>
+      files
+        .filter((file) => file.kind === "folder")
+        .sort(
+          (a, b) => Boolean(localOf(b).row) - Boolean(localOf(a).row) || (a.shared_at < b.shared_at ? 1 : -1),
+        ),
+    [files],
+  );
   const canBeRead = (file) => Boolean(file.seeders || file.leechers || file.as_of || localOf(file).row);
-  const inside = useSearch(folders, search, canBeRead, (file) => revisionOf(localOf(file)));
+  const nested = useSearch(folders, search, canBeRead, (file) => revisionOf(localOf(file)));
   const items = useMemo(() => {
     const text = search.normalize().toLowerCase();
-    return sorted([...shares.filter((item) => item.name.toLowerCase().includes(text)), ...inside.items], order);
-  }, [shares, inside.items, search, order]);
-  const source = useMemo(() => sourceOf(items), [items]), choice = useChoice(source, Infinity);
-  const chosen = choice.count ? items.filter(choice.has) : [];
+    return sortItems(
+      [...shares.filter((item) => item.name.toLowerCase().includes(text)), ...nested.items],
+      order,
+    );
+  }, [shares, nested.items, search, order]);
+  const source = useMemo(() => arraySource(items), [items]);
+  const selection = useSelection(source, Infinity);
+  const selected = selection.count ? items.filter(selection.has) : [];
 
-  const getChosen = () => {
-    const wanted = new Map(); // by the name of the share
-    for (const item of chosen.filter((each) => situationOf(each, localOf(each.file)).get)) {
-      if (!wanted.has(item.file.name)) wanted.set(item.file.name, { name: item.file.name, file: item.file, entries: [] });
+  const downloadSelected = () => {
+    const wanted = new Map(); // The selected entries, by share name. A null entry is the whole share.
+    for (const item of selected.filter((candidate) => itemStatus(candidate, localOf(candidate.file)).get)) {
+      if (!wanted.has(item.file.name)) {
+        wanted.set(item.file.name, { name: item.file.name, file: item.file, entries: [] });
+      }
       wanted.get(item.file.name).entries.push(item.entry);
     }
-    if (!wanted.size) say("All of it is here already, or on its way.");
-    return runJob("Getting", [...wanted.values()], ({ file, entries }) =>
-      getPatterns(file, entries.includes(null) ? [] : entries.map(patternOf)));
+    if (!wanted.size) {
+      showToast("The selected files are already downloaded or downloading.");
+    }
+    return runJob("Downloading", [...wanted.values()], ({ file, entries }) =>
+      downloadPatterns(file, entries.includes(null) ? [] : entries.map(patternOf)),
+    );
   };
-  const mayRemove = chosen.every((item) => !item.entry && item.file.may_manage);
-  const removeChosen = async () => await askToRemove(group, chosen.map((item) => item.file))
-    && runJob("Removing", chosen.map((item) => item.file), remove);
-  const isComplete = !inside.left && !inside.unasked && !inside.failed.length;
+  const mayRemove = selected.every((item) => !item.entry && item.file.may_manage);
+  const removeSelected = async () => {
+    const selectedShares = selected.map((item) => item.file);
+    if (!(await confirmRemoval(group, selectedShares))) {
+      return false;
+    }
+    return runJob("Removing", selectedShares, removeShare);
+  };
+  const isComplete = !nested.pending && !nested.unsearched && !nested.failed.length;
   return html`<${Table} label=${`Files of ${group.name}`} source=${source} columns=${COLUMNS} order=${order} onOrder=${onOrder}
-    choice=${choice}
+    selection=${selection}
       cells=${(item) => html`<${Cells} item=${item} local=${localOf(item.file)} group=${group} onOpen=${onOpen}/>`}>
-      ${!items.length && search && !inside.left && html`<${Empty} title=${isComplete ? "No file has this name" : "Nothing found so far"}/>`}
-      ${!items.length && !search && html`<${Empty} title="Nothing is shared here yet">
-        ${group.role !== "reader" && html`
-          <p>Drop files here, or choose Share. Everybody in ${group.name} can then have them.</p>`}<//>`}<//>
-    <${Bar} choice=${{ ...choice, count: chosen.length }} onGet=${getChosen} onRemove=${mayRemove && removeChosen}>
-      ${search ? html`<${SearchState} group=${group.name} search=${search} count=${items.length} ...${inside}/>`
-        : items.length > 0 && counted(items.length, "item")}<//>`;
+      ${!items.length && search && !nested.pending && html`<${Empty} title=${isComplete ? "No matching files" : "Nothing found so far"}/>`}
+      ${
+        !items.length &&
+        !search &&
+        html`<${Empty} title="Nothing is shared here yet">
+        ${
+          group.role !== "reader" &&
+          html`
+          <p>Drop files here, or choose Share. Everyone in ${group.name} can then download them.</p>`
+        }<//>`
+      }<//>
+    <${SelectionBar} selection=${{ ...selection, count: selected.length }} onGet=${downloadSelected} onRemove=${mayRemove && removeSelected}>
+      ${
+        search
+          ? html`<${SearchState} group=${group.name} search=${search} count=${items.length} ...${nested}/>`
+          : items.length > 0 && pluralize(items.length, "item")
+      }<//>`;
 }
 
-function SearchState({ group, search, count, left, failed, more, unasked, goOn }) {
-  const some = (names, show) => [...names.slice(0, NAMES_SHOWN).flatMap((name, index) => [index > 0 && ", ", show(name)]),
-    names.length > NAMES_SHOWN && ` and ${names.length - NAMES_SHOWN} others`];
-  const link = (name) => html`<a href=${withSearch(folderAddress(group, [name]), search)}><${Name}>${name}<//></a>`;
-  return html`<span>${count.toLocaleString("en")} found.${left > 0 && ` Searching ${counted(left, "folder")}…`}</span>
-    ${more.length > 0 && html`<span>There are more in ${some(more, link)}.</span>`}
-    ${failed.length > 0 && html`<span class="state waiting">Could not be searched now: ${some(failed, link)}.</span>`}
-    ${unasked > 0 && !left && html`<span class="state waiting">Not searched yet: ${counted(unasked, "folder")}.</span>
-      <button class="small" onClick=${goOn}>Search on</button>`}`;
+/** The progress of a search across folders. See `useSearch` for the props. */
+function SearchState({ group, search, count, pending, failed, truncated, unsearched, searchMore }) {
+  const abbreviatedList = (names, show) => [
+    ...names.slice(0, NAMES_SHOWN).flatMap((name, index) => [index > 0 && ", ", show(name)]),
+    names.length > NAMES_SHOWN && ` and ${names.length - NAMES_SHOWN} others`,
+  ];
+  const link = (name) =>
+    html`<a href=${withSearch(folderRoute(group, [name]), search)}><${SafeName}>${name}<//></a>`;
+  return html`<span>${count.toLocaleString("en")} found.${pending > 0 && ` Searching ${pluralize(pending, "folder")}…`}</span>
+    ${truncated.length > 0 && html`<span>More results in ${abbreviatedList(truncated, link)}.</span>`}
+    ${failed.length > 0 && html`<span class="state waiting">Could not search: ${abbreviatedList(failed, link)}.</span>`}
+    ${
+      unsearched > 0 &&
+      !pending &&
+      html`<span class="state waiting">Not searched yet: ${pluralize(unsearched, "folder")}.</span>
+      <button class="small" onClick=${searchMore}>Search more</button>`
+    }`;
 }
 
-/** The pattern of all that a folder has, or that a search in it finds, in any case. */
+/** Return a pattern for everything in a folder, or for the names that contain `search` in any letter case. */
 function patternOfAll(path, search) {
   const anyCase = (letter) => {
     const [lower, upper] = [letter.toLowerCase(), letter.toUpperCase()];
-    return lower !== upper && lower.length === upper.length ? `[${lower}${upper}]` : escaped(letter);
+    return lower !== upper && lower.length === upper.length ? `[${lower}${upper}]` : escapePattern(letter);
   };
-  return `${path.map((name) => `/${escaped(name)}`).join("")}/**${search && `/*${[...search.normalize()].map(anyCase).join("")}*`}`;
+  const folder = path.map((name) => `/${escapePattern(name)}`).join("");
+  if (!search) {
+    return `${folder}/**`;
+  }
+  return `${folder}/**/*${[...search.normalize()].map(anyCase).join("")}*`;
 }
 
-/** A folder in the share `file`, at the group's current version. `path` lists the folders below the share. */
+/** A folder inside the current version of the share `file`. `path` lists the folder names below the share. */
 export function Folder({ group, file, path, localOf, search, order: wantedOrder, onOrder, onOpen }) {
-  const local = localOf(file), now = situation(file, local), [tries, setTries] = useState(0);
-  const order = wantedOrder.sort === "copies" ? { sort: "name", descending: false } : wantedOrder; // all have the copies of the share
+  const local = localOf(file);
+  const status = shareStatus(file, local);
+  const [tries, setTries] = useState(0);
+  // All files of a share have the same number of copies, so that column cannot sort them.
+  const order = wantedOrder.sort === "copies" ? { sort: "name", descending: false } : wantedOrder;
   const source = useFolder(file, path, search, order, `${revisionOf(local)} ${tries} ${file.seeders > 0}`);
-  const choice = useChoice(source, MARKED_MAX);
-  const getChosen = () => attempt("Getting", file, () => {
-    const marked = [...choice.marked.values()].map((item) => patternOf(item.entry));
-    if (!choice.isAll) return getPatterns(file, marked);
-    const isWhole = !path.length && !search && !marked.length;
-    return getPatterns(file, isWhole ? [] : [patternOfAll(path, search), ...marked.map((pattern) => `!${pattern}`)]);
-  });
+  const selection = useSelection(source, MARKED_MAX);
+  const downloadSelected = () =>
+    runSingleJob("Downloading", file, () => {
+      const marked = [...selection.marked.values()].map((item) => patternOf(item.entry));
+      if (!selection.isAll) {
+        return downloadPatterns(file, marked);
+      }
+      const isWhole = !path.length && !search && !marked.length;
+      return downloadPatterns(
+        file,
+        isWhole ? [] : [patternOfAll(path, search), ...marked.map((pattern) => `!${pattern}`)],
+      );
+    });
   const isGone = source.error?.code === "no-such-path";
-  return html`${source.error && !isGone && html`<${Trouble} error=${source.error}>
-    <button onClick=${() => setTries(tries + 1)}>Try again</button><//>`}
-    <${Table} label=${`Files in ${path.at(-1) ?? file.name}`} source=${source} order=${order} onOrder=${onOrder} choice=${choice}
+  const placeholder = () => {
+    if (source.isLoading) {
+      return html`<p class="empty late" role="status">
+        ${source.isFetching ? "Fetching the list…" : "Reading the list…"}</p>`;
+    }
+    if (isGone) {
+      return html`<${Empty} title=${`The current version of ${file.name} has no such folder`}/>`;
+    }
+    if (source.total || source.error) {
+      return null;
+    }
+    return html`<${Empty} title=${search ? "No matching files" : "This folder is empty"}/>`;
+  };
+  return html`${
+    source.error &&
+    !isGone &&
+    html`<${ErrorNote} error=${source.error}>
+    <button onClick=${() => setTries(tries + 1)}>Try again</button><//>`
+  }
+    <${Table} label=${`Files in ${path.at(-1) ?? file.name}`} source=${source} order=${order} onOrder=${onOrder} selection=${selection}
       columns=${COLUMNS.map((column) => ({ ...column, sorts: column.sorts && column.name !== "copies" }))}
       cells=${(item) => html`<${Cells} item=${{ ...item, file }} local=${local} group=${group} onOpen=${onOpen}/>`}>
-      ${source.isLoading ? html`<p class="empty late" role="status">
-          ${source.isFetching ? "Fetching the list…" : "Reading the list…"}</p>`
-        : isGone ? html`<${Empty} title=${`The current version of ${file.name} has no such folder`}/>`
-        : !source.total && !source.error && html`<${Empty} title=${search ? "No file has this name" : "This folder is empty"}/>`}<//>
-    <${Bar} choice=${choice} onGet=${getChosen}>
-      ${source.total > 0 && html`<span>${search ? `${source.total.toLocaleString("en")} found.` : counted(source.total, "item")}</span>`}
-      ${now.tone && html`<span class=${`state ${now.tone}`}><${Name}>${file.name}<//>: ${now.text}</span>`}<//>`;
+      ${placeholder()}<//>
+    <${SelectionBar} selection=${selection} onGet=${downloadSelected}>
+      ${source.total > 0 && html`<span>${search ? `${source.total.toLocaleString("en")} found.` : pluralize(source.total, "item")}</span>`}
+      ${status.tone && html`<span class=${`state ${status.tone}`}><${SafeName}>${file.name}<//>: ${status.text}</span>`}<//>`;
 }

@@ -1,146 +1,255 @@
-// The secrets of a group: invites, access keys and guest links.
+// Dialogs and lists for the credentials that give access to a group: invites, access keys and public links.
 
 import { html, useState } from "/preact.js";
-import { act, hinting } from "/peer.js";
-import { useAnswer } from "/answers.js";
-import { List, agree, marked, useActs } from "/lists.js";
-import { sharedOf } from "/place.js";
-import { Copy, Dialog, ask, counted, isAdmin, named, quoted, say, showDialog, sized, time, withCommands } from "/parts.js";
+import { callAction, withHints } from "/api.js";
+import { CopyField, Dialog, highlightCommands, showDialog, showPrompt, showToast } from "/components.js";
+import { formatList, formatSize, formatTime, pluralize, shellQuote } from "/format.js";
+import { List, confirmAction, useActionWithOutcome, warningText } from "/lists.js";
+import { useQuery } from "/queries.js";
+import { isAdmin } from "/roles.js";
+import { shareRef } from "/routes.js";
 
 const DAY_SECONDS = 86_400;
-const LINK_TIMES = [[7 * DAY_SECONDS, "A week"], [DAY_SECONDS, "A day"], [3600, "An hour"], [30 * DAY_SECONDS, "30 days"]];
+const LIFETIMES = [
+  [7 * DAY_SECONDS, "A week"],
+  [DAY_SECONDS, "A day"],
+  [3600, "An hour"],
+  [30 * DAY_SECONDS, "30 days"],
+];
 
-const Choice = ({ name, label, options }) => html`<label>${label}<select name=${name}>
+const Select = ({ name, label, options }) => html`<label>${label}<select name=${name}>
   ${options.map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select></label>`;
-const Warning = ({ text }) => text && html`<p class="note waiting" role="alert"><span>${withCommands(text)}</span></p>`;
 
-/** A dialog that makes a secret from a form, and then shows it. `make` gets the form's values, and `shown` its result. */
-export function MakeSecret({ title, yes, make, shown, onClose, children }) {
-  const [run, outcome, busy] = useActs(), [made, setMade] = useState(null);
-  const send = (event) => {
+const Warning = ({ text }) =>
+  text && html`<p class="note waiting" role="alert"><span>${highlightCommands(text)}</span></p>`;
+
+/**
+ * A dialog that creates a secret from the form in `children`, and then displays it. `create` receives the
+ * form's values, `renderResult` receives the result of `create`, and `yes` labels the submit button.
+ */
+export function SecretDialog({ title, yes, create, renderResult, onClose, children }) {
+  const [run, outcome, busy] = useActionWithOutcome();
+  const [created, setCreated] = useState(null);
+  const submit = (event) => {
     event.preventDefault();
     const values = Object.fromEntries(new FormData(event.target));
-    run(async () => setMade(await make(values)));
+    run(async () => setCreated(await create(values)));
   };
-  return html`<${Dialog} title=${title} onClose=${onClose}>${made
-    ? html`${shown(made)}<${Warning} text=${made.warning}/><div class="buttons"><button onClick=${() => onClose()}>Done</button></div>`
-    : html`<form onSubmit=${send}>${children}${outcome}
-      <div class="buttons"><button class="main" disabled=${busy}>${yes}</button></div></form>`}<//>`;
+  return html`<${Dialog} title=${title} onClose=${onClose}>${
+    created
+      ? html`${renderResult(created)}<${Warning} text=${created.warning}/><div class="buttons"><button onClick=${() => onClose()}>Done</button></div>`
+      : html`<form onSubmit=${submit}>${children}${outcome}
+      <div class="buttons"><button class="main" disabled=${busy}>${yes}</button></div></form>`
+  }<//>`;
 }
 
-export function Invite({ group, onClose }) {
+/** The dialog that creates an invite. Users who are not admins are told whom to ask. */
+export function InviteDialog({ group, onClose }) {
   const title = `Invite people to ${group.name}`;
-  const open = useAnswer(isAdmin(group) && "invites.list", { group: group.name }, group.changes).answer?.length;
+  const activeCount = useQuery(isAdmin(group) && "invites.list", { group: group.name }, group.changes).data
+    ?.length;
   if (!isAdmin(group)) {
     const admins = group.members.filter(isAdmin).map((member) => member.user);
     return html`<${Dialog} title=${title} onClose=${onClose}>
-      <p>Only the owner and admins make links. Ask ${named(admins, "or") || group.owner} for one, and pass it on.</p><//>`;
+      <p>Only the owner and admins can create invites. Ask ${formatList(admins, "or") || group.owner} for one.</p><//>`;
   }
-  const make = ({ role, seconds }) =>
-    act("invites.create", { group: group.name, read_only: role === "reader", valid_seconds: Number(seconds) });
-  const shown = (made) => html`<p>Send this link to one person. It is shown only now.</p><${Copy} text=${made.link} label="Link"/>
-    <p class="quiet">It makes one ${made.read_only ? "reader" : "member"}, until ${time(made.expires_at)}. ${made.makes_accounts
-      ? html`They install Trimaran, type <code>trimaran ui</code>, and paste it there.`
-      : "It works only for people who have an account here. New people need a link from the tracker's owner first."}</p>`;
-  return html`<${MakeSecret} title=${title} yes="Make a link" make=${make} shown=${shown} onClose=${onClose}>
+  const create = ({ role, seconds }) =>
+    callAction("invites.create", {
+      group: group.name,
+      read_only: role === "reader",
+      valid_seconds: Number(seconds),
+    });
+  const renderResult = (created) => {
+    return html`<p>Send this link to one person. It is shown only once.</p><${CopyField} text=${created.link} label="Link"/>
+    <p class="quiet">It adds one ${created.read_only ? "reader" : "member"} and expires on ${formatTime(created.expires_at)}. ${
+      created.makes_accounts
+        ? html`They install Trimaran, run <code>trimaran ui</code>, and paste it there.`
+        : "It works only for people who have an account on this cluster. New users first need an invite from the cluster's owner."
+    }</p>`;
+  };
+  return html`<${SecretDialog} title=${title} yes="Create invite" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <div class="fields">
-      <${Choice} name="role" label="Role" options=${[["member", "Member: shares files"], ["reader", "Reader: only downloads"]]}/>
-      <${Choice} name="seconds" label="Works for" options=${LINK_TIMES}/></div>
-    <p class="quiet">A link lets one person in. ${open > 0
-      && `${counted(open, "link is", "links are")} open already. You can revoke links under People.`}</p><//>`;
+      <${Select} name="role" label="Role" options=${[["member", "Member: shares files"], ["reader", "Reader: only downloads"]]}/>
+      <${Select} name="seconds" label="Valid for" options=${LIFETIMES}/></div>
+    <p class="quiet">Each invite admits one person. ${
+      activeCount > 0 &&
+      `${pluralize(activeCount, "invite is", "invites are")} already active. You can revoke invites under People.`
+    }</p><//>`;
 }
 
-export function Links({ group: { name: group, changes } }) {
-  const [run, outcome] = useActs(), { answer, error } = useAnswer("invites.list", { group }, changes);
-  const revoke = (invite_id) => run(async () => {
-    const { invites_revoked } = await act("invites.revoke", { group, invite_id });
-    say(`Revoked ${counted(invites_revoked, "invite")}.`);
-  });
-  const rows = answer?.map((link) => ({
-    key: link.id, label: `link ${link.id}`,
-    cells: [`${link.read_only ? "Reader" : "Member"}${link.ask ? " on request" : ""}, by ${link.made_by}`, time(link.expires_at),
-      `${link.used} of ${link.uses}`],
-    items: [{ text: "Revoke", danger: true, onClick: () => revoke(link.id) },
-      answer.length > 1 && { text: `Revoke all ${answer.length} links`, danger: true, onClick: () => revoke("all") }],
+/** The group's active invites. */
+export function Invites({ group: { name: group, changes } }) {
+  const [run, outcome] = useActionWithOutcome();
+  const { data: invites, error } = useQuery("invites.list", { group }, changes);
+  const revoke = (invite_id) =>
+    run(async () => {
+      const { invites_revoked } = await callAction("invites.revoke", { group, invite_id });
+      showToast(`Revoked ${pluralize(invites_revoked, "invite")}.`);
+    });
+  const rows = invites?.map((link) => ({
+    key: link.id,
+    label: `link ${link.id}`,
+    cells: [
+      `${link.read_only ? "Reader" : "Member"}${link.ask ? " on request" : ""}, by ${link.made_by}`,
+      formatTime(link.expires_at),
+      `${link.used} of ${link.uses}`,
+    ],
+    items: [
+      { text: "Revoke", danger: true, onClick: () => revoke(link.id) },
+      invites.length > 1 && {
+        text: `Revoke all ${invites.length} invites`,
+        danger: true,
+        onClick: () => revoke("all"),
+      },
+    ],
   }));
-  return html`<${List} title="Invites" columns=${["Invite", "Until", "Used"]} rows=${rows} error=${error} outcome=${outcome}
-    empty="No link is open."/>`;
+  return html`<${List} title="Invites" columns=${["Invite", "Expires", "Used"]} rows=${rows} error=${error} outcome=${outcome}
+    empty="No active invites."/>`;
 }
 
-function NewKey({ group, onClose }) {
-  const make = ({ name, may, seconds }) =>
-    act("keys.create", { group, name: name.trim(), write: may === "write", valid_seconds: Number(seconds) || null })
-      .catch(hinting({ conflict: "Choose another name, or revoke that key first." }));
-  const shown = (made) => html`<p>This key is shown only now.
-      Each person who has it can read${made.write && " and change"} the files of ${group}.</p>
-    <${Copy} text=${made.key} label="Key"/>
-    <p>Put it into the variable <code>TRIMARAN_KEY</code> on any computer, and type there:${" "}
-      <code>trimaran ls ${quoted(group)}</code></p>
-    <p class="quiet">It ends when you are no longer an admin, change your password, or remove one of your computers.</p>`;
-  return html`<${MakeSecret} title=${`New access key to ${group}`} yes="Make the key" make=${make} shown=${shown} onClose=${onClose}>
+function NewKeyDialog({ group, onClose }) {
+  const create = ({ name, access, seconds }) =>
+    callAction("keys.create", {
+      group,
+      name: name.trim(),
+      write: access === "write",
+      valid_seconds: Number(seconds) || null,
+    }).catch(withHints({ conflict: "Choose another name, or revoke that key first." }));
+  const renderResult = (created) => html`<p>This key is shown only once.
+      ${" "}Anyone who has it can read${created.write && " and change"} the files of ${group}.</p>
+    <${CopyField} text=${created.key} label="Key"/>
+    <p>Set it as the environment variable <code>TRIMARAN_KEY</code> on any device, and run:${" "}
+      <code>trimaran ls ${shellQuote(group)}</code></p>
+    <p class="quiet">The key is revoked if you stop being an admin, change your password,
+      ${" "}or remove one of your devices.</p>`;
+  return html`<${SecretDialog} title=${`New access key to ${group}`} yes="Create key" create=${create} renderResult=${renderResult} onClose=${onClose}>
     <label>Name<input name="name" required autofocus maxlength="32" autocomplete="off" placeholder="servers"/></label>
-    <div class="fields"><${Choice} name="may" label="It may" options=${[["read", "Read"], ["write", "Read and write"]]}/>
-      <${Choice} name="seconds" label="It expires"
-        options=${[[0, "Never"], [DAY_SECONDS, "In a day"], [30 * DAY_SECONDS, "In 30 days"],
-          [365 * DAY_SECONDS, "In a year"]]}/></div><//>`;
+    <div class="fields"><${Select} name="access" label="Permissions" options=${[["read", "Read"], ["write", "Read and write"]]}/>
+      <${Select} name="seconds" label="Expires"
+        options=${[
+          [0, "Never"],
+          [DAY_SECONDS, "In a day"],
+          [30 * DAY_SECONDS, "In 30 days"],
+          [365 * DAY_SECONDS, "In a year"],
+        ]}/></div><//>`;
 }
 
-export function Keys({ group: { name: group, changes } }) {
-  const [run, outcome] = useActs(), [isMaking, setMaking] = useState(false);
-  const { answer, error } = useAnswer("keys.list", { group }, changes);
+/** The group's access keys. */
+export function AccessKeys({ group: { name: group, changes } }) {
+  const [run, outcome] = useActionWithOutcome();
+  const [isCreating, setCreating] = useState(false);
+  const { data: keys, error } = useQuery("keys.list", { group }, changes);
   const revoke = async (name) => {
-    const running = (await act("keys.list", { group })).find((key) => key.name === name)?.running; // the list may be a minute old
-    const text = [running ? html`<strong>This cuts off ${counted(running, "computer")}.</strong>` : "No computer runs with it now.",
-      "What was downloaded with it stays."];
-    if (!await agree({ title: `Revoke the key ${name}?`, yes: "Revoke", text })) return;
-    await act("keys.revoke", { group, name });
-    say(`The key ${name} no longer works.`);
+    // The displayed list can be a minute old, so fetch the current count.
+    const running = (await callAction("keys.list", { group })).find((key) => key.name === name)?.running;
+    const text = [
+      running
+        ? html`<strong>This disconnects ${pluralize(running, "device")}.</strong>`
+        : "No device is using this key.",
+      "Files that were downloaded with it are not deleted.",
+    ];
+    if (!(await confirmAction({ title: `Revoke the key ${name}?`, yes: "Revoke", text }))) {
+      return;
+    }
+    await callAction("keys.revoke", { group, name });
+    showToast(`Revoked the key ${name}.`);
   };
-  const rows = answer?.map((key) => ({
-    key: key.name, label: `key ${key.name}`, items: [{ text: "Revoke", danger: true, onClick: () => run(() => revoke(key.name)) }],
-    cells: [key.name, key.is_expired ? marked("Expired") : `${key.write ? "Writes" : "Reads"}, ${key.running} running`,
-      `By ${key.made_by}${key.expires_at ? `, until ${time(key.expires_at)}` : ""}`],
+  const rows = keys?.map((key) => ({
+    key: key.name,
+    label: `key ${key.name}`,
+    items: [{ text: "Revoke", danger: true, onClick: () => run(() => revoke(key.name)) }],
+    cells: [
+      key.name,
+      key.is_expired
+        ? warningText("Expired")
+        : `${key.write ? "Read and write" : "Read"}, ${key.running} running`,
+      `By ${key.made_by}${key.expires_at ? `, until ${formatTime(key.expires_at)}` : ""}`,
+    ],
   }));
-  return html`<${List} title="Access keys" columns=${["Name", "Use", "Made"]} rows=${rows} error=${error} outcome=${outcome}
-      button=${html`<button onClick=${() => setMaking(true)}>New key</button>`}
-      empty="With a key, servers and scripts get files without an account.">
-    ${isMaking && html`<${NewKey} group=${group} onClose=${() => setMaking(false)}/>`}<//>`;
+  return html`<${List} title="Access keys" columns=${["Name", "Access", "Created"]} rows=${rows} error=${error} outcome=${outcome}
+      button=${html`<button onClick=${() => setCreating(true)}>New key</button>`}
+      empty="An access key lets servers and scripts download files without an account.">
+    ${isCreating && html`<${NewKeyDialog} group=${group} onClose=${() => setCreating(false)}/>`}<//>`;
 }
 
-export function makeGuestLink(file) {
-  const make = ({ seconds }) => act("page.guest_link", { shared: sharedOf(file), valid_seconds: Number(seconds) })
-    .catch(hinting({ "not-shared-here": "Get all of its current version first.",
-      "guest-links-off": "The owner can allow them under People." }));
-  const shown = (made) => html`<${Copy} text=${made.url} label="Link"/>
-    <p>Anybody with this link can fetch <bdi>${made.name}</bdi> until ${time(made.expires_at)}. You can end it under People.</p>
-    <${Warning} text=${!made.encrypted && "It is not encrypted on the way: others on the network can read the link and the file."}/>`;
-  return showDialog((close) => html`<${MakeSecret} title=${`Guest link to ${file.name}`} yes="Make the link" make=${make} shown=${shown}
+/** Open the dialog that creates a public link to the current version of a share. */
+export function createPublicLink(file) {
+  const create = ({ seconds }) =>
+    callAction("page.guest_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
+      withHints({
+        "not-shared-here": "Download the complete current version first.",
+        "guest-links-off": "The owner can enable them under People.",
+      }),
+    );
+  const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>
+    <p>Anyone with this link can download <bdi>${created.name}</bdi> until ${formatTime(created.expires_at)}. You can revoke it under People.</p>
+    <${Warning} text=${!created.encrypted && "The connection is not encrypted: others on the network can read the link and the file."}/>`;
+  return showDialog((close) => {
+    return html`<${SecretDialog} title=${`Public link to ${file.name}`} yes="Create link" create=${create} renderResult=${renderResult}
       onClose=${close}>
-    <p>Anybody with the link can fetch ${file.kind === "folder" ? "all files of this folder as they are" : "this file as it is"} now,
-      ${" "}without an account. They learn the address of this computer.</p>
-    <p class="quiet">This computer sends it. So Trimaran must run here, and guests must reach it: often only those in your network do.</p>
-    <${Choice} name="seconds" label="Works for" options=${LINK_TIMES}/><//>`);
+    <p>Anyone with the link can download the current version of this ${file.kind === "folder" ? "folder" : "file"}
+      ${" "}without an account. The link reveals this device's address.</p>
+    <p class="quiet">This device serves the link, so it must be online and reachable.
+      ${" "}Often it is reachable only from your own network.</p>
+    <${Select} name="seconds" label="Valid for" options=${LIFETIMES}/><//>`;
+  });
 }
 
-export function GuestLinks({ group: { name: group, role, owner, changes, public_links: isAllowed } }) {
-  const [run, outcome] = useActs(), { answer, error } = useAnswer("links.list", {}, changes);
-  const isKnown = isAllowed !== undefined; // not while no tracker answers
-  const change = async () => {
+/** This device's public links to the group's files, and the owner's switch for public links. */
+export function PublicLinks({ group: { name: group, role, owner, changes, public_links: isAllowed } }) {
+  const [run, outcome] = useActionWithOutcome();
+  const { data: links, error } = useQuery("links.list", {}, changes);
+  const isKnown = isAllowed !== undefined; // The setting is unknown while no tracker is reachable.
+  const toggle = async () => {
     const agreed = await (isAllowed
-      ? agree({ title: "Forbid guest links?", yes: "Forbid", text: [`The guest links of all members to ${group} end for good.`] })
-      : ask({ title: "Allow guest links?", yes: "Allow", text: `Every member can then give files of ${group} to people outside it.` }));
-    if (agreed) await act("groups.config", { group, changes: { public_links: !isAllowed } });
+      ? confirmAction({
+          title: "Disable public links?",
+          yes: "Disable",
+          text: [`All members' public links to ${group} are permanently revoked.`],
+        })
+      : showPrompt({
+          title: "Enable public links?",
+          yes: "Enable",
+          text: `Every member can then share files of ${group} with people outside it.`,
+        }));
+    if (agreed) {
+      await callAction("groups.config", { group, changes: { public_links: !isAllowed } });
+    }
   };
-  const rows = isKnown ? answer?.filter((link) => link.group === group).map((link) => ({
-    key: link.id, label: `guest link to ${link.name}`,
-    cells: [link.name, link.reason ? marked(link.reason) : time(link.expires_at), sized(link.fetched_bytes)],
-    items: [{ text: "Copy the link", onClick: () => run(() => navigator.clipboard.writeText(link.url).then(() => say("Copied."))) },
-      { text: "End", danger: true, onClick: () => run(() => act("links.revoke", { link: link.id })) }],
-  })) : undefined;
-  const button = isKnown && role === "owner"
-    && html`<button onClick=${() => run(change)}>${isAllowed ? "Forbid" : "Allow"} guest links</button>`;
-  return html`<${List} title="Guest links" columns=${["File", "Until", "Fetched"]} rows=${rows} error=${error} button=${button}
+  const rows = isKnown
+    ? links
+        ?.filter((link) => link.group === group)
+        .map((link) => ({
+          key: link.id,
+          label: `public link to ${link.name}`,
+          cells: [
+            link.name,
+            link.reason ? warningText(link.reason) : formatTime(link.expires_at),
+            formatSize(link.fetched_bytes),
+          ],
+          items: [
+            {
+              text: "Copy link",
+              onClick: () =>
+                run(() => navigator.clipboard.writeText(link.url).then(() => showToast("Copied."))),
+            },
+            {
+              text: "Revoke",
+              danger: true,
+              onClick: () => run(() => callAction("links.revoke", { link: link.id })),
+            },
+          ],
+        }))
+    : undefined;
+  const button =
+    isKnown &&
+    role === "owner" &&
+    html`<button onClick=${() => run(toggle)}>${isAllowed ? "Disable" : "Enable"} public links</button>`;
+  return html`<${List} title="Public links" columns=${["File", "Expires", "Downloaded"]} rows=${rows} error=${error} button=${button}
     outcome=${outcome}
-    empty=${isAllowed ? "Members may give files to people outside the group, by a file's menu. This computer has no such link."
-      : `Members cannot give files to people outside the group, unless ${role === "owner" ? "you allow" : `${owner} allows`} it.`}/>`;
+    empty=${
+      isAllowed
+        ? "Members can create public links from a file's menu. This device has no public links."
+        : `Public links are disabled. ${role === "owner" ? "You" : owner} can enable them.`
+    }/>`;
 }

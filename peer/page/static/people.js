@@ -1,128 +1,209 @@
-// The tab People of a group, and in it the requests and the members. Both are in the group's document.
+// The People tab of a group. This module implements the join requests and the member list, which both come
+// from the group's document, and arranges the sections for devices, invites, keys and public links.
 
 import { html, useState } from "/preact.js";
-import { act } from "/peer.js";
-import { GroupComputers } from "/keepers.js";
-import { GuestLinks, Keys, Links } from "/links.js";
-import { List, agree, endsWords, unawareWords, useActs } from "/lists.js";
-import { NAMES_SHOWN, ask, canWrite, counted, day, isAdmin, say } from "/parts.js";
+import { callAction } from "/api.js";
+import { showPrompt, showToast } from "/components.js";
+import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
+import { AccessKeys, Invites, PublicLinks } from "/links.js";
+import { List, confirmAction, describeImpact, describeUnawarePeers, useActionWithOutcome } from "/lists.js";
+import { GroupDevices } from "/replicas.js";
+import { canWrite, isAdmin } from "/roles.js";
 
 const RANKS = { reader: 0, member: 1, admin: 2, owner: 3 };
 const ROLES = { reader: "Reader", member: "Member", admin: "Admin", owner: "Owner" };
 
 export function People({ group, me }) {
   return html`<div class="people" role="region" aria-label="People">
-    <${Requests} group=${group}/><${Members} group=${group} me=${me}/><${GroupComputers} group=${group} me=${me}/>
-    ${isAdmin(group) && html`<${Links} group=${group}/><${Keys} group=${group}/>`}
-    ${canWrite(group) && html`<${GuestLinks} group=${group}/>`}</div>`;
+    <${Requests} group=${group}/><${Members} group=${group} me=${me}/><${GroupDevices} group=${group} me=${me}/>
+    ${isAdmin(group) && html`<${Invites} group=${group}/><${AccessKeys} group=${group}/>`}
+    ${canWrite(group) && html`<${PublicLinks} group=${group}/>`}</div>`;
 }
 
 function Requests({ group }) {
-  const [run, outcome, busy] = useActs(), [filter, setFilter] = useState(""), { name, requests } = group;
-  const found = requests.filter((each) => each.user.toLowerCase().includes(filter.toLowerCase()));
-  const answer = (verb, fields) => run(() => act(verb, { group: name, ...fields }));
-  const question = { title: "Refuse all requests?", yes: "Refuse all", text: ["They can ask again after a day."] };
-  const refuseAll = () => run(async () => await agree(question) && act("members.reject_all", { group: name }));
-  if (!requests.length && !outcome) return null;
+  const [run, outcome, busy] = useActionWithOutcome();
+  const [filter, setFilter] = useState("");
+  const { name, requests } = group;
+  const found = requests.filter((request) => request.user.toLowerCase().includes(filter.toLowerCase()));
+  const respond = (action, fields) => run(() => callAction(action, { group: name, ...fields }));
+  const question = {
+    title: "Reject all requests?",
+    yes: "Reject all",
+    text: ["They can ask again after a day."],
+  };
+  const rejectAll = () =>
+    run(async () => (await confirmAction(question)) && callAction("members.reject_all", { group: name }));
+  if (!requests.length && !outcome) {
+    return null;
+  }
   return html`<section class="people-list" aria-label="Requests to join">${outcome}
-    ${(filter || requests.length > NAMES_SHOWN) && html`<div class="row">
-      <h2 class="grow">${counted(requests.length, "request")} to join</h2>
+    ${
+      (filter || requests.length > NAMES_SHOWN) &&
+      html`<div class="row">
+      <h2 class="grow">${pluralize(requests.length, "request")} to join</h2>
       <input type="search" placeholder="Filter" aria-label="Filter requests"
         value=${filter} onInput=${(event) => setFilter(event.target.value)}/>
-      <button onClick=${refuseAll}>Refuse all</button></div>`}
-    ${found.slice(0, NAMES_SHOWN).map(({ user, role }) => html`<div class="note" key=${user}>
+      <button onClick=${rejectAll}>Reject all</button></div>`
+    }
+    ${found.slice(0, NAMES_SHOWN).map(
+      ({ user, role }) => html`<div class="note" key=${user}>
       <span class="grow"><strong>${user}</strong> asks to join${role === "reader" && " as a reader"}.</span>
-      <button class="main" disabled=${busy} aria-label=${`Let ${user} in`} onClick=${() => answer("members.accept", { user, role })}>Let in</button>
-      <button disabled=${busy} aria-label=${`Refuse ${user}`} onClick=${() => answer("members.remove", { user })}>Refuse</button>
-    </div>`)}</section>`;
+      <button class="main" disabled=${busy} aria-label=${`Accept ${user}`} onClick=${() => respond("members.accept", { user, role })}>Accept</button>
+      <button disabled=${busy} aria-label=${`Reject ${user}`} onClick=${() => respond("members.remove", { user })}>Reject</button>
+    </div>`,
+    )}</section>`;
 }
 
-/** The acts on members. Each asks first if it ends something, and returns the sentences that say what has happened. */
-function memberActs({ name: group, role, members }) {
-  const foresee = (kind, whom = "") => act("groups.consequences", { group, act: kind, whom });
-  const raise = (newRole, words) => async (user) => {
-    await act("members.role", { group, user, role: newRole });
-    say(`${user} is ${words} of ${group}.`);
+/**
+ * Return the handlers for the member menu. A handler that revokes something asks for confirmation first.
+ * Handlers may return messages for `useActionWithOutcome`.
+ */
+function memberActions({ name: group, role, members }) {
+  const dryRun = (kind, whom = "") => callAction("groups.consequences", { group, act: kind, whom });
+  const promoteTo = (newRole, roleName) => async (user) => {
+    await callAction("members.role", { group, user, role: newRole });
+    showToast(`${user} is ${roleName} of ${group}.`);
   };
-  const lower = (newRole, words, text) => async (user) => {
-    const ending = await foresee(newRole, user);
-    if (!await agree({ title: `Make ${user} ${words}?`, yes: "Change the role", text, ending })) return null;
-    await act("members.role", { group, user, role: newRole });
-    return [`${user} is ${words} of ${group}.`, endsWords("This has ended", ending)];
+  const demoteTo = (newRole, roleName, text) => async (user) => {
+    const impact = await dryRun(newRole, user);
+    if (
+      !(await confirmAction({ title: `Make ${user} ${roleName}?`, yes: "Change the role", text, impact }))
+    ) {
+      return null;
+    }
+    await callAction("members.role", { group, user, role: newRole });
+    return [`${user} is ${roleName} of ${group}.`, describeImpact("This revoked", impact)];
   };
   return {
-    promote: raise("admin", "an admin"),
-    letWrite: raise("member", "a member"),
-    demote: lower("member", "a member", ["A member shares files, and lets nobody in."]),
-    makeReader: lower("reader", "a reader",
-      ["A reader downloads, and changes nothing. A reader's copies do not count."]),
+    promote: promoteTo("admin", "an admin"),
+    allowWriting: promoteTo("member", "a member"),
+    demote: demoteTo("member", "a member", ["A member can share files, but cannot invite or accept people."]),
+    makeReader: demoteTo("reader", "a reader", [
+      "A reader can only download. A reader's copies do not count toward redundancy.",
+    ]),
     async transfer(user) {
-      const text = [`You become an admin. Only ${user} can give it back.`];
-      if (await agree({ title: `Make ${user} the owner of ${group}?`, yes: "Hand over", text })) {
-        await raise("owner", "the owner")(user);
+      const text = [`You become an admin. Only ${user} can transfer ownership back.`];
+      if (await confirmAction({ title: `Make ${user} the owner of ${group}?`, yes: "Transfer", text })) {
+        await promoteTo("owner", "the owner")(user);
       }
     },
-    async remove(user, tell) {
-      const ending = await foresee("kick", user);
-      const text = [`${user} gets no more files, and keeps those that have arrived. The group loses the copies on ${user}'s computers.`];
-      if (!await agree({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, ending })) return null;
-      const { invites_revoked: links } = await act("members.remove", { group, user });
-      const said = [`${user} is no longer a member of ${group}.`, endsWords("This has ended", { ...ending, links })];
-      tell(said); // the next answer takes some seconds
-      return [...said, unawareWords(await act("members.unaware_peers", { group, user }).catch(() => null), user)];
+    async remove(user, showOutcome) {
+      const impact = await dryRun("kick", user);
+      const text = [
+        `${user} loses access, but keeps any downloaded files. The group loses the copies on ${user}'s devices.`,
+      ];
+      if (!(await confirmAction({ title: `Remove ${user} from ${group}?`, yes: "Remove", text, impact }))) {
+        return null;
+      }
+      const { invites_revoked: links } = await callAction("members.remove", { group, user });
+      const messages = [
+        `${user} is no longer a member of ${group}.`,
+        describeImpact("This revoked", { ...impact, links }),
+      ];
+      showOutcome(messages); // Show this now, because the next request takes a few seconds.
+      const unaware = await callAction("members.unaware_peers", { group, user }).catch(() => null);
+      return [...messages, describeUnawarePeers(unaware, user)];
     },
     async leave() {
-      const ending = await foresee("leave");
-      const text = [members.length === 1 ? "You are its last member, so the group is deleted." : "Only an admin can let you in again.",
-        role === "owner" && members.length > 1
-          && "The admin of longest standing becomes the owner. Without admins, the first member does.",
-        "The files on your computers stay."];
-      if (!await agree({ title: `Leave ${group}?`, yes: "Leave", text, ending })) return;
-      await act("groups.leave", { group });
-      say(`You left ${group}.`);
+      const impact = await dryRun("leave");
+      const text = [
+        members.length === 1
+          ? "You are its last member, so the group is deleted."
+          : "You need an admin's approval to rejoin.",
+        role === "owner" &&
+          members.length > 1 &&
+          "The longest-serving admin becomes the owner, or the earliest member if there are no admins.",
+        "The files on your devices are not deleted.",
+      ];
+      if (!(await confirmAction({ title: `Leave ${group}?`, yes: "Leave", text, impact }))) {
+        return;
+      }
+      await callAction("groups.leave", { group });
+      showToast(`You left ${group}.`);
     },
     async deleteGroup() {
-      const text = ["It ends for all members, with its list of files and their history. Downloaded copies stay. This cannot be undone."];
+      const text = [
+        "The group, its file list and its history are deleted for all members. Downloaded copies remain. This cannot be undone.",
+      ];
       const field = { label: `Type ${group} to delete it` };
-      const typed = await agree({ title: `Delete ${group}?`, yes: "Delete the group", text, ending: await foresee("delete"), field });
-      if (typed === false) return null;
-      if (typed !== group) return ["That is not the name of the group. Nothing was deleted."];
-      await act("groups.delete", { group });
-      return say(`The group ${group} is deleted.`);
+      const typed = await confirmAction({
+        title: `Delete ${group}?`,
+        yes: "Delete the group",
+        text,
+        impact: await dryRun("delete"),
+        field,
+      });
+      if (typed === false) {
+        return null;
+      }
+      if (typed !== group) {
+        return ["That is not the name of the group. Nothing was deleted."];
+      }
+      await callAction("groups.delete", { group });
+      return showToast(`Deleted the group ${group}.`);
     },
   };
 }
 
 function Members({ group, me }) {
-  const [run, outcome] = useActs(), can = memberActs(group), isOwner = group.role === "owner";
+  const [run, outcome] = useActionWithOutcome();
+  const actions = memberActions(group);
+  const isOwner = group.role === "owner";
   const itemsOf = ({ user, role }) => {
-    const item = (text, work, danger) => ({ text, danger, onClick: () => run((tell) => work(user, tell)) });
+    const item = (text, work, danger) => ({
+      text,
+      danger,
+      onClick: () => run((showOutcome) => work(user, showOutcome)),
+    });
     if (user === me) {
-      return [role === "admin" && item("Step down to member", can.demote), item("Leave the group", can.leave, true),
-        isOwner && item("Delete the group", can.deleteGroup, true)];
+      return [
+        role === "admin" && item("Step down to member", actions.demote),
+        item("Leave the group", actions.leave, true),
+        isOwner && item("Delete the group", actions.deleteGroup, true),
+      ];
     }
-    return isAdmin(group) && RANKS[role] < RANKS[group.role] && [
-      isOwner && role === "member" && item("Make admin", can.promote),
-      role !== "member" && item("Make member", role === "admin" ? can.demote : can.letWrite),
-      role === "member" && item("Make reader", can.makeReader),
-      isOwner && role !== "reader" && item("Hand over ownership", can.transfer),
-      item("Remove from the group", can.remove, true)];
+    if (!isAdmin(group) || RANKS[role] >= RANKS[group.role]) {
+      return [];
+    }
+    return [
+      isOwner && role === "member" && item("Make admin", actions.promote),
+      role !== "member" && item("Make member", role === "admin" ? actions.demote : actions.allowWriting),
+      role === "member" && item("Make reader", actions.makeReader),
+      isOwner && role !== "reader" && item("Transfer ownership", actions.transfer),
+      item("Remove from the group", actions.remove, true),
+    ];
   };
-  const rows = group.members.toSorted((one, other) => (other.user === me) - (one.user === me) || RANKS[other.role] - RANKS[one.role])
-    .map((each) => ({ key: each.user, label: each.user, items: itemsOf(each),
-      cells: [each.user === me ? `${me} (you)` : each.user, ROLES[each.role], day(each.since)] }));
+  const rows = group.members
+    .toSorted((a, b) => (b.user === me) - (a.user === me) || RANKS[b.role] - RANKS[a.role])
+    .map((member) => ({
+      key: member.user,
+      label: member.user,
+      items: itemsOf(member),
+      cells: [member.user === me ? `${me} (you)` : member.user, ROLES[member.role], formatDate(member.since)],
+    }));
   return html`<${List} title="Members" columns=${["Name", "Role", "Since"]} rows=${rows} outcome=${outcome}
-    empty="The members are shown when a tracker answers.">${group.editors && html`<${Editors} group=${group} run=${run}/>`}<//>`;
+    empty="The member list is unavailable until a tracker is reachable.">${group.editors && html`<${Editors} group=${group} run=${run}/>`}<//>`;
 }
 
-/** Who may replace a file, and the owner's button that changes it. */
+/** The group's policy on who may replace a file, with a button for the owner to change it. */
 function Editors({ group: { name: group, role, editors }, run }) {
   const isOpen = editors === "all";
-  const text = "Every member can then share a new version of any file, and restore an old one. Earlier versions stay in the list.";
-  const change = async () => (isOpen || await ask({ title: "Let all members replace files?", yes: "Let them", text }))
-    && act("groups.config", { group, changes: { editors: isOpen ? "sharers" : "all" } });
-  return html`<div class="row"><p class="grow quiet">${isOpen ? "Every member may replace every file with a new version."
-      : "Only admins, and the member who shared a file first, may replace it with a new version."}</p>
-    ${role === "owner" && html`<button onClick=${() => run(change)}>
-      ${isOpen ? "Let members replace only their own" : "Let all members replace files"}</button>`}</div>`;
+  const text =
+    "Every member can then share a new version of any file, and restore an old one. Earlier versions remain in the history.";
+  const toggle = async () => {
+    if (!isOpen && !(await showPrompt({ title: "Let all members replace files?", yes: "Allow", text }))) {
+      return;
+    }
+    await callAction("groups.config", { group, changes: { editors: isOpen ? "sharers" : "all" } });
+  };
+  return html`<div class="row"><p class="grow quiet">${
+    isOpen
+      ? "Every member may replace every file with a new version."
+      : "Only admins, and the member who shared a file first, may replace it with a new version."
+  }</p>
+    ${
+      role === "owner" &&
+      html`<button onClick=${() => run(toggle)}>
+      ${isOpen ? "Let members replace only their own" : "Let all members replace files"}</button>`
+    }</div>`;
 }

@@ -1,88 +1,147 @@
-// The preview of one file, before any download. previews.py says why a member's bytes cannot run here.
-// They reach the page only as the source of <img>, <audio> or <video>, and as a text node.
+// The preview of a shared file, streamed from the group without a download.
+//
+// The content is untrusted. It may reach the DOM only as the source of an <img>, <audio> or <video> element,
+// or as a text node.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
-import { PeerError, act, slowly } from "/peer.js";
-import { Trouble, sized } from "/parts.js";
+import { ApiError, callAction, runSlowRequest } from "/api.js";
+import { ErrorNote } from "/components.js";
+import { formatSize } from "/format.js";
 
 const TEXT_BYTES_MAX = 256 << 10;
-const PICTURE_BYTES_MAX = 20 << 20; // a larger one is fetched only on request
-const CUT = { message: "The preview broke off.", hint: "Try again." };
+const PICTURE_BYTES_MAX = 20 << 20; // A larger image is loaded only on request.
+const INTERRUPTED = { message: "The preview was interrupted.", hint: "Try again." };
 
-const Sentence = ({ children }) => html`<div class="sentence quiet" role="status">${children}</div>`;
-const Waiting = () => html`<${Sentence}><span class="late">Fetching the preview…</span><//>`;
-const problemOf = (address) => act("page.preview_problem", { address }).catch((error) => error);
+const Placeholder = ({ children }) => html`<div class="sentence quiet" role="status">${children}</div>`;
 
-/** `shared` is GROUP/NAME@VERSION/PATH. `name` says in words what it is. */
+const Waiting = () => html`<${Placeholder}><span class="late">Fetching the preview…</span><//>`;
+
+/** Ask the daemon why a preview URL failed. Resolves to an error, or to null if it knows of none. */
+const fetchProblem = (address) => callAction("page.preview_problem", { address }).catch((error) => error);
+
+/**
+ * Requests a preview URL for `shared` (GROUP/NAME@VERSION[/PATH]), and shows the viewer for its media type.
+ */
 export function Preview({ shared, name }) {
-  const [made, setMade] = useState(null), [error, setError] = useState(null), [attempt, setAttempt] = useState(0);
-  const seconds = useRef(0), shown = useRef(""); // how far it has played, and the content and attempt that `made` is of
+  const [preview, setPreview] = useState(null);
+  const [error, setError] = useState(null);
+  const [attempt, setAttempt] = useState(0);
+  const seconds = useRef(0); // The playback position.
+  const shownKey = useRef(""); // The content hash and attempt that the current preview belongs to.
   useEffect(() => {
-    const stop = new AbortController(), { signal } = stop;
-    act("page.preview", { shared }, { signal }).then((preview) => {
-      const hash = preview.entry.file_hash, now = `${hash}/${attempt}`;
-      setError(null);
-      if (!shown.current.startsWith(hash)) seconds.current = 0;
-      if (shown.current !== now || error) setMade(preview); // a new version of other files does not interrupt a film
-      shown.current = now;
-    }, (refusal) => signal.aborted || setError(refusal));
-    return () => stop.abort();
+    const controller = new AbortController();
+    const { signal } = controller;
+    callAction("page.preview", { shared }, { signal }).then(
+      (result) => {
+        const hash = result.entry.file_hash;
+        const key = `${hash}/${attempt}`;
+        setError(null);
+        if (!shownKey.current.startsWith(hash)) {
+          seconds.current = 0;
+        }
+        // A new version in which this file is unchanged must not interrupt playback.
+        if (shownKey.current !== key || error) {
+          setPreview(result);
+        }
+        shownKey.current = key;
+      },
+      (failure) => signal.aborted || setError(failure),
+    );
+    return () => controller.abort();
   }, [shared, attempt]);
-  const again = () => {
+  const retry = () => {
     setError(null);
-    setMade(null);
+    setPreview(null);
     setAttempt(attempt + 1);
   };
-  const fail = (problem) => (problem.code === "preview-ended" && seconds.current > 0 ? again() : setError(problem));
-  const Kind = made && ({ image: Picture, audio: Player, video: Player }[made.kind] || Text);
-  return html`<div class="preview">${error ? html`<${Trouble} error=${error}><button onClick=${again}>Try again</button><//>`
-    : made ? html`<${Kind} key=${made.address} ...${made} name=${name} seconds=${seconds} onProblem=${fail}/>`
-    : html`<${Waiting}/>`}</div>`;
+  const fail = (problem) => {
+    // The URL expires during a long pause. Get a new one, and resume at the same position.
+    if (problem.code === "preview-ended" && seconds.current > 0) {
+      retry();
+    } else {
+      setError(problem);
+    }
+  };
+  let content = html`<${Waiting}/>`;
+  if (error) {
+    content = html`<${ErrorNote} error=${error}><button onClick=${retry}>Try again</button><//>`;
+  } else if (preview) {
+    const Viewer = { image: Picture, audio: Player, video: Player }[preview.kind] || Text;
+    content = html`<${Viewer} key=${preview.address} ...${preview} name=${name} seconds=${seconds} onProblem=${fail}/>`;
+  }
+  return html`<div class="preview">${content}</div>`;
 }
 
 function Picture({ address, entry, name, onProblem }) {
-  const [state, setState] = useState(entry.size_bytes > PICTURE_BYTES_MAX ? "large" : "coming");
+  const [state, setState] = useState(entry.size_bytes > PICTURE_BYTES_MAX ? "large" : "loading");
   const fail = async () => {
-    const problem = await problemOf(address);
-    problem ? onProblem(problem) : setState("unknown");
+    const problem = await fetchProblem(address);
+    if (problem) {
+      onProblem(problem);
+    } else {
+      setState("unsupported");
+    }
   };
-  if (state === "unknown") return html`<${Sentence}>This browser cannot show this picture.<//>`;
-  if (state === "large") {
-    return html`<${Sentence}>This picture has ${sized(entry.size_bytes)}.
-      <button onClick=${() => setState("coming")}>Show it</button><//>`;
+  if (state === "unsupported") {
+    return html`<${Placeholder}>This browser cannot display this image.<//>`;
   }
-  return html`${state === "coming" && html`<${Waiting}/>`}
-    <img src=${address} alt=${`Preview of ${name}`} hidden=${state === "coming"} onLoad=${() => setState("here")} onError=${fail}/>`;
+  if (state === "large") {
+    return html`<${Placeholder}>This image is ${formatSize(entry.size_bytes)}.
+      <button onClick=${() => setState("loading")}>Show it</button><//>`;
+  }
+  return html`${state === "loading" && html`<${Waiting}/>`}
+    <img src=${address} alt=${`Preview of ${name}`} hidden=${state === "loading"} onLoad=${() => setState("loaded")} onError=${fail}/>`;
 }
 
+/** An audio or video player. `seconds` is a ref with the playback position, which survives a retry. */
 function Player({ address, kind, name, seconds, onProblem }) {
-  const player = useRef(), [isUnknown, setUnknown] = useState(false);
+  const player = useRef();
+  const [isUnsupported, setUnsupported] = useState(false);
   useEffect(() => {
     const element = player.current;
-    // A browser tries again for long before it reports an error. The peer knows the reason at once.
+    // A browser retries for a long time before it reports an error, so ask the daemon while playback stalls.
     const timer = setInterval(async () => {
-      const problem = element.readyState < element.HAVE_FUTURE_DATA && !element.error && await problemOf(address);
-      if (problem && element.isConnected) onProblem(problem);
+      const problem =
+        element.readyState < element.HAVE_FUTURE_DATA && !element.error && (await fetchProblem(address));
+      if (problem && element.isConnected) {
+        onProblem(problem);
+      }
     }, 2000);
-    if (seconds.current) element.currentTime = seconds.current;
+    if (seconds.current) {
+      element.currentTime = seconds.current;
+    }
     return () => {
       clearInterval(timer);
-      element.removeAttribute("src"); // or it would go on fetching
+      element.removeAttribute("src"); // Otherwise the browser keeps fetching.
       element.load();
     };
   }, []);
   const fail = async ({ target }) => {
-    const isCut = target.error?.code === MediaError.MEDIA_ERR_NETWORK, problem = await problemOf(address);
-    problem || isCut ? onProblem(problem || CUT) : setUnknown(true);
+    const isNetworkError = target.error?.code === MediaError.MEDIA_ERR_NETWORK;
+    const problem = await fetchProblem(address);
+    if (problem || isNetworkError) {
+      onProblem(problem || INTERRUPTED);
+    } else {
+      setUnsupported(true);
+    }
   };
-  const note = ({ target }) => { if (target.readyState) seconds.current = target.currentTime; };
-  if (isUnknown) return html`<${Sentence}>This browser cannot play this file. Get it, and open it with another program.<//>`;
+  const savePosition = ({ target }) => {
+    if (target.readyState) {
+      seconds.current = target.currentTime;
+    }
+  };
+  if (isUnsupported) {
+    return html`<${Placeholder}>This browser cannot play this file. Download it to open it in another program.<//>`;
+  }
   return html`<${kind} ref=${player} src=${address} controls preload="metadata" aria-label=${`Preview of ${name}`}
-    onError=${fail} onTimeUpdate=${note} onSeeking=${note}/>`;
+    onError=${fail} onTimeUpdate=${savePosition} onSeeking=${savePosition}/>`;
 }
 
-/** Returns null if the bytes are no text. The last character may be cut in two. */
-function textOf(bytes) {
+/**
+ * Decode the start of a file as UTF-16 (with a byte order mark), UTF-8 or Windows-1252. Returns null for
+ * binary data. The last character may be truncated.
+ */
+function decodeText(bytes) {
   const decode = (encoding) => new TextDecoder(encoding, { fatal: true }).decode(bytes, { stream: true });
   let text;
   try {
@@ -90,27 +149,42 @@ function textOf(bytes) {
   } catch {
     text = decode("windows-1252");
   }
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: Control characters identify binary data.
   return /[\0-\x06\x0e-\x19]/.test(text) || text.startsWith("%PDF-") ? null : text;
 }
 
 async function firstBytes(address, signal) {
-  const answer = await fetch(address, { headers: { Range: `bytes=0-${TEXT_BYTES_MAX - 1}` }, signal });
-  if (!answer.ok) throw new PeerError((await answer.json()).error);
-  return new Uint8Array(await answer.arrayBuffer());
+  const response = await fetch(address, { headers: { Range: `bytes=0-${TEXT_BYTES_MAX - 1}` }, signal });
+  if (!response.ok) {
+    throw new ApiError((await response.json()).error);
+  }
+  return new Uint8Array(await response.arrayBuffer());
 }
 
 function Text({ address, entry, name, onProblem }) {
   const [text, setText] = useState(undefined);
   useEffect(() => {
-    const stop = new AbortController();
-    slowly(() => firstBytes(address, stop.signal)).then((bytes) => setText(textOf(bytes)), async (error) => {
-      if (!stop.signal.aborted) onProblem(error instanceof PeerError ? error : await problemOf(address) || CUT);
-    });
-    return () => stop.abort();
+    const controller = new AbortController();
+    runSlowRequest(() => firstBytes(address, controller.signal)).then(
+      (bytes) => setText(decodeText(bytes)),
+      async (error) => {
+        if (!controller.signal.aborted) {
+          onProblem(error instanceof ApiError ? error : (await fetchProblem(address)) || INTERRUPTED);
+        }
+      },
+    );
+    return () => controller.abort();
   }, []);
-  if (text === undefined) return html`<${Waiting}/>`;
-  if (!text) return html`<${Sentence}>${text === null ? "There is no preview for this kind of file." : "This file is empty."}<//>`;
+  if (text === undefined) {
+    return html`<${Waiting}/>`;
+  }
+  if (!text) {
+    return html`<${Placeholder}>${text === null ? "There is no preview for this kind of file." : "This file is empty."}<//>`;
+  }
   return html`<pre tabindex="0" role="region" aria-label=${`Preview of ${name}`}>${text}</pre>
-    ${entry.size_bytes > TEXT_BYTES_MAX && html`<p class="cut quiet">
-      These are the first ${sized(TEXT_BYTES_MAX)} of ${sized(entry.size_bytes)}.</p>`}`;
+    ${
+      entry.size_bytes > TEXT_BYTES_MAX &&
+      html`<p class="cut quiet">
+      Showing the first ${formatSize(TEXT_BYTES_MAX)} of ${formatSize(entry.size_bytes)}.</p>`
+    }`;
 }

@@ -1,125 +1,238 @@
-// The line of one file: what it says, and what its menu offers. It marks what needs attention, not what is normal.
+// One row of the file table: its status text, its cells and its context menu. The file browser and the
+// Transfers view both use it. A row shows a status only when something is in progress or needs attention.
 //
-// `local` is what this computer knows of a share: {row, copy, start, problem, failure}. See `localOf` in app.js.
+// `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure}.
 
 import { html } from "/preact.js";
-import { act } from "/peer.js";
-import { attempt } from "/jobs.js";
-import { makeGuestLink } from "/links.js";
-import { folderAddress, sharedOf } from "/place.js";
+import { callAction } from "/api.js";
+import { Icon, Menu, SafeName, iconOf, showPrompt, showToast } from "/components.js";
+import {
+  formatDate,
+  formatList,
+  formatRate,
+  formatSize,
+  formatTime,
+  formatTimeLeft,
+  pluralize,
+} from "/format.js";
+import { runSingleJob } from "/jobs.js";
+import { createPublicLink } from "/links.js";
+import { canWrite } from "/roles.js";
+import { folderRoute, shareRef } from "/routes.js";
 import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
-import { Icon, Menu, Name, ask, canWrite, counted, day, iconOf, named, say, sized, speed, time, timeLeft } from "/parts.js";
 
 const HERE = { isHere: true };
-const attention = (text, more) => ({ tone: "waiting", text, ...more });
+const attention = (text, fields) => ({ tone: "waiting", text, ...fields });
 
-/** Where a share is. Returns {tone, text, why, isHere, get, isActive, part}; `get` is the word on the button that gets it. */
-export function situation(file, { row, copy, start, problem, failure }) {
+/**
+ * Derive the display status of a share. All fields of the result are optional:
+ *
+ *   text, why   The status text and its tooltip.
+ *   tone        The CSS class of the text: "moving", "waiting" or "bad".
+ *   isHere      The share is on this device.
+ *   isActive    A download exists that can be cancelled.
+ *   part        The downloaded fraction, from 0 to 1.
+ *   get         The label of the download button, if there is one.
+ */
+export function shareStatus(file, { row, copy, start, problem, failure }) {
   const isOld = row && file && row.manifest_id !== file.manifest_id;
-  if (row && !row.manifest_id && row.is_source) return attention(`Not shared yet: ${row.reason}`);
-  if (row?.is_group_lost) return attention("You are not in this group any more");
-  if (row?.is_removed) return { text: "Removed from the group" };
+  if (row && !row.manifest_id && row.is_source) {
+    return attention(`Not shared yet: ${row.reason}`);
+  }
+  if (row?.is_group_lost) {
+    return attention("You are no longer in this group");
+  }
+  if (row?.is_removed) {
+    return { text: "Removed from the group" };
+  }
   if (!row || ["complete", "missing", "changed"].includes(row.state)) {
-    if (start?.reason) return attention(`Waiting: ${start.reason}`, { isActive: true });
-    if (start) return { tone: "moving", text: "Starting…", isActive: true };
-    if (problem?.consent) return attention("Waits for your answer", { get: isOld ? "Update" : "Get" });
-    if (problem && !problem.is_notice) return { tone: "bad", text: "Failed", get: "Get" };
+    if (start?.reason) {
+      return attention(`Waiting: ${start.reason}`, { isActive: true });
+    }
+    if (start) {
+      return { tone: "moving", text: "Starting…", isActive: true };
+    }
+    if (problem?.consent) {
+      return attention("Needs your confirmation", { get: isOld ? "Update" : "Download" });
+    }
+    if (problem && !problem.is_notice) {
+      return { tone: "bad", text: "Failed", get: "Download" };
+    }
     if (isOld && row.is_watched && row.has_new_version) {
-      return attention("Watching has stopped: update to go on", { why: "The group has another version.", get: "Update" });
+      return attention("File watcher paused: update to resume", {
+        why: "The group has another version.",
+        get: "Update",
+      });
     }
   }
-  if (!row) return file.seeders ? { get: "Get" } : attention("Nobody online has it", { get: "Get" });
-  const part = row.size_bytes ? row.done_bytes / row.size_bytes : 1, percent = `${Math.floor(part * 100)} %`;
+  if (!row) {
+    return file.seeders ? { get: "Download" } : attention("No seeders online", { get: "Download" });
+  }
+  const part = row.size_bytes ? row.done_bytes / row.size_bytes : 1;
+  const percent = `${Math.floor(part * 100)} %`;
   const rate = row.rate_bytes_per_second;
   switch (row.state) {
     case "complete":
-      if (failure) return { tone: "bad", text: `Here, but ${failure}`, isHere: true };
-      if (copy?.is_part && row.reason) return { text: "Some files are here", get: "Get" };
-      if (isOld) return attention("You have an older version", { get: "Update" });
+      if (failure) {
+        return { tone: "bad", text: `Downloaded, but ${failure}`, isHere: true };
+      }
+      if (copy?.is_part && row.reason) {
+        return { text: "Partly downloaded", get: "Download" };
+      }
+      if (isOld) {
+        return attention("You have an older version", { get: "Update" });
+      }
       return row.reason ? attention(row.reason, HERE) : HERE;
     case "downloading":
-      return { tone: "moving", part, isActive: true,
-        text: [percent, rate > 0 && speed(rate), timeLeft((row.size_bytes - row.done_bytes) / rate)].filter(Boolean).join(" · ") };
-    case "paused": return { part, isActive: true, text: `Paused at ${percent}` };
-    case "changed": return attention("Changed here", { why: row.reason, isHere: true, get: isOld && "Update" });
-    case "missing": return attention("Gone from this computer", { get: "Get" });
-    case "failed": return { tone: "bad", text: `Stopped: ${row.reason}`, isActive: true };
-    default: return attention(row.reason ? `Waiting at ${percent}: ${row.reason}` : `${percent} · ${row.state}`,
-      { part, isActive: row.state !== "hashing" });
+      return {
+        tone: "moving",
+        part,
+        isActive: true,
+        text: [
+          percent,
+          rate > 0 && formatRate(rate),
+          formatTimeLeft((row.size_bytes - row.done_bytes) / rate),
+        ]
+          .filter(Boolean)
+          .join(" · "),
+      };
+    case "paused":
+      return { part, isActive: true, text: `Paused at ${percent}` };
+    case "changed":
+      return attention("Modified locally", { why: row.reason, isHere: true, get: isOld && "Update" });
+    case "missing":
+      return attention("Missing from this device", { get: "Download" });
+    case "failed":
+      return { tone: "bad", text: `Stopped: ${row.reason}`, isActive: true };
+    default:
+      return attention(row.reason ? `Waiting at ${percent}: ${row.reason}` : `${percent} · ${row.state}`, {
+        part,
+        isActive: row.state !== "hashing",
+      });
   }
 }
 
+/** The display status of an entry inside a shared folder, by the `mark` that the daemon reports. */
 const MARKS = {
-  "": { get: "Get" },
+  "": { get: "Download" },
   here: HERE,
-  part: { get: "Get", text: "Some files are here" },
+  part: { get: "Download", text: "Partly downloaded" },
   old: attention("You have an older version", { get: "Update" }),
-  changed: attention("Changed here", HERE),
+  changed: attention("Modified locally", HERE),
 };
-export const situationOf = (item, local) => (item.entry ? MARKS[item.mark] : situation(item.file, local));
+export const itemStatus = (item, local) => (item.entry ? MARKS[item.mark] : shareStatus(item.file, local));
 
-// Patterns are those of .gitignore, from the shared folder on.
-export const escaped = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
-export const patternOf = (entry) => `/${escaped(entry.path)}${entry.kind === "folder" ? "/**" : ""}`;
-export const get = (file, only = []) => act("page.get", { shared: sharedOf(file), only });
-export const remove = (file) => act("client.rm", { shared: sharedOf(file) });
+/** Escape a name for a download pattern. Patterns use .gitignore syntax, relative to the shared folder. */
+export const escapePattern = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
 
-export function askToRemove(group, files) {
-  const isOne = files.length === 1, unkept = files.filter((file) => !file.copies?.kept).map((file) => file.name);
-  const undo = unkept.length ? html`<strong>No keeper holds ${isOne ? "it" : named(unkept)}, so there is no undo.</strong>`
-    : "A keeper holds it for 30 days, in which an admin can bring it back.";
-  return ask({
-    title: `Remove ${isOne ? files[0].name : counted(files.length, "item")} from ${group.name}?`, yes: "Remove", danger: true,
-    text: html`It leaves the list for everybody. Copies on people's computers stay. ${undo}`,
+export const patternOf = (entry) => `/${escapePattern(entry.path)}${entry.kind === "folder" ? "/**" : ""}`;
+
+/** Queue a download of the files that match `only`, or of the whole share if it is empty. */
+export const startDownload = (file, only = []) => callAction("page.get", { shared: shareRef(file), only });
+
+export const removeShare = (file) => callAction("client.rm", { shared: shareRef(file) });
+
+export function confirmRemoval(group, files) {
+  const isOne = files.length === 1;
+  const unreplicated = files.filter((file) => !file.copies?.kept).map((file) => file.name);
+  const undo = unreplicated.length
+    ? html`<strong>No replica has ${isOne ? "it" : formatList(unreplicated)}, so there is no undo.</strong>`
+    : "A replica retains it for 30 days, during which an admin can restore it.";
+  return showPrompt({
+    title: `Remove ${isOne ? files[0].name : pluralize(files.length, "item")} from ${group.name}?`,
+    yes: "Remove",
+    danger: true,
+    text: html`It is removed for everyone. Downloaded copies remain on members' devices. ${undo}`,
   });
 }
 
-const rename = (file) => ask({
-  title: `Rename ${file.name}`, yes: "Rename", field: { label: "New name", value: file.name },
-  work: (name) => name === file.name || act("client.mv", { shared: sharedOf(file), new_name: name }),
-});
+const rename = (file) =>
+  showPrompt({
+    title: `Rename ${file.name}`,
+    yes: "Rename",
+    field: { label: "New name", value: file.name },
+    work: (name) => name === file.name || callAction("client.mv", { shared: shareRef(file), new_name: name }),
+  });
 
+/** Stop seeding a share from this device. Ask for confirmation if this is the last copy. */
 async function unshare(row) {
-  const send = (force) => act("client.unshare", { shared: sharedOf(row), force });
-  await attempt("Unsharing", row, () => send(false).catch(async (refusal) => {
-    if (refusal.code !== "last-copy") throw refusal;
-    const text = `${refusal.message} Nobody else can get it afterwards.`;
-    if (await ask({ title: `Stop sharing ${row.name}?`, text, yes: "Stop sharing", danger: true })) await send(true);
-  }));
+  const send = (force) => callAction("client.unshare", { shared: shareRef(row), force });
+  await runSingleJob("Unsharing", row, () =>
+    send(false).catch(async (failure) => {
+      if (failure.code !== "last-copy") {
+        throw failure;
+      }
+      const text = `${failure.message} Nobody will be able to download it.`;
+      if (await showPrompt({ title: `Stop sharing ${row.name}?`, text, yes: "Stop sharing", danger: true })) {
+        await send(true);
+      }
+    }),
+  );
 }
 
-async function forget({ group }) {
-  const text = "Your complete files stay on this computer. Unfinished downloads are deleted.";
-  if (!await ask({ title: `Remove the rows of ${group}?`, text, yes: "Remove the rows" })) return;
-  await attempt("Removing", { name: group }, () => act("files.forget", { group }));
+/** Confirm and remove the transfers of a group that the user no longer belongs to. */
+async function clearTransfers({ group }) {
+  const text = "Completed files remain on this device. Unfinished downloads are deleted.";
+  if (!(await showPrompt({ title: `Clear the transfers of ${group}?`, text, yes: "Clear transfers" }))) {
+    return;
+  }
+  await runSingleJob("Removing", { name: group }, () => callAction("files.forget", { group }));
 }
 
-function menuOf({ item, local: { row }, now, group, onOpen, onGet }) {
-  if (row?.is_group_lost && !item.entry) return [{ text: `Remove the rows of ${row.group}`, onClick: () => forget(row) }];
-  const { file, entry } = item, share = file ?? row, isShare = !entry;
-  const download = (text, verb) => ({ text, onClick: () =>
-    attempt(text, share, () => act(`transfers.${verb}`, { shared: sharedOf(share) })) });
-  const isManaged = isShare && group && file?.may_manage, isStopped = ["paused", "failed"].includes(row?.state);
-  const isOnDisk = isShare ? now.isHere || row?.state === "complete" : item.mark;
+/** Return the entries of a row's menu. `Menu` skips the falsy ones. */
+function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
+  if (row?.is_group_lost && !item.entry) {
+    return [{ text: `Clear the transfers of ${row.group}`, onClick: () => clearTransfers(row) }];
+  }
+  const { file, entry } = item;
+  const share = file ?? row;
+  const isShare = !entry;
+  const transferItem = (text, action) => ({
+    text,
+    onClick: () =>
+      runSingleJob(text, share, () => callAction(`transfers.${action}`, { shared: shareRef(share) })),
+  });
+  const isManaged = isShare && group && file?.may_manage;
+  const isStopped = ["paused", "failed"].includes(row?.state);
+  const isOnDisk = isShare ? status.isHere || row?.state === "complete" : item.mark;
+  const mayLink = isShare && file && group?.public_links && canWrite(group);
+  const confirmAndRemove = async () => {
+    if (!(await confirmRemoval(group, [file]))) {
+      return;
+    }
+    if (await runSingleJob("Removing", file, removeShare)) {
+      showToast(`${file.name} was removed.`);
+    }
+  };
   return [
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
-    now.get && file && { text: now.get, onClick: onGet },
-    hasChanges(group, file, row) && (isShare || item.mark === "changed")
-      && { text: "Share my changes", onClick: () => shareChanges(group, file, row) },
-    now.isActive && row && isStopped && download(row.state === "failed" ? "Try again" : "Continue", "resume"),
-    now.isActive && row && !isStopped && row.state !== "complete" && download("Pause", "pause"),
-    now.isActive && download("Cancel the download", "cancel"),
-    isOnDisk && { text: "Show in folder", onClick: () =>
-      attempt("Showing", item, () => showInFolder(share.group, share.name, entry?.path ?? "")) },
+    status.get && file && { text: status.get, onClick: onGet },
+    hasChanges(group, file, row) &&
+      (isShare || item.mark === "changed") && {
+        text: "Share my changes",
+        onClick: () => shareChanges(group, file, row),
+      },
+    status.isActive &&
+      row &&
+      isStopped &&
+      transferItem(row.state === "failed" ? "Try again" : "Resume", "resume"),
+    status.isActive && row && !isStopped && row.state !== "complete" && transferItem("Pause", "pause"),
+    status.isActive && transferItem("Cancel download", "cancel"),
+    isOnDisk && {
+      text: "Show in folder",
+      onClick: () =>
+        runSingleJob("Showing", item, () => showInFolder(share.group, share.name, entry?.path ?? "")),
+    },
     onOpen && isShare && { text: "Versions and copies", onClick: () => onOpen(item) },
-    isShare && file && group?.public_links && canWrite(group) && now.isHere && row?.state !== "changed"
-      && { text: "Make a guest link", onClick: () => makeGuestLink(file) },
+    mayLink &&
+      status.isHere &&
+      row?.state !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
-    isShare && row && !now.isActive && { text: "Stop sharing from here", onClick: () => unshare(row) },
-    isManaged && { text: "Remove from the group", danger: true,
-      onClick: async () => await askToRemove(group, [file]) && await attempt("Removing", file, remove)
-        && say(`${file.name} was removed.`) },
+    isShare &&
+      row &&
+      !status.isActive && { text: "Stop sharing from this device", onClick: () => unshare(row) },
+    isManaged && { text: "Remove from the group", danger: true, onClick: confirmAndRemove },
   ];
 }
 
@@ -128,43 +241,75 @@ export const COLUMNS = [
   { name: "modified", text: "Modified", sorts: true },
   { name: "size", text: "Size", sorts: true },
   { name: "copies", text: "Copies", sorts: true },
-  { name: "here", text: "Here" },
+  { name: "here", text: "Local" },
   { name: "menu", text: "Actions", isUnseen: true },
 ];
 
-/** The cells of `COLUMNS`. In Transfers, `item.file` and `group` are missing if the group no longer lists the file. */
+/**
+ * The cells for `COLUMNS`. In Transfers, `item.file` and `group` are missing if the share is no longer
+ * listed.
+ */
 export function Cells({ item, local, group, onOpen }) {
-  const { file, entry } = item, now = situationOf(item, local);
-  const onGet = () => attempt("Getting", item, () => get(file, entry ? [patternOf(entry)] : []));
-  const open = file && group && onOpen, name = html`<${Icon} name=${iconOf(item)}/><${Name}>${item.name}<//>`;
-  const href = open && item.kind === "folder" && folderAddress(file.group, [file.name, ...(entry?.path.split("/") ?? [])]);
-  const sending = !entry && local.row?.upload_bytes_per_second > 0 && item.showsSending
-    && `Sending ${speed(local.row.upload_bytes_per_second)}`;
+  const { file, entry } = item;
+  const status = itemStatus(item, local);
+  const onGet = () =>
+    runSingleJob("Downloading", item, () => startDownload(file, entry ? [patternOf(entry)] : []));
+  const open = file && group && onOpen;
+  const name = html`<${Icon} name=${iconOf(item)}/><${SafeName}>${item.name}<//>`;
+  const href =
+    open && item.kind === "folder" && folderRoute(file.group, [file.name, ...(entry?.path.split("/") ?? [])]);
+  const uploading =
+    !entry &&
+    local.row?.upload_bytes_per_second > 0 &&
+    item.showsSending &&
+    `Uploading ${formatRate(local.row.upload_bytes_per_second)}`;
+  const nameElement = () => {
+    if (href) {
+      return html`<a class="name" href=${href} title=${item.name} draggable=${false}>${name}</a>`;
+    }
+    if (open) {
+      return html`<button class="name" title=${item.name} onClick=${() => open(item)}>${name}</button>`;
+    }
+    return html`<span class="name" tabindex="-1">${name}</span>`;
+  };
+  const localIndicator = () => {
+    if (status.get && file) {
+      return html`<button class="plain get" title=${status.get} aria-label=${`${status.get} ${item.name}`}
+        onClick=${onGet}><${Icon} name="down"/></button>`;
+    }
+    if (status.isHere) {
+      return html`<span class="is-here" role="img" title="On this device"
+        aria-label=${`${item.name} is on this device`}><${Icon} name="done"/></span>`;
+    }
+    if (status.part === undefined) {
+      return null;
+    }
+    return html`<progress value=${status.part} aria-label=${`Downloading ${item.name}`}></progress>`;
+  };
   return html`<td class="column-name"><div class="named">
-      ${href ? html`<a class="name" href=${href} title=${item.name} draggable=${false}>${name}</a>`
-        : open ? html`<button class="name" title=${item.name} onClick=${() => open(item)}>${name}</button>`
-        : html`<span class="name" tabindex="-1">${name}</span>`}
-      ${item.where.length > 0 && html`<span class="where quiet">in <${Name}>${item.where.join(" › ")}<//></span>`}
-      ${(now.text || sending) && html`<span class=${`state ${now.tone ?? ""}`} title=${now.why || now.text}>
-        ${now.text || sending}</span>`}</div></td>
-    <td class="column-modified" title=${item.modified && `${time(item.modified)}${entry ? "" : `, by ${file.shared_by}`}`}>
-      ${item.modified && day(item.modified)}</td>
-    <td class="column-size">${item.kind !== "link" && sized(item.size)}</td>
+      ${nameElement()}
+      ${item.where.length > 0 && html`<span class="where quiet">in <${SafeName}>${item.where.join(" › ")}<//></span>`}
+      ${
+        (status.text || uploading) &&
+        html`<span class=${`state ${status.tone ?? ""}`} title=${status.why || status.text}>
+        ${status.text || uploading}</span>`
+      }</div></td>
+    <td class="column-modified" title=${item.modified && `${formatTime(item.modified)}${entry ? "" : `, by ${file.shared_by}`}`}>
+      ${item.modified && formatDate(item.modified)}</td>
+    <td class="column-size">${item.kind !== "link" && formatSize(item.size)}</td>
     <td class="column-copies">${file?.copies && html`<${Copies} ...${file.copies} isMarked=${!entry}/>`}</td>
-    <td class="column-here">${now.get && file ? html`<button class="plain get" title=${now.get} aria-label=${`${now.get} ${item.name}`}
-        onClick=${onGet}><${Icon} name="down"/></button>`
-      : now.isHere ? html`<span class="is-here" role="img" title="On this computer" aria-label=${`${item.name} is on this computer`}>
-        <${Icon} name="done"/></span>`
-      : now.part !== undefined && html`<progress value=${now.part} aria-label=${`Getting ${item.name}`}></progress>`}</td>
+    <td class="column-here">${localIndicator()}</td>
     <td class="actions"><${Menu} label=${`Actions for ${item.name}`}
-      items=${menuOf({ item, local, now, group, onOpen: open, onGet })}/></td>`;
+      items=${menuOf({ item, local, status, group, onOpen: open, onGet })}/></td>`;
 }
 
-/** The files in a folder have the copies of the whole share, and only its line is marked. */
+/** The number of copies. Entries in a folder show the share's count, but only the share's row warns. */
 function Copies({ all, online, kept, wanted, at_risk, isMarked }) {
-  const lack = at_risk ? "Too few copies" : kept < wanted && "Too few keepers have it";
-  const title = `${counted(all, "computer has", "computers have")} it, ${online} online`;
-  if (!lack || !isMarked) return html`<span title=${title}>${all}</span>`;
-  return html`<span class="state waiting" title=${`${lack}: ${title}`}><${Icon} name="warning"/>
-    <span class="unseen">${lack}: </span>${all}</span>`;
+  const warning = at_risk ? "Too few copies" : kept < wanted && "Under-replicated";
+  const title = `${pluralize(all, "device has", "devices have")} it, ${online} online`;
+  if (!warning || !isMarked) {
+    return html`<span title=${title}>${all}</span>`;
+  }
+  return html`<span class="state waiting" title=${`${warning}: ${title}`}><${Icon} name="warning"/>
+    <span class="unseen">${warning}: </span>${all}</span>`;
 }

@@ -1,117 +1,194 @@
-// A table of any length. Only the rows in sight are in the document. Also which of its rows are chosen.
+// A virtualized table with row selection and keyboard navigation. Only the visible rows are in the DOM, so
+// it can show any number of rows.
 //
-// A source is {total, at(index), load(first, end)}. `at` returns an item with a `key`, or nothing while that is not loaded.
-// `load` returns the items of a range, when they have come.
+// Its data comes from a source {total, at(index), load(first, end)}. `at` returns an item with a `key`, or
+// undefined if that row is not loaded. `load` resolves to the items from `first` up to but excluding `end`.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "/preact.js";
-import { Icon, counted, say } from "/parts.js";
+import { Icon, showToast } from "/components.js";
+import { pluralize } from "/format.js";
 
-const ROW_PX = 36; // as in style.css
-const SPARE_ROWS = 8; // above and below those in sight
-const HEIGHT_PX_MAX = 8_000_000; // browsers cut off what is much higher; a longer list scrolls faster
-const LOAD_DELAY_MS = 40; // rows that only fly past are not loaded
-export const MARKED_MAX = 500; // rows of a folder that are chosen one by one, because each is a pattern for the peer
+const ROW_PX = 36; // Must match the row height in the stylesheet.
+const SPARE_ROWS = 8; // Rendered above and below the visible rows.
+const HEIGHT_PX_MAX = 8_000_000; // Browsers limit element heights, so longer lists are scaled.
+const LOAD_DELAY_MS = 40; // Rows that only scroll past are not loaded.
 
-export const sourceOf = (items) =>
-  ({ total: items.length, at: (index) => items[index], load: async (first, end) => items.slice(first, end) });
+/** The limit on individually selected rows in a folder. Each becomes a pattern in the download request. */
+export const MARKED_MAX = 500;
 
-/** The chosen rows: those in `marked`, or with `isAll` all except those. So choosing all of a folder loads nothing. */
-export function useChoice(source, markedMax) {
+export const arraySource = (items) => ({
+  total: items.length,
+  at: (index) => items[index],
+  load: async (first, end) => items.slice(first, end),
+});
+
+/**
+ * Track the selected rows. They are the rows in `marked`, or with `isAll` every row except those, so that
+ * selecting a whole folder loads nothing. `toggle(index, true)` extends from the last toggled row.
+ */
+export function useSelection(source, markedMax) {
   const nothing = { isAll: false, marked: new Map() };
-  const [{ isAll, marked }, setState] = useState(nothing), anchor = useRef(null);
+  const [{ isAll, marked }, setState] = useState(nothing);
+  const anchor = useRef(null);
   const has = (item) => isAll !== marked.has(item.key);
-  const refuse = () => say(`Choose at most ${counted(markedMax, "row")} one by one. The box above the list chooses all.`);
+  const warnAboutLimit = () =>
+    showToast(
+      `You can select at most ${pluralize(markedMax, "row")} individually. Use the header checkbox to select all.`,
+    );
   const toggle = async (index, isRange) => {
-    const other = isRange ? anchor.current ?? index : index, [first, end] = [Math.min(index, other), Math.max(index, other) + 1];
+    const anchorIndex = isRange ? (anchor.current ?? index) : index;
+    const [first, end] = [Math.min(index, anchorIndex), Math.max(index, anchorIndex) + 1];
     const isMarked = !marked.has(source.at(index).key);
-    if (end - first > markedMax) return refuse();
+    if (end - first > markedMax) {
+      return warnAboutLimit();
+    }
     anchor.current = index;
     const items = first + 1 === end ? [source.at(index)] : await source.load(first, end);
     setState((before) => {
       const after = new Map(before.marked);
-      items.forEach((item) => (isMarked ? after.set(item.key, item) : after.delete(item.key)));
-      if (after.size <= markedMax) return { ...before, marked: after };
-      refuse();
+      for (const item of items) {
+        if (isMarked) {
+          after.set(item.key, item);
+        } else {
+          after.delete(item.key);
+        }
+      }
+      if (after.size <= markedMax) {
+        return { ...before, marked: after };
+      }
+      warnAboutLimit();
       return before;
     });
   };
   const count = isAll ? Math.max(0, source.total - marked.size) : marked.size;
-  return { isAll, marked, count, has, toggle, clear: () => setState(nothing), chooseAll: () => setState({ ...nothing, isAll: true }) };
+  return {
+    isAll,
+    marked,
+    count,
+    has,
+    toggle,
+    clear: () => setState(nothing),
+    selectAll: () => setState({ ...nothing, isAll: true }),
+  };
 }
 
-/** `columns` are {name, text, sorts}; `order` is {sort, descending}. `cells(item)` returns the cells of a row after its checkbox,
- * and in them the element `.name` takes the focus. Without `choice` there are no checkboxes. */
-export function Table({ label, source, columns, order, onOrder, choice, cells, children }) {
-  const box = useRef(), wanted = useRef(null); // the row that gets the focus once it is there
+/**
+ * `columns` are {name, text, sorts, isUnseen}, and `order` is {sort, descending}. `cells(item)` renders a
+ * row's cells after the checkbox, and must include a focusable `.name` element. Without `selection` there
+ * are no checkboxes.
+ */
+export function Table({ label, source, columns, order, onOrder, selection, cells, children }) {
+  const scroller = useRef();
+  const pendingFocus = useRef(null); // The index of the row to focus once it is rendered.
   const [{ top, height }, setView] = useState({ top: 0, height: innerHeight });
-  const measure = () => box.current && setView({ top: box.current.scrollTop, height: box.current.clientHeight - ROW_PX });
+  const measure = () =>
+    scroller.current &&
+    setView({ top: scroller.current.scrollTop, height: scroller.current.clientHeight - ROW_PX });
   useEffect(() => {
     const observer = new ResizeObserver(measure);
-    observer.observe(box.current);
+    observer.observe(scroller.current);
     return () => observer.disconnect();
   }, []);
 
-  const fullPx = source.total * ROW_PX, shownPx = Math.min(fullPx, HEIGHT_PX_MAX);
+  const fullPx = source.total * ROW_PX;
+  const shownPx = Math.min(fullPx, HEIGHT_PX_MAX);
+  // `scale` converts a scroll offset to an offset in the full list. It is 1 unless the height is capped.
   const scale = fullPx > shownPx ? (fullPx - height) / (shownPx - height) : 1;
   const scrolled = Math.max(0, Math.min(top, shownPx - height));
-  const first = Math.max(0, Math.floor(scrolled * scale / ROW_PX) - SPARE_ROWS);
+  const first = Math.max(0, Math.floor((scrolled * scale) / ROW_PX) - SPARE_ROWS);
   const end = Math.min(source.total, Math.ceil((scrolled * scale + height) / ROW_PX) + SPARE_ROWS);
-  const abovePx = Math.max(0, first * ROW_PX - scrolled * (scale - 1)), belowPx = shownPx - abovePx - (end - first) * ROW_PX;
+  const abovePx = Math.max(0, first * ROW_PX - scrolled * (scale - 1));
+  const belowPx = shownPx - abovePx - (end - first) * ROW_PX;
   useEffect(() => {
     const timer = setTimeout(() => source.load(first, end), LOAD_DELAY_MS);
     return () => clearTimeout(timer);
   }, [source, first, end]);
   useLayoutEffect(() => {
-    const name = wanted.current !== null && box.current.querySelector(`[aria-rowindex="${wanted.current + 2}"] .name`);
-    if (!name) return;
+    // aria-rowindex is 1-based and counts the header row, so it is the item's index plus 2.
+    const name =
+      pendingFocus.current !== null &&
+      scroller.current.querySelector(`[aria-rowindex="${pendingFocus.current + 2}"] .name`);
+    if (!name) {
+      return;
+    }
     name.focus({ preventScroll: true });
-    wanted.current = null;
+    pendingFocus.current = null;
   });
 
   const goTo = (index) => {
-    wanted.current = Math.max(0, Math.min(index, source.total - 1));
-    const rowPx = wanted.current * ROW_PX;
-    box.current.scrollTop = Math.min(rowPx, Math.max(scrolled * scale, rowPx + ROW_PX - height)) / scale;
+    pendingFocus.current = Math.max(0, Math.min(index, source.total - 1));
+    const rowPx = pendingFocus.current * ROW_PX;
+    scroller.current.scrollTop = Math.min(rowPx, Math.max(scrolled * scale, rowPx + ROW_PX - height)) / scale;
     measure();
   };
-  const press = (event) => {
-    const row = event.target.closest("tbody tr"), index = wanted.current ?? (row ? row.getAttribute("aria-rowindex") - 2 : -1);
+  const handleKey = (event) => {
+    const row = event.target.closest("tbody tr");
+    const index = pendingFocus.current ?? (row ? row.getAttribute("aria-rowindex") - 2 : -1);
     const page = Math.floor(height / ROW_PX);
-    const next = { ArrowDown: index + 1, ArrowUp: index - 1, PageDown: index + page, PageUp: index - page, Home: 0,
-      End: Infinity }[event.key];
-    if (next !== undefined) goTo(next);
-    else if (choice && event.key === " " && event.target.matches(".name") && source.at(index)) choice.toggle(index, event.shiftKey);
-    else if (choice && event.key === "a" && (event.ctrlKey || event.metaKey)) choice.chooseAll();
-    else if (choice && event.key === "Escape") choice.clear();
-    else return;
+    const next = {
+      ArrowDown: index + 1,
+      ArrowUp: index - 1,
+      PageDown: index + page,
+      PageUp: index - page,
+      Home: 0,
+      End: Infinity,
+    }[event.key];
+    if (next !== undefined) {
+      goTo(next);
+    } else if (selection && event.key === " " && event.target.matches(".name") && source.at(index)) {
+      selection.toggle(index, event.shiftKey);
+    } else if (selection && event.key === "a" && (event.ctrlKey || event.metaKey)) {
+      selection.selectAll();
+    } else if (selection && event.key === "Escape") {
+      selection.clear();
+    } else {
+      return;
+    }
     event.preventDefault();
   };
 
-  const span = columns.length + (choice ? 1 : 0);
-  const gap = (key, px) => px > 0 && html`<tr key=${key} class="gap" aria-hidden="true" style=${{ height: `${px}px` }}></tr>`;
+  const span = columns.length + (selection ? 1 : 0);
+  const gap = (key, px) =>
+    px > 0 && html`<tr key=${key} class="gap" aria-hidden="true" style=${{ height: `${px}px` }}></tr>`;
   const row = (index) => {
-    const item = source.at(index), isChosen = Boolean(item && choice?.has(item));
-    if (!item) return html`<tr key=${index} aria-rowindex=${index + 2}><td class="quiet" colspan=${span}>
+    const item = source.at(index);
+    const isChosen = Boolean(item && selection?.has(item));
+    if (!item) {
+      return html`<tr key=${index} aria-rowindex=${index + 2}><td class="quiet" colspan=${span}>
       <span class="late">Loading…</span></td></tr>`;
+    }
     return html`<tr key=${item.key} aria-rowindex=${index + 2} class=${isChosen ? "chosen" : ""}>
-      ${choice && html`<td class="check"><input type="checkbox" aria-label=${`Choose ${item.name}`} checked=${isChosen}
-        onClick=${(event) => choice.toggle(index, event.shiftKey)}/></td>`}${cells(item)}</tr>`;
+      ${
+        selection &&
+        html`<td class="check"><input type="checkbox" aria-label=${`Select ${item.name}`} checked=${isChosen}
+        onClick=${(event) => selection.toggle(index, event.shiftKey)}/></td>`
+      }${cells(item)}</tr>`;
   };
   const rows = Array.from({ length: end - first }, (_, offset) => row(first + offset));
-  return html`<div class="scroller" ref=${box} onScroll=${measure} onKeyDown=${press}>
-    ${source.total > 0 && html`<table class="list files" aria-label=${label} aria-rowcount=${source.total + 1}>
-      <thead><tr aria-rowindex="1">${choice && html`<td class="check"><input type="checkbox" aria-label="Choose all"
-          checked=${choice.count === source.total} indeterminate=${choice.count > 0 && choice.count < source.total}
-          onClick=${choice.count ? choice.clear : choice.chooseAll}/></td>`}
+  return html`<div class="scroller" ref=${scroller} onScroll=${measure} onKeyDown=${handleKey}>
+    ${
+      source.total > 0 &&
+      html`<table class="list files" aria-label=${label} aria-rowcount=${source.total + 1}>
+      <thead><tr aria-rowindex="1">${
+        selection &&
+        html`<td class="check"><input type="checkbox" aria-label="Select all"
+          checked=${selection.count === source.total} indeterminate=${selection.count > 0 && selection.count < source.total}
+          onClick=${selection.count ? selection.clear : selection.selectAll}/></td>`
+      }
         ${columns.map((column) => html`<${Heading} ...${column} order=${order} onOrder=${onOrder}/>`)}</tr></thead>
-      <tbody>${[gap("/above", abovePx), ...rows, gap("/below", belowPx)]}</tbody></table>`}
+      <tbody>${[gap("/above", abovePx), ...rows, gap("/below", belowPx)]}</tbody></table>`
+    }
     ${children}</div>`;
 }
 
 function Heading({ name, text, sorts, isUnseen, order, onOrder }) {
-  if (!sorts || !order) return html`<th scope="col" class=${`column-${name}`}><span class=${isUnseen ? "unseen" : ""}>${text}</span></th>`;
-  const isSorted = order.sort === name, descending = isSorted ? !order.descending : name === "modified" || name === "size";
-  return html`<th scope="col" class=${`column-${name}`} aria-sort=${isSorted ? (order.descending ? "descending" : "ascending") : null}>
+  if (!sorts || !order) {
+    return html`<th scope="col" class=${`column-${name}`}><span class=${isUnseen ? "unseen" : ""}>${text}</span></th>`;
+  }
+  const isSorted = order.sort === name;
+  const descending = isSorted ? !order.descending : name === "modified" || name === "size";
+  const direction = order.descending ? "descending" : "ascending";
+  return html`<th scope="col" class=${`column-${name}`} aria-sort=${isSorted ? direction : null}>
     <button onClick=${() => onOrder({ sort: name, descending })}>${text}
       ${isSorted && html`<${Icon} name=${order.descending ? "down" : "up"}/>`}</button></th>`;
 }

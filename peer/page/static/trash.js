@@ -1,125 +1,217 @@
-// The files of a group on this computer: the trash, conflicts, and "Show in folder". local_files.py has their actions.
+// Views for recovering files: the Trash tab (this device's trash, and the shares that were removed from the
+// group), the conflict list of a synced folder, and the "Show in folder" action.
 
 import { html, useEffect, useState } from "/preact.js";
-import { act } from "/peer.js";
-import { useAnswer } from "/answers.js";
-import { sharedOf } from "/place.js";
-import { Copy, Dialog, Menu, Trouble, ask, counted, day, isAdmin, say, showDialog, sized, time, useAction, withCommands } from "/parts.js";
+import { callAction } from "/api.js";
+import {
+  CopyField,
+  Dialog,
+  ErrorNote,
+  Menu,
+  highlightCommands,
+  showDialog,
+  showPrompt,
+  showToast,
+  useAction,
+} from "/components.js";
+import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
+import { useQuery } from "/queries.js";
+import { isAdmin } from "/roles.js";
+import { shareRef } from "/routes.js";
 
 const REMOVED_MAX = 200;
 const CONFLICTS_SHOWN = 3;
-const REASONS = { replaced: "A new version came", dropped: "A new version lacks it", changed: "Changed here", shared: "Shared from here" };
-const reasonOf = ({ reason, path }) => (reason === "changed" && /\.conflict(\.[^./]*)?$/.test(path) ? "A conflict" : REASONS[reason]);
-const lastPart = (path) => path.split("/").pop();
+const REASONS = {
+  replaced: "Replaced by a new version",
+  dropped: "Deleted in a new version",
+  changed: "Modified locally",
+  shared: "Shared from this device",
+};
+const reasonOf = ({ reason, path }) =>
+  reason === "changed" && /\.conflict(\.[^./]*)?$/.test(path) ? "Conflict" : REASONS[reason];
+const baseName = (path) => path.split("/").pop();
 
-const tell = (title, content) => { showDialog((close) => html`<${Dialog} title=${title} onClose=${close}>${content}<//>`); };
+const showMessage = (title, content) => {
+  showDialog((close) => html`<${Dialog} title=${title} onClose=${close}>${content}<//>`);
+};
 
-const show = (action, what) => act(action, what).then(
-  ({ path, is_shown }) => (is_shown ? say(`The file manager shows ${path}`) : tell("Where it is", html`
-    <p>No file manager could be opened. This is the path on the computer of this peer:</p><${Copy} text=${path} label="Path"/>`)),
-  (error) => tell("Show in folder", html`<${Trouble} error=${error}/>`));
+/** Call an action that opens the file manager. If there is no file manager, display the path instead. */
+const reveal = (action, args) =>
+  callAction(action, args).then(
+    ({ path, is_shown }) =>
+      is_shown
+        ? showToast(`Showing ${path} in the file manager`)
+        : showMessage(
+            "File location",
+            html`<p>No file manager could be opened. This is the path on the device that runs the daemon:</p>
+              <${CopyField} text=${path} label="Path"/>`,
+          ),
+    (error) => showMessage("Show in folder", html`<${ErrorNote} error=${error}/>`),
+  );
 
-/** `group` and `name` are the names of a group and of a share. `path` is within the share. */
-export const showInFolder = (group, name, path) => show("page.show_in_folder", { group, name, path: path || "" });
+/** Reveal the local copy of the share `name` in `group`. `path` is relative to the share. */
+export const showInFolder = (group, name, path) =>
+  reveal("page.show_in_folder", { group, name, path: path || "" });
 
-export const Trash = ({ group }) => html`<${OwnTrash} group=${group.name}/><${Removed} group=${group}/>`;
+export const Trash = ({ group }) =>
+  html`<${LocalTrash} group=${group.name}/><${RemovedShares} group=${group}/>`;
 
-function OwnTrash({ group }) {
-  const [search, setSearch] = useState(""), [busy, error, run, forget] = useAction();
-  const { answer: found, error: problem } = useAnswer("page.trash", { group, search }, busy);
-  const restore = ({ id, path }) => run(async () => {
-    try {
-      say(`Restored: ${(await act("page.restore", { id })).path}`);
-    } catch (refusal) {
-      if (refusal.code !== "target-exists") throw refusal;
-      const text = `Something else is at ${path} now, and it stays. The file from the trash can go into a new folder.`;
-      if (!await ask({ title: "Its place is taken", text, yes: "Restore into a new folder" })) return;
-      const restored = await act("page.restore", { id, beside: true });
-      tell("Restored", html`<p>It is here now:</p><${Copy} text=${restored.stored_at} label="Path"/>`);
-    }
-  });
-  const inShare = (row) => row.path.slice(row.stored_at.lastIndexOf("/.trimaran/trash/") + 1);
-  return html`<section class="trash" aria-label="On this computer">
-    <div class="row"><div class="grow"><h2>On this computer</h2>
-        <p class="quiet">What new versions have replaced or dropped stays here for up to 30 days.</p></div>
-      ${(search || found?.total > 8) && html`<input type="search" aria-label="Search the trash" placeholder="Search" value=${search}
-        onInput=${(event) => setSearch(event.target.value)}/>`}</div>
-    ${problem && html`<${Trouble} error=${problem}/>`}${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
-    ${found?.total === 0 && html`<p>${search ? "Nothing in the trash has this name." : "The trash is empty."}</p>`}
-    ${found?.total > 0 && html`<table class="list"><${Head} why="Why"/><tbody>${found.rows.map((row) => html`<tr key=${row.id}>
-      <td title=${row.path}><bdi>${inShare(row)}</bdi></td><td class="wide-only quiet">${reasonOf(row)}</td>
-      <td class="wide-only quiet">${time(row.trashed_at)}</td><td class="number quiet">${sized(row.size_bytes)}</td>
-      <td class="number"><button class="small" disabled=${busy} aria-label=${`Restore ${inShare(row)}`}
+/** The files of the group in this device's trash. */
+function LocalTrash({ group }) {
+  const [search, setSearch] = useState("");
+  const [busy, error, run, clearError] = useAction();
+  const { data: found, error: loadError } = useQuery("page.trash", { group, search }, busy);
+  const restore = ({ id, path }) =>
+    run(async () => {
+      try {
+        showToast(`Restored: ${(await callAction("page.restore", { id })).path}`);
+      } catch (failure) {
+        if (failure.code !== "target-exists") {
+          throw failure;
+        }
+        const text = `${path} already exists and will not be overwritten. You can restore the file into a new folder.`;
+        const title = "The original path is in use";
+        if (!(await showPrompt({ title, text, yes: "Restore into a new folder" }))) {
+          return;
+        }
+        const restored = await callAction("page.restore", { id, beside: true });
+        showMessage(
+          "Restored",
+          html`<p>The file was restored to:</p><${CopyField} text=${restored.stored_at} label="Path"/>`,
+        );
+      }
+    });
+  const relativePath = (row) => row.path.slice(row.stored_at.lastIndexOf("/.trimaran/trash/") + 1);
+  return html`<section class="trash" aria-label="On this device">
+    <div class="row"><div class="grow"><h2>On this device</h2>
+        <p class="quiet">Files that new versions replaced or deleted are kept for up to 30 days.</p></div>
+      ${
+        (search || found?.total > 8) &&
+        html`<input type="search" aria-label="Search the trash" placeholder="Search" value=${search}
+        onInput=${(event) => setSearch(event.target.value)}/>`
+      }</div>
+    ${loadError && html`<${ErrorNote} error=${loadError}/>`}${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    ${found?.total === 0 && html`<p>${search ? "No matching files in the trash." : "The trash is empty."}</p>`}
+    ${
+      found?.total > 0 &&
+      html`<table class="list"><${Head} why="Reason"/><tbody>${found.rows.map(
+        (row) => html`<tr key=${row.id}>
+      <td title=${row.path}><bdi>${relativePath(row)}</bdi></td><td class="wide-only quiet">${reasonOf(row)}</td>
+      <td class="wide-only quiet">${formatTime(row.trashed_at)}</td><td class="number quiet">${formatSize(row.size_bytes)}</td>
+      <td class="number"><button class="small" disabled=${busy} aria-label=${`Restore ${relativePath(row)}`}
           onClick=${() => restore(row)}>Restore</button>
-        <${Menu} label=${`Actions for ${inShare(row)}`}
-          items=${[{ text: "Show in folder", onClick: () => show("page.show_trashed", { id: row.id }) }]}/></td></tr>`)}</tbody></table>`}
-    ${found?.total > found?.rows.length && html`<p class="quiet">
-      These are the newest of ${counted(found.total, "file")}. Search to find the others.</p>`}</section>`;
+        <${Menu} label=${`Actions for ${relativePath(row)}`}
+          items=${[{ text: "Show in folder", onClick: () => reveal("page.show_trashed", { id: row.id }) }]}/></td></tr>`,
+      )}</tbody></table>`
+    }
+    ${
+      found?.total > found?.rows.length &&
+      html`<p class="quiet">
+      Showing the newest of ${pluralize(found.total, "file")}. Search to find the others.</p>`
+    }</section>`;
 }
 
-const Head = ({ why }) => html`<thead><tr><th>Name</th><th class="why wide-only">${why}</th><th class="when wide-only">When</th>
+const Head = ({ why }) => {
+  return html`<thead><tr><th>Name</th><th class="why wide-only">${why}</th><th class="when wide-only">When</th>
   <th class="size number">Size</th><th class="restore"><span class="unseen">Actions</span></th></tr></thead>`;
+};
 
-function Removed({ group }) {
-  const [isAll, setAll] = useState(false), [busy, error, run, forget] = useAction();
-  const { answer: files, error: problem } = useAnswer("files.deleted", { group: group.name }, busy);
-  if (problem) return html`<p class="quiet">The files that were removed from ${group.name} cannot be listed: ${problem.message}</p>`;
-  if (!files?.length) return null;
-  const restore = ({ name, file_id }) => run(async () => {
-    await act("client.restore", { shared: sharedOf({ group: group.name, name }), file_id });
-    say(`${name} is in ${group.name} again.`);
-  });
+/** The shares that were removed from the group. An admin can restore those that a replica still has. */
+function RemovedShares({ group }) {
+  const [isAll, setAll] = useState(false);
+  const [busy, error, run, clearError] = useAction();
+  const { data: files, error: loadError } = useQuery("files.deleted", { group: group.name }, busy);
+  if (loadError) {
+    return html`<p class="quiet">The files that were removed from ${group.name} cannot be listed: ${loadError.message}</p>`;
+  }
+  if (!files?.length) {
+    return null;
+  }
+  const restore = ({ name, file_id }) =>
+    run(async () => {
+      await callAction("client.restore", { shared: shareRef({ group: group.name, name }), file_id });
+      showToast(`Restored ${name} to ${group.name}.`);
+    });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
+  const restoreControl = (file) => {
+    if (!file.keepers.length) {
+      return html`<span class="quiet">No replica</span>`;
+    }
+    if (!isAdmin(group)) {
+      return html`<span class="quiet">Until ${formatDate(file.kept_until)}</span>`;
+    }
+    return html`<button class="small" disabled=${busy} aria-label=${`Restore ${file.name} for the group`}
+      title=${`Retained until ${formatDate(file.kept_until)}`} onClick=${() => restore(file)}>Restore</button>`;
+  };
   return html`<section class="trash" aria-label="Removed from the group">
     <div><h2>Removed from ${group.name}</h2>
-      <p class="quiet">An admin can bring a file back with its versions, while a keeper holds it.</p></div>
-    ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
-    <table class="list"><${Head} why="By"/><tbody>${shown.map((file) => html`<tr key=${file.file_id}>
+      <p class="quiet">An admin can restore a file and its versions as long as a replica has it.</p></div>
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    <table class="list"><${Head} why="By"/><tbody>${shown.map(
+      (file) => html`<tr key=${file.file_id}>
       <td title=${file.name}><bdi>${file.name}</bdi></td><td class="wide-only quiet"><bdi>${file.removed_by}</bdi></td>
-      <td class="wide-only quiet">${time(file.removed_at)}</td><td class="number quiet">${sized(file.size_bytes)}</td>
-      <td class="number">${!file.keepers.length ? html`<span class="quiet">Not kept</span>`
-        : isAdmin(group) ? html`<button class="small" disabled=${busy} aria-label=${`Restore ${file.name} for the group`}
-            title=${`Kept until ${day(file.kept_until)}`} onClick=${() => restore(file)}>Restore</button>`
-        : html`<span class="quiet">Until ${day(file.kept_until)}</span>`}</td></tr>`)}</tbody></table>
+      <td class="wide-only quiet">${formatTime(file.removed_at)}</td><td class="number quiet">${formatSize(file.size_bytes)}</td>
+      <td class="number">${restoreControl(file)}</td></tr>`,
+    )}</tbody></table>
     ${shown.length < files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${files.length}</button></div>`}</section>`;
 }
 
-/** What stands still in a followed group; `followed` is its document. Shows nothing if all arrives. */
+/** The conflicts and blocked files of a synced folder, from its document `followed`. */
 export function Conflicts({ group, followed }) {
   const [isAll, setAll] = useState(false);
   const count = followed?.obstacle_count;
-  if (!count) return null;
+  if (!count) {
+    return null;
+  }
   const shown = followed.obstacles.slice(0, isAll ? count : CONFLICTS_SHOWN);
   return html`<section class="conflicts" aria-label="Conflicts">
-    <div class="row"><h2 class="grow">${counted(count, "file")} on this computer ${count === 1 ? "is" : "are"} not as in the group</h2>
-      ${count > CONFLICTS_SHOWN && html`<button class="small" aria-expanded=${isAll} onClick=${() => setAll(!isAll)}>
-        ${isAll ? "Show fewer" : "Show more"}</button>`}</div>
-    <ul>${shown.map((each) => html`<${Conflict} key=${`${each.path}/${each.remedy}`} group=${group.name} ...${each}/>`)}
-      ${isAll && count > shown.length && html`<li>and ${counted(count - shown.length, "other")}</li>`}</ul></section>`;
+    <div class="row"><h2 class="grow">${pluralize(count, "file")} on this device ${count === 1 ? "is" : "are"} out of sync</h2>
+      ${
+        count > CONFLICTS_SHOWN &&
+        html`<button class="small" aria-expanded=${isAll} onClick=${() => setAll(!isAll)}>
+        ${isAll ? "Show fewer" : "Show more"}</button>`
+      }</div>
+    <ul>${shown.map((obstacle) => html`<${Conflict} key=${`${obstacle.path}/${obstacle.remedy}`} group=${group.name} ...${obstacle}/>`)}
+      ${isAll && count > shown.length && html`<li>and ${pluralize(count - shown.length, "other")}</li>`}</ul></section>`;
 }
 
+/** One conflict. `remedy` selects its buttons: "choose" a side, "replace" the local file, or "resume". */
 function Conflict({ group, name, path, why, remedy, is_here }) {
-  const [busy, error, run, forget] = useAction(), [isDone, setDone] = useState(false), shared = sharedOf({ group, name });
-  useEffect(() => { // the row goes when the follower has looked again; if it stays, the buttons must work again
+  const [busy, error, run, clearError] = useAction();
+  const [isDone, setDone] = useState(false);
+  const shared = shareRef({ group, name });
+  // The row disappears after the next sync pass. If it does not, enable its buttons again.
+  useEffect(() => {
     const timer = isDone && setTimeout(() => setDone(false), 15_000);
     return () => clearTimeout(timer);
   }, [isDone]);
-  const end = async (action, what, words) => {
-    if (!await run(() => act(action, what))) return;
+  const resolve = async (action, args, message) => {
+    if (!(await run(() => callAction(action, args)))) {
+      return;
+    }
     setDone(true);
-    say(words);
+    showToast(message);
   };
-  const settle = (keep, words) => end("page.settle", { group, name, path, keep }, words);
-  const replace = () => run(() => act("page.get_instead", { shared })); // the download asks, and names the files
-  const button = (text, onClick) => html`<button class="small" disabled=${busy || isDone} aria-label=${`${text}: ${path}`}
+  const settle = (keep, message) => resolve("page.settle", { group, name, path, keep }, message);
+  // The download lists the affected files and asks for confirmation.
+  const replace = () => run(() => callAction("page.get_instead", { shared }));
+  const button = (text, onClick) => {
+    return html`<button class="small" disabled=${busy || isDone} aria-label=${`${text}: ${path}`}
     onClick=${onClick}>${text}</button>`;
+  };
   return html`<li class="row"><span class="grow"><strong><bdi>${path}</bdi></strong>: ${
-      remedy === "choose" ? "changed here and in the group. The one that loses goes to the trash." : withCommands(why)}</span>
-    <span class="buttons">${remedy === "choose" && html`
-      ${button("Keep mine", () => settle("mine", `Your ${lastPart(path)} stays. The group's is in the trash.`))}
-      ${button("Take the group's", () => settle("group", `Your ${lastPart(path)} is in the trash.`))}`}
-    ${remedy === "replace" && button("Take the group's", replace)}
-    ${remedy === "resume" && button("Continue", () => end("transfers.resume", { shared }, `Getting ${name}…`))}
+    remedy === "choose"
+      ? "modified both locally and in the group. The version that you discard goes to the trash."
+      : highlightCommands(why)
+  }</span>
+    <span class="buttons">${
+      remedy === "choose" &&
+      html`
+      ${button("Keep mine", () => settle("mine", `Kept your ${baseName(path)}. The group's version is in the trash.`))}
+      ${button("Use the group's", () => settle("group", `Your ${baseName(path)} is in the trash.`))}`
+    }
+    ${remedy === "replace" && button("Use the group's", replace)}
+    ${remedy === "resume" && button("Resume", () => resolve("transfers.resume", { shared }, `Downloading ${name}…`))}
     ${is_here && button("Show in folder", () => showInFolder(group, name, path.split("/").slice(1).join("/")))}</span>
-    ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</li>`;
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</li>`;
 }

@@ -1,116 +1,192 @@
-// The views beside the groups: all transfers, the trackers, the settings, and a new group.
+// The views that do not belong to a group: Transfers, Trackers, Settings, and New group.
 
 import { html, useState } from "/preact.js";
-import { act, hinting } from "/peer.js";
-import { Computers } from "/computers.js";
+import { callAction, withHints } from "/api.js";
+import { ErrorNote, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
+import { Devices } from "/devices.js";
+import { pluralize } from "/format.js";
 import { COLUMNS, Cells } from "/rows.js";
-import { Table, sourceOf } from "/table.js";
-import { Trouble, ask, counted, useAction } from "/parts.js";
+import { Table, arraySource } from "/table.js";
 
-const ORDER = ["downloading", "waiting", "verifying", "queued", "hashing", "failed", "paused", "changed", "missing", "complete"];
+/** The sort order of transfer states, with active transfers first. */
+const STATE_ORDER = [
+  "downloading",
+  "waiting",
+  "verifying",
+  "queued",
+  "hashing",
+  "failed",
+  "paused",
+  "changed",
+  "missing",
+  "complete",
+];
 
-export function Transfers({ rows, groups, fileOf, localOf, me }) {
-  const [openedKey, setOpenedKey] = useState(null);
-  const items = rows.map((row) => {
-    const file = fileOf(row), key = `${row.group}/${row.name}/${row.manifest_id}`;
-    return { key, name: row.name, kind: file?.kind ?? "file", size: row.size_bytes, modified: file?.shared_at ?? "", file, entry: null,
-      where: [row.group], row, showsSending: true };
-  }).sort((one, other) => one.row.is_removed - other.row.is_removed || ORDER.indexOf(one.row.state) - ORDER.indexOf(other.row.state)
-    || (other.row.upload_bytes_per_second > 0) - (one.row.upload_bytes_per_second > 0) || (one.key < other.key ? -1 : 1));
-  const opened = items.find((item) => item.key === openedKey && item.file);
-  const cells = (item) => html`<${Cells} item=${item} local=${localOf(item.row, item.row)} group=${groups.get(item.row.group)}
-    onOpen=${() => setOpenedKey(item.key)}/>`;
-  return html`<div class="title"><h1>Transfers</h1></div><div class="browser">
-    <${Table} label="Transfers" source=${sourceOf(items)} columns=${COLUMNS} cells=${cells}>
-      ${!items.length && html`<div class="empty"><h2>This computer has no files of a group yet</h2>
-        <p>Choose a group, and get or share a file.</p></div>`}<//></div>
-    ${opened && html`<${Details} group=${groups.get(opened.row.group)} file=${opened.file} entry=${null} row=${opened.row} me=${me}
-      onClose=${() => setOpenedKey(null)}/>`}`;
+/** Removed shares sort last. The others sort by state, with uploading shares first within a state. */
+function compareTransfers(a, b) {
+  const isUploading = (item) => item.row.upload_bytes_per_second > 0;
+  return (
+    a.row.is_removed - b.row.is_removed ||
+    STATE_ORDER.indexOf(a.row.state) - STATE_ORDER.indexOf(b.row.state) ||
+    isUploading(b) - isUploading(a) ||
+    (a.key < b.key ? -1 : 1)
+  );
 }
 
-function stateOfNode(node) {
-  if (!node.reachable) return "Does not answer";
+/** All transfers of this device. `fileOf(row)` returns a row's share, if the group still lists it. */
+export function Transfers({ rows, groups, fileOf, localOf, me }) {
+  const [openedKey, setOpenedKey] = useState(null);
+  const items = rows
+    .map((row) => {
+      const file = fileOf(row);
+      const key = `${row.group}/${row.name}/${row.manifest_id}`;
+      return {
+        key,
+        name: row.name,
+        kind: file?.kind ?? "file",
+        size: row.size_bytes,
+        modified: file?.shared_at ?? "",
+        file,
+        entry: null,
+        where: [row.group],
+        row,
+        showsSending: true,
+      };
+    })
+    .sort(compareTransfers);
+  const opened = items.find((item) => item.key === openedKey && item.file);
+  const cells = (item) => {
+    return html`<${Cells} item=${item} local=${localOf(item.row, item.row)} group=${groups.get(item.row.group)}
+    onOpen=${() => setOpenedKey(item.key)}/>`;
+  };
+  return html`<div class="title"><h1>Transfers</h1></div><div class="browser">
+    <${Table} label="Transfers" source=${arraySource(items)} columns=${COLUMNS} cells=${cells}>
+      ${
+        !items.length &&
+        html`<div class="empty"><h2>No transfers yet</h2>
+        <p>Open a group to download or share a file.</p></div>`
+      }<//></div>
+    ${
+      opened &&
+      html`<${Details} group=${groups.get(opened.row.group)} file=${opened.file} entry=${null} row=${opened.row} me=${me}
+      onClose=${() => setOpenedKey(null)}/>`
+    }`;
+}
+
+function nodeStatus(node) {
+  if (!node.reachable) {
+    return "Offline";
+  }
   const behind = node.committed - node.applied;
-  return `${node.role === "leader" ? "Works, and leads" : "Works"}${behind > 100 ? `, ${behind} changes behind` : ""}`;
+  const status = node.role === "leader" ? "Online (leader)" : "Online";
+  return behind > 100 ? `${status}, ${behind} entries behind` : status;
 }
 
 export function Trackers({ trackers }) {
-  const nodes = trackers?.nodes ?? [], reached = nodes.filter((node) => node.reachable).length;
-  const answers = reached < nodes.length ? `${reached} of ${counted(nodes.length, "tracker")} answer.`
-    : reached === 1 ? "The tracker answers." : `All ${reached} trackers answer.`;
+  const nodes = trackers?.nodes ?? [];
+  const reached = nodes.filter((node) => node.reachable).length;
+  const summary = `${reached} of ${pluralize(nodes.length, "tracker")} online.`;
   return html`<div class="title"><h1>Trackers</h1></div>
-    <p class="quiet">Trackers know who is in a group and who has which file. The files go directly from person to person.</p>
-    ${!trackers && html`<p class="quiet">Asking them…</p>`}
-    ${trackers?.error && html`<${Trouble} error=${trackers.error}/>`}
-    ${nodes.length > 0 && html`<section class="card">
-      <p>${answers} ${!trackers.quorum && "Changes have to wait until most of them answer. Downloads continue."}</p>
-      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>State</th></tr></thead>
-        <tbody>${nodes.map((node) => html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
-          <td class=${`state ${node.reachable ? "" : "bad"}`}>${stateOfNode(node)}</td></tr>`)}</tbody></table></section>`}`;
+    <p class="quiet">Trackers store group membership and file metadata.
+      ${" "}File content goes directly between devices.</p>
+    ${!trackers && html`<p class="quiet">Loading…</p>`}
+    ${trackers?.error && html`<${ErrorNote} error=${trackers.error}/>`}
+    ${
+      nodes.length > 0 &&
+      html`<section class="card">
+      <p>${summary} ${!trackers.quorum && "There is no quorum, so changes must wait until a majority is online. Downloads continue."}</p>
+      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th></tr></thead>
+        <tbody>${nodes.map((node) => {
+          return html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
+          <td class=${`state ${node.reachable ? "" : "bad"}`}>${nodeStatus(node)}</td></tr>`;
+        })}</tbody></table></section>`
+    }`;
 }
 
 const MEBIBYTE = 1 << 20;
 export function Settings({ limits, me, reachability }) {
-  const [busy, error, run, forget] = useAction(), [isSaved, setSaved] = useState(false);
-  const [typed, setTyped] = useState({}); // by field; without it, each render would put the saved limit back
-  const type = ({ target }) => { setTyped((before) => ({ ...before, [target.name]: target.value })); setSaved(false); };
+  const [busy, error, run, clearError] = useAction();
+  const [isSaved, setSaved] = useState(false);
+  // The edited text of each field. Without this state, every render would restore the saved limit.
+  const [typed, setTyped] = useState({});
+  const handleInput = ({ target }) => {
+    setTyped((before) => ({ ...before, [target.name]: target.value }));
+    setSaved(false);
+  };
   const save = async (event) => {
     event.preventDefault();
     const rate = (name) => Math.round(Number(event.target[name].value.replace(",", ".")) * MEBIBYTE);
     const change = { up_bytes_per_second: rate("up"), down_bytes_per_second: rate("down") };
-    setSaved(Boolean(await run(() => act("client.limits", change))));
+    setSaved(Boolean(await run(() => callAction("client.limits", change))));
   };
   const field = (name, label, bytes) => html`<label>${label}<span class="row">
     <input name=${name} pattern="[0-9]*[.,]?[0-9]+" title="A number, like 2.5" inputmode="decimal"
     value=${typed[name] ?? (bytes ? Number((bytes / MEBIBYTE).toFixed(3)) : "")} placeholder="no limit"
-      onInput=${type}/> MiB/s</span></label>`;
+      onInput=${handleInput}/> MiB/s</span></label>`;
   return html`<div class="title"><h1>Settings</h1></div>
-    <form class="card" onSubmit=${save}><h2>Speed limits of this computer</h2>
-      <div class="fields">${field("down", "Receive at most", limits.down_bytes_per_second)}
-        ${field("up", "Send at most", limits.up_bytes_per_second)}</div>
-      <div class="row"><button class="main" disabled=${busy}>Save</button>${isSaved
-        && html`<span class="state good" role="status">Saved</span>`}</div>
-      ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}</form>
-    <${Computers} me=${me}/>
+    <form class="card" onSubmit=${save}><h2>Bandwidth limits of this device</h2>
+      <div class="fields">${field("down", "Download limit", limits.down_bytes_per_second)}
+        ${field("up", "Upload limit", limits.up_bytes_per_second)}</div>
+      <div class="row"><button class="main" disabled=${busy}>Save</button>${
+        isSaved && html`<span class="state good" role="status">Saved</span>`
+      }</div>
+      ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</form>
+    <${Devices} me=${me}/>
     ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
     <section class="card"><h2>Account</h2>
-      <p>You are signed in as <strong>${me}</strong>. To choose a password, type in a terminal: <code>trimaran passwd</code></p></section>
+      <p>You are signed in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>
     <section class="card"><h2>Files</h2>
-      <p>What you get or drop on this page goes to the folder <code>Trimaran</code> in your home folder.</p></section>`;
+      <p>Files that you download or drop here go to the folder <code>Trimaran</code> in your home folder.</p></section>`;
 }
 
-/** A link to another cluster makes an account there, under the user's name if that is free. */
+/**
+ * Accept an invite. An invite to another cluster creates an account there, so ask again if `name` is taken.
+ */
 async function join(link, name) {
   try {
-    return await act("client.join", { link, name });
+    return await callAction("client.join", { link, name });
   } catch (error) {
-    const other = error.code === "conflict"
-      && await ask({ title: `${name} is taken there`, yes: "Join", field: { label: "Another name", value: `${name}2` } });
-    if (!other) throw error;
-    return join(link, other);
+    const otherName =
+      error.code === "conflict" &&
+      (await showPrompt({
+        title: `${name} is already taken on that cluster`,
+        yes: "Join",
+        field: { label: "Another name", value: `${name}2` },
+      }));
+    if (!otherName) {
+      throw error;
+    }
+    return join(link, otherName);
   }
 }
 
+/** Forms to create or join a group. `onDone(group, home)` gets `home` if the group is in another cluster. */
 export function NewGroup({ isFirst, me, onDone }) {
-  const [busy, error, run, forget] = useAction();
-  const send = (action, hints = {}) => async (event) => {
-    event.preventDefault();
-    const group = event.target.group.value.trim();
-    const isLink = /trimaran-\w+:/i.test(group);
-    const done = await run(() => isLink ? join(group, me) : act(action, { group }).catch(hinting(hints)));
-    if (done) onDone(isLink ? done.group ?? done.groups[0] : group, done.home);
-  };
+  const [busy, error, run, clearError] = useAction();
+  const submitHandler =
+    (action, hints = {}) =>
+    async (event) => {
+      event.preventDefault();
+      const group = event.target.group.value.trim();
+      const isLink = /trimaran-\w+:/i.test(group);
+      const result = await run(() =>
+        isLink ? join(group, me) : callAction(action, { group }).catch(withHints(hints)),
+      );
+      if (result) {
+        onDone(isLink ? (result.group ?? result.groups[0]) : group, result.home);
+      }
+    };
   return html`<div class="title"><h1>${isFirst ? "Welcome" : "New group"}</h1></div>
-    ${isFirst && html`<p>Files are shared in groups. You are in none yet.</p>`}
-    ${error && html`<${Trouble} error=${error} onClose=${forget}/>`}
-    <form class="card" onSubmit=${send("groups.create", { conflict: "Choose another name, or ask below to join that group." })}>
-      <h2>Make a group</h2><div class="row">
+    ${isFirst && html`<p>Files are shared in groups. You have not joined a group yet.</p>`}
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
+    <form class="card" onSubmit=${submitHandler("groups.create", { conflict: "Choose another name, or ask below to join that group." })}>
+      <h2>Create a group</h2><div class="row">
       <input name="group" required maxlength="64" placeholder="family" aria-label="Name of the new group"/>
-        <button class="main" disabled=${busy}>Make it</button></div></form>
-    <form class="card" onSubmit=${send("groups.join")}><h2>Join a group</h2><div class="row">
+        <button class="main" disabled=${busy}>Create</button></div></form>
+    <form class="card" onSubmit=${submitHandler("groups.join")}><h2>Join a group</h2><div class="row">
       <input name="group" required placeholder="trimaran-join:…" aria-label="Link, or name of the group to join"/>
         <button disabled=${busy}>Join</button></div>
-      <p class="quiet">Paste the link that you were sent. With only the name of a group, you ask to join it, and an admin lets you in.
+      <p class="quiet">Paste an invite link, or enter a group's name to send its admins a join request.
       </p></form>`;
 }

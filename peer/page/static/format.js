@@ -1,0 +1,55 @@
+// Formatting of sizes, rates, times and lists. Sizes and times match the output of the command line.
+
+/** Format a byte count with binary units, such as "1.5 MiB". */
+export function formatSize(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let unit = 0;
+  while (bytes >= 1024 && unit < units.length - 1) {
+    bytes /= 1024;
+    unit += 1;
+  }
+  return `${bytes.toFixed(unit === 0 ? 0 : 1)} ${units[unit]}`;
+}
+
+export const formatRate = (bytes) => `${formatSize(bytes)}/s`;
+
+/** Format a count with its noun, such as "1 file" or "1,200 files". */
+export const pluralize = (count, singular, plural = `${singular}s`) =>
+  `${count.toLocaleString("en")} ${count === 1 ? singular : plural}`;
+
+export function formatTimeLeft(seconds) {
+  if (!Number.isFinite(seconds)) {
+    return "";
+  }
+  if (seconds < 60) {
+    return "less than a minute left";
+  }
+  const minutes = Math.round(seconds / 60);
+  return minutes < 90
+    ? `${pluralize(minutes, "minute")} left`
+    : `${pluralize(Math.round(minutes / 60), "hour")} left`;
+}
+const MONTHS = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec".split(" ");
+
+/** Format an RFC 3339 timestamp, or milliseconds since the Unix epoch, as a local date. */
+export function formatDate(when) {
+  const date = new Date(when);
+  return `${date.getDate()} ${MONTHS[date.getMonth()]} ${date.getFullYear()}`;
+}
+
+export const formatTime = (when) => `${formatDate(when)}, ${new Date(when).toTimeString().slice(0, 5)}`;
+
+export const NAMES_SHOWN = 5;
+
+/** Join names as "a, b and c". Names beyond `NAMES_SHOWN` are only counted. */
+export function formatList(names, conjunction = "and") {
+  const all =
+    names.length > NAMES_SHOWN
+      ? [...names.slice(0, NAMES_SHOWN), `${names.length - NAMES_SHOWN} more`]
+      : names;
+  return all.length > 1 ? `${all.slice(0, -1).join(", ")} ${conjunction} ${all.at(-1)}` : all.join("");
+}
+
+/** Quote a command argument for a POSIX shell if necessary. */
+export const shellQuote = (word) =>
+  /^[\p{L}\p{N}_@%+=:,/.-]+$/u.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
