@@ -1,4 +1,4 @@
-"""Guest links, as programs and browsers of people outside the group see them."""
+"""Tests of public links over HTTP, from the point of view of a browser or download tool outside the group."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from trimaran.formatting import format_size, format_time
 from trimaran.reports import GuestLinkReport
 
 NAME = "schön & <b>gut<b> 100%.bin"
-HERE = GuestAddress(listen="127.0.0.1:0")
+LOOPBACK = GuestAddress(listen="127.0.0.1:0")
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
 
@@ -34,16 +34,16 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 
 @pytest.fixture
 async def ana(devices: Devices) -> Device:
-    """The owner of a group that allows guest links."""
-    ana = await devices.add("ana", guests=HERE)
+    """The owner of a group that allows public links."""
+    ana = await devices.add("ana", guests=LOOPBACK)
     await ana.configure_group(public_links=True)
     return ana
 
 
-async def shared(
+async def share_and_link(
     device: Device, folder: Path, size_bytes: int = 700_001, name: str = NAME
 ) -> tuple[bytes, GuestLinkReport]:
-    """A new file, and a link to it."""
+    """Share a new random file, and return its content and a public link to it."""
     content = os.urandom(size_bytes)
     (folder / name).write_bytes(content)
     await device.share(folder / name, "boats")
@@ -51,89 +51,89 @@ async def shared(
 
 
 async def status(http: aiohttp.ClientSession, url: str) -> int:
-    async with http.get(url) as answer:
-        return answer.status
+    async with http.get(url) as response:
+        return response.status
 
 
-async def test_a_program_gets_the_file_and_any_range_of_it(
-    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
-) -> None:
-    content, link = await shared(ana, tmp_path)
-    async with http.get(link.url) as answer:
-        assert await answer.read() == content
-        assert answer.headers["Accept-Ranges"] == "bytes"
-        tag = answer.headers["ETag"]
-    for asked, first, end in [
+async def test_full_and_range_downloads(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
+    content, link = await share_and_link(ana, tmp_path)
+    async with http.get(link.url) as response:
+        assert await response.read() == content
+        assert response.headers["Accept-Ranges"] == "bytes"
+        etag = response.headers["ETag"]
+    for byte_range, first, end in [
         ("bytes=0-0", 0, 1),
         ("bytes=600000-", 600_000, 700_001),
         ("bytes=300000-99999999", 300_000, 700_001),
         ("bytes=-5", 699_996, 700_001),
     ]:
-        async with http.get(link.url, headers={"Range": asked, "If-Range": tag}) as answer:
-            assert answer.status == 206
-            assert await answer.read() == content[first:end]
-            assert answer.headers["Content-Range"] == f"bytes {first}-{end - 1}/700001"
-    async with http.get(link.url, headers={"Range": "bytes=700001-"}) as answer:
-        assert (answer.status, answer.headers["Content-Range"]) == (416, "bytes */700001")
+        async with http.get(link.url, headers={"Range": byte_range, "If-Range": etag}) as response:
+            assert response.status == 206
+            assert await response.read() == content[first:end]
+            assert response.headers["Content-Range"] == f"bytes {first}-{end - 1}/700001"
+    async with http.get(link.url, headers={"Range": "bytes=700001-"}) as response:
+        assert (response.status, response.headers["Content-Range"]) == (416, "bytes */700001")
     for whole in ({"Range": "bytes=0-1,4-5"}, {"Range": "bytes=0-1", "If-Range": '"other"'}):
-        async with http.get(link.url, headers=whole) as answer:
-            assert (answer.status, await answer.read()) == (200, content)
-    async with http.head(link.url) as answer:
-        assert (answer.status, answer.headers["Content-Length"]) == (200, "700001")
+        async with http.get(link.url, headers=whole) as response:
+            assert (response.status, await response.read()) == (200, content)
+    async with http.head(link.url) as response:
+        assert (response.status, response.headers["Content-Length"]) == (200, "700001")
     [listed] = await ana.links.list()
     assert listed.fetched_bytes > 2_000_000
 
 
-async def test_a_person_sees_a_page_that_runs_nothing(
+async def test_a_browser_gets_an_escaped_landing_page(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    content, link = await shared(ana, tmp_path)
-    async with http.get(link.url, headers=BROWSER) as answer:
-        page = await answer.text()
-        assert answer.headers["Content-Security-Policy"].startswith("default-src 'none'")
+    content, link = await share_and_link(ana, tmp_path)
+    async with http.get(link.url, headers=BROWSER) as response:
+        page = await response.text()
+        assert response.headers["Content-Security-Policy"].startswith("default-src 'none'")
     assert "<b>gut" not in page
     assert "schön &amp; &lt;b&gt;gut&lt;b&gt; 100%.bin" in page
     assert f"{format_size(len(content))}, from <bdi>ana</bdi>" in page
     assert f"works until {format_time(link.expires_at)}" in page
     button = page.partition('class="get" href="')[2].partition('"')[0]
-    async with http.get(str(link.url).partition("/s/")[0] + button, headers=BROWSER) as answer:
-        assert await answer.read() == content
-        assert unquote(answer.headers["Content-Disposition"].partition("filename*=UTF-8''")[2]) == NAME
+    async with http.get(str(link.url).partition("/s/")[0] + button, headers=BROWSER) as response:
+        assert await response.read() == content
+        assert unquote(response.headers["Content-Disposition"].partition("filename*=UTF-8''")[2]) == NAME
 
 
-async def test_a_folder_has_pages_and_files(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
+async def test_a_folder_link_serves_indexes_and_files(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
     folder = tmp_path / "boat"
     (folder / "in ü").mkdir(parents=True)
     (folder / "in ü" / "50% off").write_bytes(b"sail")
     (folder / "empty").touch()
     await ana.share(folder, "boats")
     link = await ana.links.create("boats/boat", valid_seconds=3600)
-    async with http.get(link.url) as answer:
-        assert "in%20%C3%BC/" in await answer.text()
-    async with http.get(f"{link.url}in%20%C3%BC/") as answer:
-        assert "in%20%C3%BC/50%25%20off" in await answer.text()
+    async with http.get(link.url) as response:
+        assert "in%20%C3%BC/" in await response.text()
+    async with http.get(f"{link.url}in%20%C3%BC/") as response:
+        assert "in%20%C3%BC/50%25%20off" in await response.text()
     from yarl import URL
 
-    async with http.get(URL(f"{link.url}in%20%C3%BC/50%25%20off", encoded=True)) as answer:
-        assert await answer.read() == b"sail"
-    async with http.get(f"{link.url}empty") as answer:
-        assert (answer.status, await answer.read()) == (200, b"")
+    async with http.get(URL(f"{link.url}in%20%C3%BC/50%25%20off", encoded=True)) as response:
+        assert await response.read() == b"sail"
+    async with http.get(f"{link.url}empty") as response:
+        assert (response.status, await response.read()) == (200, b"")
     for missing in ("none", "in%20%C3%BC/none", "../../x", "%ff"):
         assert await status(http, URL(link.url + missing, encoded=True)) == 404
 
 
-async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
+async def test_revoking_a_link_aborts_its_transfers(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    _, link = await shared(ana, tmp_path, 30_000_000)
-    _, other = await shared(ana, tmp_path, 1000, "other")
+    _, link = await share_and_link(ana, tmp_path, 30_000_000)
+    _, other = await share_and_link(ana, tmp_path, 1000, "other")
     assert await status(http, other.url) == 200
-    async with http.get(link.url) as answer:
-        await answer.content.readexactly(1000)
+    async with http.get(link.url) as response:
+        await response.content.readexactly(1000)
         await ana.links.revoke(link.url)
         with pytest.raises(aiohttp.ClientError):
             async with asyncio.timeout(30):
-                await answer.read()
+                await response.read()
     assert await status(http, link.url) == 404
     assert await status(http, other.url) == 200
     with pytest.raises(TrimaranError) as missing:
@@ -141,14 +141,14 @@ async def test_an_ended_link_cuts_its_transfers_and_counts_no_more(
     assert missing.value.exit_code is Exit.NOT_FOUND
 
 
-async def test_a_link_needs_the_owners_permission_and_ends_with_its_time(
+async def test_a_link_needs_the_owners_permission_and_expires(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    await shared(ana, tmp_path, 1000)
+    await share_and_link(ana, tmp_path, 1000)
     await ana.configure_group(public_links=False)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ana.links.create(f"boats/{NAME}", valid_seconds=60)
-    assert refused.value.code == "guest-links-off"
+    assert rejected.value.code == "guest-links-off"
     await ana.configure_group(public_links=True)
     long, short = [await ana.links.create(f"boats/{NAME}", valid_seconds=seconds) for seconds in (3600, 1)]
     await until_gone(http, short)
@@ -167,7 +167,7 @@ async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None
 async def test_links_have_the_same_url_after_a_restart(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    content, link = await shared(ana, tmp_path)
+    content, link = await share_and_link(ana, tmp_path)
     await ana.stop()
     await ana.start(guests=GuestAddress())  # The home remembers the port.
     [listed] = await ana.links.list()
@@ -175,48 +175,46 @@ async def test_links_have_the_same_url_after_a_restart(
     async with asyncio.timeout(10):
         while True:
             try:
-                async with http.get(link.url) as answer:
-                    if answer.status == 200:
-                        assert await answer.read() == content
+                async with http.get(link.url) as response:
+                    if response.status == 200:
+                        assert await response.read() == content
                         break
             except aiohttp.ClientError:
                 pass
             await asyncio.sleep(0.05)
 
 
-async def test_a_guest_gets_no_damaged_bytes(
-    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
-) -> None:
-    _, link = await shared(ana, tmp_path)
+async def test_corrupt_data_is_never_served(ana: Device, http: aiohttp.ClientSession, tmp_path: Path) -> None:
+    _, link = await share_and_link(ana, tmp_path)
     corrupt(tmp_path / NAME)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ana.links.create(f"boats/{NAME}", valid_seconds=60, torrent=tmp_path / "torrent")
-    assert refused.value.exit_code is Exit.INTEGRITY
+    assert rejected.value.exit_code is Exit.INTEGRITY
     assert await status(http, link.url) == 503
 
 
-async def test_conditions_are_obeyed_and_no_answer_names_a_version(
+async def test_conditional_requests_and_the_server_header(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    _, link = await shared(ana, tmp_path, 1000)
-    async with http.head(link.url) as answer:
-        tag = answer.headers["ETag"]
+    _, link = await share_and_link(ana, tmp_path, 1000)
+    async with http.head(link.url) as response:
+        etag = response.headers["ETag"]
     for headers, expected in [
-        ({"If-None-Match": f'"other", W/{tag}'}, 304),
+        ({"If-None-Match": f'"other", W/{etag}'}, 304),
         ({"If-None-Match": "*", "Range": "bytes=0-0"}, 304),
         ({"If-None-Match": '"other"'}, 200),
-        ({"If-Match": f'"other", {tag}'}, 200),
-        ({"If-Match": f"W/{tag}"}, 412),
-        ({"If-Match": '"other"', "If-None-Match": tag}, 412),
+        ({"If-Match": f'"other", {etag}'}, 200),
+        ({"If-Match": f"W/{etag}"}, 412),
+        ({"If-Match": '"other"', "If-None-Match": etag}, 412),
         (BROWSER, 200),
         ({"Too-Long": "x" * 9000}, 400),
     ]:
-        async with http.get(link.url, headers=headers) as answer:
-            assert (answer.status, answer.headers["Server"]) == (expected, "Trimaran"), headers
+        async with http.get(link.url, headers=headers) as response:
+            assert (response.status, response.headers["Server"]) == (expected, "Trimaran"), headers
 
 
 async def test_a_new_version_keeps_the_grant(devices: Devices, ana: Device, tmp_path: Path) -> None:
-    await shared(ana, tmp_path, 1000)
+    await share_and_link(ana, tmp_path, 1000)
     trackers = (await raw_member(devices, "ana")).trackers
     before = (await trackers.show_file("boats", NAME)).guest_grant
     (tmp_path / "newer").write_text("text")
@@ -237,7 +235,7 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
     link = await ana.links.create("boats/boat", valid_seconds=3600)
     (folder / "sail").write_bytes(os.urandom(len(sail)))
     (folder / "mast").rename(folder / "moved")
-    (folder / "later").write_bytes(b"not for the guest")
+    (folder / "later").write_bytes(b"added after the link")
     await ana.share(folder, "boats", replace=True)
     for is_restarted in (False, True):
         if is_restarted:
@@ -251,11 +249,11 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
 
             await until(is_served)
         for name, content in (("hull", hull), ("mast", b"mast")):
-            async with http.get(link.url + name) as answer:
-                assert (answer.status, await answer.read()) == (200, content)
+            async with http.get(link.url + name) as response:
+                assert (response.status, await response.read()) == (200, content)
         assert [await status(http, link.url + name) for name in ("sail", "later", "moved")] == [503, 404, 404]
-        async with http.get(link.url) as answer:
-            page = await answer.text()
+        async with http.get(link.url) as response:
+            page = await response.text()
         assert ("hull" in page, "/later" in page, "/moved" in page) == (True, False, False)
 
 
@@ -270,7 +268,7 @@ async def test_a_link_to_a_downloaded_file_keeps_its_version_until_that_leaves_t
     source.write_bytes(os.urandom(100_000))
     await ben.share(source, "boats", replace=True)
     await ana.get("boats/plan", tmp_path / "got", replace=True)
-    async with http.get(link.url) as answer:  # from the trash
-        assert await answer.read() == first
+    async with http.get(link.url) as response:  # The old version is served from the trash.
+        assert await response.read() == first
     await ben.rm("boats/plan@1")
     await until_gone(http, link)

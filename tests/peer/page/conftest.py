@@ -1,4 +1,4 @@
-"""A browser, and a home folder for the files that the page saves."""
+"""Fixtures for the web UI's tests: a Chromium browser, a private port and a temporary home directory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from testkit.ports import free_ports
 
 @pytest.fixture(autouse=True)
 def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tests that run at the same time would take a usual port while a peer restarts."""
+    """Give each test its own port, so that a parallel test cannot take it while a daemon restarts."""
     monkeypatch.setattr("peer.page.server.PORT_FIRST", free_ports(1)[0])
     monkeypatch.setattr("peer.page.server.PORTS", 1)
 
@@ -37,7 +37,7 @@ async def browser() -> AsyncIterator[Browser]:
 
 @pytest.fixture(autouse=True)
 def home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The page puts files into the user's home folder."""
+    """Redirect the home directory, because the web UI saves files there."""
     folder = tmp_path / "user"
     folder.mkdir()
     monkeypatch.setenv("HOME", str(folder))

@@ -1,4 +1,4 @@
-"""Previews, versions, the trash and conflicts in a real browser."""
+"""Browser tests of previews, the version history, the trash and sync conflicts."""
 
 from __future__ import annotations
 
@@ -71,21 +71,21 @@ HOSTILE = {
 LOAD_AS_CODE = """async (address) => {
     const link = Object.assign(document.createElement("link"), { rel: "stylesheet", href: address });
     const style = new Promise((resolve, reject) => { link.onload = resolve; link.onerror = reject; document.head.append(link); });
-    return (await Promise.allSettled([import(address), style])).map((each) => each.status);
+    return (await Promise.allSettled([import(address), style])).map((result) => result.status);
 }"""
 
 
-async def drawn(page: Any, colour: str, kind: str) -> bytes:
+async def draw_image(page: Any, colour: str, kind: str) -> bytes:
     return base64.b64decode(await page.evaluate(DRAW, [colour, f"image/{kind}"]))
 
 
-async def read_nothing(*_: object) -> AsyncGenerator[bytes]:
+async def failing_read(*_: object) -> AsyncGenerator[bytes]:
     yield b""
     raise UnfinishedError("Nobody has these bytes.", code="no-peers")
 
 
-async def look_at(page: Any, name: str) -> Any:
-    """Close the open file, and open another one."""
+async def open_details(page: Any, name: str) -> Any:
+    """Close any open dialog, and open the details of a file."""
     await close(page)
     await page.get_by_role("button", name=name, exact=True).click()
     return page.get_by_role("dialog", name=name)
@@ -97,55 +97,55 @@ async def close(page: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_files_are_looked_at_without_a_download(
+async def test_previews_need_no_download_and_cannot_run_scripts(
     devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
     page = await browser.open(await ben.ui())
-    red, blue = [video.key_frame(await drawn(page, colour, "webp")) for colour in ("red", "blue")]
-    film = video.webm([red] * 250 + [blue] * 350, 100_000)
+    red, blue = [video.key_frame(await draw_image(page, colour, "webp")) for colour in ("red", "blue")]
+    video_bytes = video.webm([red] * 250 + [blue] * 350, 100_000)
     contents = {name: text.encode() for name, text in HOSTILE.items()} | {
-        "harbour.png": await drawn(page, "teal", "png"),
+        "harbour.png": await draw_image(page, "teal", "png"),
         "log.txt": "".join(f"Zeile {number}: größer\n" for number in range(20_000)).encode(),
         "model.bin": bytes(range(256)),
-        "regatta.webm": film,
+        "regatta.webm": video_bytes,
     }
     for name, content in contents.items():
         (tmp_path / name).write_bytes(content)
         await ana.share(tmp_path / name, "boats")
 
-    shown = await look_at(page, "regatta.webm")
-    assert await shown.locator("video").evaluate(SEEK, 300) == 300, "and its picture is blue"
+    shown = await open_details(page, "regatta.webm")
+    assert await shown.locator("video").evaluate(SEEK, 300) == 300, "seeking reaches a blue frame"
     [sent_bytes] = [row.uploaded_bytes for row in await ana.transfers.list() if row.name == "regatta.webm"]
-    assert 0 < sent_bytes < len(film) / 5
+    assert 0 < sent_bytes < len(video_bytes) / 5
     with monkeypatch.context() as patch:
-        patch.setattr("peer.verbs.reading.read_range", read_nothing)
+        patch.setattr("peer.verbs.reading.read_range", failing_read)
         await shown.locator("video").evaluate("(video) => { video.currentTime = 500 }")
         await shown.get_by_text("Nobody has these bytes.").wait_for()
     await shown.get_by_role("button", name="Try again").click()
     await page.wait_for_function("() => document.querySelector('video')?.readyState > 1")
     assert await shown.locator("video").evaluate("(video) => video.currentTime") == 500
     await assert_accessible(page)
-    shown = await look_at(page, "harbour.png")
+    shown = await open_details(page, "harbour.png")
     assert await shown.get_by_alt_text("Preview of harbour.png").evaluate(
         "(picture) => picture.decode().then(() => picture.naturalWidth)"
     )
-    await shown.get_by_text("On 1 computer").wait_for()
-    shown = await look_at(page, "log.txt")
+    await shown.get_by_text("On 1 device").wait_for()
+    shown = await open_details(page, "log.txt")
     await shown.get_by_text("Zeile 7: größer").wait_for()
-    await shown.get_by_text("These are the first 256.0 KiB").wait_for()
-    await (await look_at(page, "model.bin")).get_by_text("no preview for this kind").wait_for()
+    await shown.get_by_text("Showing the first 256.0 KiB").wait_for()
+    await (await open_details(page, "model.bin")).get_by_text("no preview for this kind").wait_for()
 
     for name, selector in {
         "page.html": "pre:has-text('<script>')",
         "drawing.svg": ".preview img",
-        "page.png": "text=cannot show this picture",
+        "page.png": "text=cannot display this image",
         "script.js": "pre",
         "script.mp4": "text=cannot play this file",
     }.items():
         await close(page)
         async with page.expect_response("**/page.preview") as granted:
-            shown = await look_at(page, name)
+            shown = await open_details(page, name)
         address = (await (await granted.value).json())["result"]["address"]
         await shown.locator(selector).wait_for()
         assert await page.evaluate(LOAD_AS_CODE, address) == ["rejected", "rejected"]
@@ -161,23 +161,23 @@ async def test_files_are_looked_at_without_a_download(
     assert await page.evaluate("localStorage.getItem('ran')") is None
     assert await ben.transfers.list() == []
     assert not (home_folder / "Trimaran").exists()
-    browser.faults = [each for each in browser.faults if not each.startswith("Refused to apply style")]
+    browser.faults = [fault for fault in browser.faults if not fault.startswith("Refused to apply style")]
 
 
 @pytest.mark.slow
-async def test_a_version_is_restored_and_a_conflict_is_settled(
+async def test_restore_versions_and_resolve_conflicts(
     devices: Devices, browser: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("DISPLAY", "WAYLAND_DISPLAY"):
         monkeypatch.delenv(name, raising=False)
-    ana, ben, own, followed = (
+    ana, ben, own, synced = (
         await devices.add("ana"),
         await devices.add("ben"),
         tmp_path / "own",
         tmp_path / "followed",
     )
     (own / "plans").mkdir(parents=True)
-    followed.mkdir()
+    synced.mkdir()
 
     async def publish(name: str, texts: dict[str, str], message: str = "") -> None:
         for path, text in texts.items():
@@ -186,25 +186,25 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
 
     def has(path: str, text: str) -> bool:
         try:
-            return (followed / path).read_text() == text
+            return (synced / path).read_text() == text
         except FileNotFoundError:
             return False
 
-    async def is_kept() -> bool:
+    async def is_replicated() -> bool:
         return bool((copies := (await ana.files.info("boats/notes.txt")).copies) and copies.kept)
 
     await publish("notes.txt", {"notes.txt": "the good text"})
     await publish("plans", {"plans/a.txt": "a1", "plans/b.txt": "b1"})
     await publish("route.txt", {"route.txt": "the group's route"})
-    (followed / "route.txt").write_text("my route")
-    await ben.sync.add("boats", followed)
+    (synced / "route.txt").write_text("my route")
+    await ben.sync.add("boats", synced)
     await until(
         lambda: has("notes.txt", "the good text") and has("plans/a.txt", "a1") and has("plans/b.txt", "b1"),
         60,
     )
 
     page = await browser.open(await ana.ui())
-    shown = await look_at(page, "notes.txt")
+    shown = await open_details(page, "notes.txt")
     await shown.get_by_text("the good text").wait_for()
     await publish("notes.txt", {"notes.txt": "a bad text"}, "Shorter")
     await shown.get_by_text("a bad text").wait_for()
@@ -221,9 +221,9 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
             picture = base64.b64decode(await page.evaluate(DRAW_DAWN, boats))
             (own / "harbour at dawn.jpg").write_bytes(picture)
             await publish("harbour at dawn.jpg", {}, message)
-            await until((followed / "harbour at dawn.jpg").exists)
-        shown = await look_at(page, "harbour at dawn.jpg")
-        for text in ("With the whole fleet", "1 of 1 has it", "On 2 computers", "On this computer"):
+            await until((synced / "harbour at dawn.jpg").exists)
+        shown = await open_details(page, "harbour at dawn.jpg")
+        for text in ("With the whole fleet", "1 of 1 has it", "On 2 devices", "On this device"):
             await shown.get_by_text(text).wait_for()
         await shown.get_by_role("img").wait_for()
         await shown.get_by_role("button", name="Restore: version 1").wait_for()
@@ -233,15 +233,15 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
     await close(page)
     await ben.replicas.add("boats", tmp_path / "kept")
     await ana.replicas.approve("boats", ben.peer_id)
-    await until(is_kept, 60)
+    await until(is_replicated, 60)
     await ana.rm("boats/notes.txt")
     await page.get_by_role("link", name="Trash").click()
     await page.get_by_role("button", name="Restore notes.txt for the group").click()
-    await page.get_by_text("notes.txt is in boats again").wait_for()
+    await page.get_by_text("Restored notes.txt to boats").wait_for()
     await page.context.close()
 
     for name in "ab":
-        (followed / f"plans/{name}.txt").write_text(f"my {name}")
+        (synced / f"plans/{name}.txt").write_text(f"my {name}")
     await publish("plans", {"plans/a.txt": "a2", "plans/b.txt": "b2"})
     (own / "tools/.vscode").mkdir(parents=True)
     await publish("tools", {"tools/.vscode/tasks.json": "{}"})
@@ -251,33 +251,33 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
     shown = page.get_by_role("dialog", name="plans")
     await shown.get_by_role("button", name="Changes: version 2").click()
     await shown.get_by_role("list", name="Changes in version 2").get_by_text("b.txt").wait_for()
-    # The right comes with the file's document, so it is known before any version is listed.
+    # The permission is part of the file's document, so it is known before the versions are listed.
     assert await shown.get_by_role("button", name="Restore").count() == 0, "it is not Ben's file"
     await assert_accessible(page)
     await shown.get_by_role("button", name="Show in folder").click()
-    assert await page.get_by_role("textbox", name="Path").input_value() == str(followed / "plans")
-    shown = await look_at(page, "a.txt")
+    assert await page.get_by_role("textbox", name="Path").input_value() == str(synced / "plans")
+    shown = await open_details(page, "a.txt")
     await shown.get_by_text("a2", exact=True).wait_for()
     await close(page)
 
     await page.get_by_role("button", name="Keep mine: plans/a.txt").wait_for()
     await page.get_by_role("button", name="Keep mine: plans/a.txt").click()
-    await page.get_by_role("button", name="Take the group's: plans/b.txt").click()
-    await page.get_by_role("button", name="Take the group's: route.txt").click()
+    await page.get_by_role("button", name="Use the group's: plans/b.txt").click()
+    await page.get_by_role("button", name="Use the group's: route.txt").click()
     await page.get_by_text("Yours: 'route.txt'").wait_for()
-    await page.get_by_role("button", name="Take this version").click()
+    await page.get_by_role("button", name="Accept this version").click()
     await until(lambda: has("route.txt", "the group's route"), 60)
-    await page.get_by_role("button", name="Take the group's: tools").wait_for()
+    await page.get_by_role("button", name="Use the group's: tools").wait_for()
     assert "trimaran" not in await page.get_by_role("region", name="Conflicts").inner_text()
-    await page.get_by_role("button", name="Take the group's: tools").click()
-    await page.get_by_role("alert").filter(has_text=".vscode").get_by_text("Take this version").click()
+    await page.get_by_role("button", name="Use the group's: tools").click()
+    await page.get_by_role("alert").filter(has_text=".vscode").get_by_text("Accept this version").click()
     await page.get_by_role("region", name="Conflicts").wait_for(state="detached")
     await until(lambda: has("tools/.vscode/tasks.json", "{}"), 60)
-    assert {each.name: each.read_text() for each in (followed / "plans").iterdir()} == {
+    assert {file.name: file.read_text() for file in (synced / "plans").iterdir()} == {
         "a.txt": "my a",
         "b.txt": "b2",
     }
-    assert {"a2", "my b", "my route"} <= {each.read_text("latin-1") for each in (followed / TRASH).iterdir()}
+    assert {"a2", "my b", "my route"} <= {file.read_text("latin-1") for file in (synced / TRASH).iterdir()}
 
     await page.get_by_role("link", name="Trash").click()
     await page.get_by_role("button", name="Restore plans/b.txt").wait_for()
@@ -287,6 +287,6 @@ async def test_a_version_is_restored_and_a_conflict_is_settled(
     assert Path(await page.get_by_role("textbox", name="Path").input_value()).read_text() == "my b"
     assert has("plans/b.txt", "b2")
     await close(page)
-    (followed / "route.txt").unlink()
+    (synced / "route.txt").unlink()
     await page.get_by_role("button", name="Restore route.txt").click()
     await until(lambda: has("route.txt", "my route"), 60)

@@ -1,4 +1,4 @@
-"""The page takes a link of another cluster, and lists the groups of all."""
+"""The web UI accepts an invite to another cluster, and lists the groups of all clusters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from testkit.ports import free_base_port
 pytestmark = pytest.mark.slow
 
 
-async def test_a_link_to_another_cluster_is_pasted_on_the_page(browser: Browser, tmp_path: Path) -> None:
+async def test_join_another_cluster_with_an_invite(browser: Browser, tmp_path: Path) -> None:
     people = ana, dan = Person(tmp_path / "ana"), Person(tmp_path / "dan")
     try:
         for person, group in zip(people, ("choir", "crew"), strict=True):
@@ -27,13 +27,13 @@ async def test_a_link_to_another_cluster_is_pasted_on_the_page(browser: Browser,
             ana.answer("invite", "create", "choir")["link"]
         )
         await page.get_by_role("button", name="Join").click()
-        await page.get_by_role("button", name="Get choir.txt").wait_for()
+        await page.get_by_role("button", name="Download choir.txt").wait_for()
         await page.get_by_role("link", name="crew").click()
         await page.get_by_text("crew.txt").wait_for()
         await page.get_by_role("link", name="choir").wait_for()
 
         assert [group["name"] for group in dan.answer("group", "list")] == ["crew", "choir"]
-        assert [each["groups"] for each in dan.answer("status")["other_clusters"]] == [["choir"]]
+        assert [cluster["groups"] for cluster in dan.answer("status")["other_clusters"]] == [["choir"]]
     finally:
         for person in people:
             person.run("stop")

@@ -1,4 +1,4 @@
-"""The page's server: who is let in, and what it answers to others."""
+"""Tests of the web UI's HTTP API without a browser: authentication, permissions and actions."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def ana(devices: Devices) -> Device:
     return await devices.add("ana")
 
 
-async def test_a_code_lets_one_browser_in_once(ana: Device, http: aiohttp.ClientSession) -> None:
+async def test_a_login_code_works_only_once(ana: Device, http: aiohttp.ClientSession) -> None:
     first = WebUiClient(http, await ana.ui())
     assert (await first.ask("POST", "/api/do/transfers.pause", json={}))[0] == 401
     assert await first.enter() == 200
@@ -47,7 +47,7 @@ async def test_a_code_lets_one_browser_in_once(ana: Device, http: aiohttp.Client
 
 
 async def status_for(user_id: int, host: str, page: WebUiClient, request: str) -> int:
-    """Send a request with the page's code and token, over a socket of this user of the machine."""
+    """Send a request with valid credentials from a socket that `user_id` owns, and return the status."""
     os.seteuid(user_id)
     try:
         opened = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
@@ -67,7 +67,7 @@ async def status_for(user_id: int, host: str, page: WebUiClient, request: str) -
 
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
 @pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
-async def test_every_request_of_another_user_of_the_machine_is_refused(
+async def test_requests_from_another_os_user_are_rejected(
     ana: Device, http: aiohttp.ClientSession, host: str
 ) -> None:
     if ":" in host and not socket.has_dualstack_ipv6():
@@ -89,8 +89,8 @@ async def test_every_request_of_another_user_of_the_machine_is_refused(
     welcoming.cancel()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells whose a connection is")
-def test_a_connection_whose_user_is_not_known_is_refused() -> None:
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the owner of a socket")
+def test_a_connection_with_an_unknown_owner_is_rejected() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = listener.getsockname()
         with socket.create_connection(server) as opened:
@@ -114,7 +114,7 @@ def test_a_connection_whose_user_is_not_known_is_refused() -> None:
         ({"Host": "localhost:8080", "Origin": "http://localhost:8080", "Sec-Fetch-Site": "same-origin"}, 200),
     ],
 )
-async def test_other_sites_are_refused(
+async def test_foreign_hosts_and_origins_are_rejected(
     ana: Device, http: aiohttp.ClientSession, headers: dict[str, str], status: int
 ) -> None:
     page = WebUiClient(http, await ana.ui())
@@ -122,14 +122,14 @@ async def test_other_sites_are_refused(
     assert (await page.ask("POST", "/api/do/client.limits", json={}, headers=headers))[0] == status
 
 
-async def test_the_page_cannot_sign_in_or_read_the_disk(
+async def test_unlisted_methods_and_path_traversal_are_rejected(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     page = WebUiClient(http, await ana.ui())
     await page.enter()
-    for verb in ("close", *(name for name, verb in VERBS.items() if not verb.is_for_page)):
-        status, answer = await page.ask("POST", f"/api/do/{verb}", json={})
-        assert (status, answer["error"]["code"]) == (400, "no-such-action")
+    for action in ("close", *(name for name, method in VERBS.items() if not method.is_for_page)):
+        status, response = await page.ask("POST", f"/api/do/{action}", json={})
+        assert (status, response["error"]["code"]) == (400, "no-such-action")
     for path in ("/server.py", "/..%2fserver.py", "/%2e%2e/server.py", "/static/app.js"):
         assert (await page.ask("GET", path))[0] == 404
     for name in ("..", "a%2fb", "%00", ".trimaran"):
@@ -137,7 +137,7 @@ async def test_the_page_cannot_sign_in_or_read_the_disk(
     assert list(tmp_path.rglob("*.copy")) == []
 
 
-async def test_a_get_adds_to_one_that_is_paused(
+async def test_a_download_extends_a_paused_download(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
 ) -> None:
     ben, folder = await devices.add("ben"), tmp_path / "shoot"
@@ -159,20 +159,20 @@ async def test_a_get_adds_to_one_that_is_paused(
         await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": [pattern]})
     await ben.limit(download=0)
     await until((home_folder / "Trimaran/boats/shoot/c").exists)
-    assert {each.name for each in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
+    assert {file.name for file in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
 
 
-def test_the_chooser_lists_a_bounded_part_of_what_can_be_shared(home_folder: Path) -> None:
+def test_the_file_picker_lists_a_bounded_number_of_shareable_entries(home_folder: Path) -> None:
     for name in (".ssh", "zoo"):
         (home_folder / name).mkdir()
     for number in range(LISTED_MAX + 1):
         (home_folder / f"{number}.txt").touch()
-    with suppress(OSError):  # some systems refuse such a name
+    with suppress(OSError):  # Some file systems reject a name that is not UTF-8.
         (home_folder / os.fsdecode(b"\xff")).mkdir()
 
-    def names(**asked: Any) -> list[str]:
-        listing: Any = list_local(LocalArguments(**asked))
-        return [each.name for each in listing["entries"]]
+    def names(**arguments: Any) -> list[str]:
+        listing: Any = list_local(LocalArguments(**arguments))
+        return [entry.name for entry in listing["entries"]]
 
     assert names() == ["zoo"]
     assert len(names(with_files=True)) == LISTED_MAX
@@ -182,15 +182,15 @@ def test_the_chooser_lists_a_bounded_part_of_what_can_be_shared(home_folder: Pat
             names(path=path)
 
 
-def test_the_page_gets_no_new_right_unnoticed() -> None:
-    assert {name for name, verb in VERBS.items() if verb.is_for_page} == {
+def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
+    assert {name for name, method in VERBS.items() if method.is_for_page} == {
         *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
         *("transfers.cancel", "transfers.pause", "transfers.resume"),
         *("files.info", "files.stat", "client.unshare", "invites.create"),
         *("members.accept", "groups.create", "groups.join", "members.remove"),
         *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
         *("files.forget", "client.rm", "client.mv"),
-        # for People and Settings; SECURITY.md says what a stolen token of a tab gains by them
+        # For People and Settings. SECURITY.md describes what a stolen token can do with these.
         *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
         *("invites.list", "invites.revoke", "links.revoke", "links.list"),
@@ -201,18 +201,20 @@ def test_the_page_gets_no_new_right_unnoticed() -> None:
     }
 
 
-async def test_the_page_obeys_the_rules_of_the_commands(
+async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
     ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     page = WebUiClient(http, await ana.ui())
     await page.enter()
-    status, answer = await page.ask("POST", "/api/do/members.remove", json={"group": "boats", "user": "ana"})
-    assert (status, answer["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
+    status, response = await page.ask(
+        "POST", "/api/do/members.remove", json={"group": "boats", "user": "ana"}
+    )
+    assert (status, response["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
     (tmp_path / "note").write_text("ahoy")
-    _, answer = await page.ask(
+    _, response = await page.ask(
         "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
     )
-    assert answer["result"]["is_group_new"]
+    assert response["result"]["is_group_new"]
     mirror = {"shared": "boats", "path": str(tmp_path / "mirror"), "mode": "mirror"}
     assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
     elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
@@ -226,7 +228,7 @@ async def test_the_page_obeys_the_rules_of_the_commands(
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
-async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_author(
+async def test_permissions_depend_on_the_file_owner_and_not_the_last_author(
     devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     ben, cat, note = await devices.add("ben"), await devices.add("cat"), tmp_path / "note"
@@ -235,7 +237,7 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
         note.write_text(text)
         await device.share(note, "boats", replace=replace, force=replace)
 
-    async def advice(device: Device) -> list[str]:
+    async def hints(device: Device) -> list[str]:
         """Return the hints of `share FILE` and of `share -` for a name that is taken."""
         with pytest.raises(TrimaranError) as of_file:
             await put(device, "other content, of another size", replace=False)
@@ -247,8 +249,8 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
     await put(ben, "first", replace=False)
     await ana.configure_group(editors="all")
     await put(cat, "second", replace=True)
-    assert {each.owner for each in await cat.log("boats/note")} == {"ben"}
-    pages = {each: WebUiClient(http, await each.ui()) for each in (ben, cat)}
+    assert {version.owner for version in await cat.log("boats/note")} == {"ben"}
+    pages = {device: WebUiClient(http, await device.ui()) for device in (ben, cat)}
     for device, page in pages.items():
         await page.enter()
         file = await page.document("file/boats/note")
@@ -256,14 +258,14 @@ async def test_what_is_offered_follows_the_owner_of_a_file_and_not_its_last_auth
 
     await ana.configure_group(editors="sharers")
     await pages[cat].document("file/boats/note", lambda file: not file["may_replace"])
-    assert ["--replace" in hint for hint in await advice(ben)] == [True, True]
-    assert ["--replace" in hint for hint in await advice(cat)] == [False, False]
+    assert ["--replace" in hint for hint in await hints(ben)] == [True, True]
+    assert ["--replace" in hint for hint in await hints(cat)] == [False, False]
     with pytest.raises(DeniedError, match="ben"):
         await cat.share_stream(pipe, "note", "boats", replace=True)
     assert pipe.tell() == 0
 
 
-async def test_wrong_arguments_are_refused(ana: Device, http: aiohttp.ClientSession) -> None:
+async def test_invalid_arguments_are_rejected(ana: Device, http: aiohttp.ClientSession) -> None:
     page = WebUiClient(http, await ana.ui())
     await page.enter()
     for action, body in (
@@ -278,7 +280,7 @@ async def test_wrong_arguments_are_refused(ana: Device, http: aiohttp.ClientSess
         assert (await page.ask("POST", f"/api/do/{action}", data=body))[0] == 400
 
 
-async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
+async def test_a_reused_name_does_not_overwrite_the_copy_of_a_removed_share(
     ana: Device, devices: Devices, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
 ) -> None:
     (own := tmp_path / "project").write_text("ana's")
@@ -296,7 +298,7 @@ async def test_a_file_with_the_name_of_a_removed_one_does_not_take_its_place(
 
 
 @pytest.mark.parametrize("action", ["page.get", "page.get_instead"])
-async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_version(
+async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, action: str
 ) -> None:
     mal, theirs, own = await devices.add("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
@@ -312,14 +314,14 @@ async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_vers
         write(theirs, texts)
         await mal.share(theirs, "boats", replace=True)
 
-    async def ended(count: int, action: str, **arguments: object) -> dict[str, str]:
-        """Do an action, wait for the end of its download, and return what the folder has."""
-        status, answer = await page.ask(
+    async def run_download(count: int, action: str, **arguments: object) -> dict[str, str]:
+        """Run an action, wait for its download to finish, and return the folder's contents."""
+        status, response = await page.ask(
             "POST", f"/api/do/{action}", json={"shared": "boats/tool"} | arguments
         )
-        assert status == 200, answer
+        assert status == 200, response
         await page.document("gets/boats/tool", lambda gets: gets == count)
-        return {each.name: each.read_text() for each in own.iterdir()}
+        return {file.name: file.read_text() for file in own.iterdir()}
 
     await publish({"a": "1"})
     if action == "page.get":
@@ -329,25 +331,28 @@ async def test_own_files_and_obeyed_names_need_an_answer_that_holds_for_one_vers
     if action == "page.get_instead":
         await ana.sync.add("boats", own.parent)
         await page.document(
-            "followed/boats", lambda each: [one.get("remedy") for one in each["obstacles"]] == ["replace"]
+            "followed/boats",
+            lambda folder: [obstacle.get("remedy") for obstacle in folder["obstacles"]] == ["replace"],
         )
-    assert await ended(1, action) == mine
+    assert await run_download(1, action) == mine
     first = await page.document("problem/boats/tool")
     assert "Yours: 'notes'" in str(first["details"])
 
     await publish({".envrc": "evil"})
-    assert await ended(2, "page.agree", consent=first["consent"]) == mine
+    assert await run_download(2, "page.agree", consent=first["consent"]) == mine
     second = await page.document("problem/boats/tool")
     assert "Obeyed: '.envrc'" in str(second["details"])
-    assert (await ended(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
+    assert (await run_download(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
     await publish({".envrc": "worse"})
-    assert (await ana.get("boats/tool", own.parent, replace=True)).obeyed == [".envrc"], "a terminal is told"
+    assert (await ana.get("boats/tool", own.parent, replace=True)).obeyed == [".envrc"], (
+        "the command line reports it too"
+    )
     assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[
         0
     ] == 400
 
 
-async def test_a_copy_never_replaces_a_file(
+async def test_an_upload_never_overwrites_a_file(
     ana: Device, http: aiohttp.ClientSession, home_folder: Path
 ) -> None:
     page = WebUiClient(http, await ana.ui())
@@ -355,4 +360,4 @@ async def test_a_copy_never_replaces_a_file(
     for content in (b"one", b"two", b"three"):
         assert (await page.ask("PUT", "/api/files/boats/a.b.txt", data=content))[0] == 200
     saved = (home_folder / "Trimaran" / "boats").glob("a.b (new *).txt")
-    assert sorted(each.read_bytes() for each in saved) == [b"one", b"three", b"two"]
+    assert sorted(file.read_bytes() for file in saved) == [b"one", b"three", b"two"]

@@ -1,4 +1,4 @@
-"""An owner manages people, links, keys and computers by the page alone, and the page says what an act will end."""
+"""Browser tests of managing members, invites, keys, replicas and devices, including the impact warnings."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ async def menu_of(page: Any, row: str) -> Any:
     return items
 
 
-async def agree(page: Any, yes: str, *warnings: str) -> None:
+async def confirm(page: Any, yes: str, *warnings: str) -> None:
     dialog = page.get_by_role("dialog")
     text = await dialog.inner_text()
-    assert [each for each in warnings if each not in text] == [], text
+    assert [warning for warning in warnings if warning not in text] == [], text
     await button(dialog, yes).click()
 
 
-async def secret(page: Any, yes: str, label: str) -> Any:
+async def create_secret(page: Any, yes: str, label: str) -> Any:
     await button(page, yes).click()
     text = await page.get_by_label(label, exact=True).input_value()
     await button(page, "Done").click()
@@ -68,11 +68,11 @@ async def secret(page: Any, yes: str, label: str) -> Any:
 
 async def invite(page: Any) -> Any:
     await button(page, "Invite").click()
-    return await secret(page, "Make a link", "Link")
+    return await create_secret(page, "Create invite", "Link")
 
 
 @pytest.mark.slow
-async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> None:
+async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path: Path) -> None:
     people = ana, ben, server, laptop = [
         Person(tmp_path / name) for name in ("ana", "ben", "server", "laptop")
     ]
@@ -82,54 +82,54 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("crew cannot lose a computer: it needs two keepers").wait_for()
+        await page.get_by_text("No redundancy: it needs two keepers").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
-        await page.get_by_text("1 link is open already").wait_for()
+        await page.get_by_text("1 invite is already active").wait_for()
         await assert_accessible(page)
         await page.keyboard.press("Escape")
         label = await section(page, "Invites").get_by_role("button").get_attribute("aria-label")
         await choose(page, label.removeprefix("Actions for "), "Revoke")
-        await page.get_by_text("No link is open.").wait_for()  # so opening the dialog has made none
+        await page.get_by_text("No active invites.").wait_for()  # Opening the dialog created no invite.
         ben.refusal("join", revoked, "--name", "ben")
         ben.answer("join", await invite(page), "--name", "ben")
-        await page.get_by_text("No link is open.").wait_for()
+        await page.get_by_text("No active invites.").wait_for()
         ben.answer("share", str(tmp_path / "log.txt"), "--group", "crew")
 
         await button(page, "New key").click()
         await page.get_by_label("Name", exact=True).fill("render farm")
-        await button(page, "Make the key").click()
+        await button(page, "Create key").click()
         await page.get_by_text("such as render-farm").wait_for()
         await page.get_by_label("Name", exact=True).fill("servers")
-        server.variables["TRIMARAN_KEY"] = await secret(page, "Make the key", "Key")
+        server.variables["TRIMARAN_KEY"] = await create_secret(page, "Create key", "Key")
         server.answer("start")
         keys_page = await people_of(browser, server.answer("ui", "--print")["address"])
-        await keys_page.get_by_text("No computer keeps or follows this group.").wait_for()
+        await keys_page.get_by_text("No device replicates or syncs this group.").wait_for()
         assert await section(keys_page, "People").get_by_role("button").count() == 0
-        assert await keys_page.get_by_role("group", name="Safety").count() == 0
+        assert await keys_page.get_by_role("group", name="Redundancy").count() == 0
         await keys_page.close()
         await invite(page)
         await section(page, "Invites").get_by_text("Member, by ana").wait_for()
         await take_picture(page, "page-people")
         await assert_accessible(page)
         await choose(page, "key servers", "Revoke")
-        await agree(page, "Revoke")
-        await page.get_by_text("The key servers no longer works.").wait_for()
+        await confirm(page, "Revoke")
+        await page.get_by_text("Revoked the key servers.").wait_for()
         server.refusal("ls", "crew")
 
         await choose(page, "ben", "Remove from the group")
-        await agree(page, "Remove", "This ends 1 invite.", "has the last copy of log.txt in crew.")
-        await page.get_by_text("This has ended 1 invite.").wait_for()
+        await confirm(page, "Remove", "This revokes 1 invite.", "has the last copy of log.txt in crew.")
+        await page.get_by_text("This revoked 1 invite.").wait_for()
         ben.refusal("ls", "crew")
 
         await page.get_by_role("link", name="Settings").click()
-        await button(page, "Add a computer").click()
-        name = laptop.answer("join", await secret(page, "Make a link", "Link"))["computer"]
-        await page.reload()  # no event tells of it, and the next reading is some seconds away
+        await button(page, "Add a device").click()
+        name = laptop.answer("join", await create_secret(page, "Create invite", "Link"))["computer"]
+        await page.reload()  # No event reports a new device, and the next poll is seconds away.
         await choose(page, name, "Remove")
-        await agree(page, "Remove", "locked out at once")
-        await page.get_by_text(f"The computer {name} is removed.").wait_for()
+        await confirm(page, "Remove", "locked out immediately")
+        await page.get_by_text(f"Removed the device {name}.").wait_for()
         await assert_accessible(page)
         laptop.refusal("group", "config", "crew")
 
@@ -137,14 +137,14 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         await page.get_by_role("link", name="People").click()
         await choose(page, "ana", "Delete the group")
         await page.get_by_label("Type crew to delete it").fill("crew")
-        await agree(page, "Delete the group")
-        await page.get_by_text("The group crew is deleted.").wait_for()
+        await confirm(page, "Delete the group")
+        await page.get_by_text("Deleted the group crew.").wait_for()
         assert ana.answer("group", "list") == []
     finally:
-        await asyncio.gather(*(asyncio.to_thread(each.run, "stop") for each in people))
+        await asyncio.gather(*(asyncio.to_thread(person.run, "stop") for person in people))
 
 
-async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
+async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     devices: Devices, browser: Browser, tmp_path: Path, home_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -152,13 +152,13 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     (tmp_path / "model").write_text("weights")
     await ana.share(tmp_path / "model", "boats")
     anas = await people_of(browser, await ana.ui())
-    safety = anas.get_by_role("group", name="Safety")
-    await button(safety, "Keep on this computer").click()
+    redundancy = anas.get_by_role("group", name="Redundancy")
+    await button(redundancy, "Add a replica here").click()
     await button(anas, "Choose…").click()
     await button(anas, "disk").click()
-    await button(anas, "Keep in disk").click()
-    await button(anas, "Start keeping").click()
-    await safety.get_by_text("only ana/ana keeps it").wait_for()
+    await button(anas, "Store in disk").click()
+    await button(anas, "Add replica").click()
+    await redundancy.get_by_text("only ana/ana keeps it").wait_for()
     assert (home_folder / "disk" / "boats-kept").is_dir()
 
     bens = await people_of(browser, await ben.ui())
@@ -167,66 +167,69 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await bens.keyboard.press("Escape")
     assert await menu_of(bens, "ben") == ["Leave the group"]
     assert await button(bens, "Actions for ana").count() + await section(bens, "Access keys").count() == 0
-    await button(section(bens, "Computers"), "Keep on this computer").click()
+    await button(section(bens, "Devices"), "Add a replica here").click()
     await bens.get_by_label("A new or empty folder").fill(str(tmp_path / "kept"))
-    await button(bens, "Start keeping").click()
-    await button(safety, "Accept ben/ben").wait_for()
-    await button(safety, "What to do").click()
-    await agree(anas, "Close", "An admin can accept ben/ben under People")
-    await button(safety, "Accept ben/ben").click()
-    await agree(anas, "Accept")
+    await button(bens, "Add replica").click()
+    await button(redundancy, "Approve ben/ben").wait_for()
+    await button(redundancy, "What to do").click()
+    await confirm(anas, "Close", "An admin can approve ben/ben under People")
+    await button(redundancy, "Approve ben/ben").click()
+    await confirm(anas, "Approve")
 
-    async def is_kept() -> bool:
+    async def is_replicated() -> bool:
         return [file.copies and file.copies.kept for file in await ana.log("boats/model")] == [2]
 
-    await until(is_kept)
+    await until(is_replicated)
 
-    async def look_again(text: str) -> None:
-        await anas.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # spares the pause
-        await safety.get_by_text(text).wait_for()
+    async def refresh_and_expect(text: str) -> None:
+        await anas.evaluate(
+            "document.dispatchEvent(new Event('visibilitychange'))"
+        )  # Skip the polling interval.
+        await redundancy.get_by_text(text).wait_for()
 
-    async def one_computer(_host: Host, nodes: list[t.NodeView]) -> list[str]:
+    async def same_device(_host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ["nas" for _ in nodes]
 
-    await look_again("boats can lose any one computer.")
+    await refresh_and_expect("boats can lose any one computer.")
     with monkeypatch.context() as patch:
-        patch.setattr(copies, "_computers_of", one_computer)
-        await look_again("run on one computer")
+        patch.setattr(copies, "_computers_of", same_device)
+        await refresh_and_expect("run on one computer")
 
     await anas.get_by_role("link", name="Files").click()
-    assert "Make a guest link" not in await menu_of(anas, "model")
+    assert "Create a public link" not in await menu_of(anas, "model")
     await anas.get_by_role("link", name="People").click()
-    await button(anas, "Allow guest links").click()
-    await agree(anas, "Allow")
-    await bens.get_by_text("Members may give files to people outside the group").wait_for()
+    await button(anas, "Enable public links").click()
+    await confirm(anas, "Enable")
+    await bens.get_by_text("Members can create public links").wait_for()
     await ben.sync.add("boats", tmp_path / "followed")
     await button(anas, "Let all members replace files").click()
-    await agree(anas, "Let them")
+    await confirm(anas, "Allow")
     await bens.get_by_text("Every member may replace every file").wait_for()
     await anas.get_by_role("link", name="Files").click()
     await choose(anas, "model", "Remove from the group")
-    await agree(anas, "Cancel", "for 30 days")
-    await choose(anas, "model", "Make a guest link")
-    assert await secret(anas, "Make the link", "Link") == (await ana.links.list())[0].url
+    await confirm(anas, "Cancel", "for 30 days")
+    await choose(anas, "model", "Create a public link")
+    assert await create_secret(anas, "Create link", "Link") == (await ana.links.list())[0].url
     await anas.get_by_role("link", name="People").click()
-    await choose(anas, "guest link to model", "End")
-    await anas.get_by_text("This computer has no such link.").wait_for()
+    await choose(anas, "public link to model", "Revoke")
+    await anas.get_by_text("This device has no public links.").wait_for()
 
     await choose(anas, "ben", "Make reader")
-    await agree(anas, "Change the role", "This ends the keeper ben/ben.")
-    await safety.get_by_text("only ana/ana keeps it").wait_for()
-    await bens.get_by_role("group", name="Safety").wait_for(state="detached")
-    assert await button(bens, "Invite").count() + await section(bens, "Guest links").count() == 0
+    await confirm(anas, "Change the role", "This revokes the replica ben/ben.")
+    await redundancy.get_by_text("only ana/ana keeps it").wait_for()
+    await bens.get_by_role("group", name="Redundancy").wait_for(state="detached")
+    assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
 
     list_members = members.list_members
 
     async def many(host: Host, group: str) -> r.MemberList:
-        answer = await list_members(host, group)
-        if any(each.role == "reader" for each in answer.members):  # ben's row would be behind all others
-            return answer
-        more = [r.Member(user=f"u{n}", role="member", since=answer.members[0].since) for n in range(1000)]
-        return msgspec.structs.replace(answer, members=answer.members + more)
+        result = await list_members(host, group)
+        # While ben is a reader, his row would sort after all the added ones.
+        if any(member.role == "reader" for member in result.members):
+            return result
+        more = [r.Member(user=f"u{n}", role="member", since=result.members[0].since) for n in range(1000)]
+        return msgspec.structs.replace(result, members=result.members + more)
 
     monkeypatch.setattr(members, "list_members", many)
     await choose(anas, "ben", "Make member")
@@ -235,35 +238,35 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     assert await menu_of(anas, "u999") == [
         "Make admin",
         "Make reader",
-        "Hand over ownership",
+        "Transfer ownership",
         "Remove from the group",
     ]
 
     await anas.get_by_label("Filter Members").fill("")
-    await section(anas, "Computers").get_by_text("Follower", exact=True).wait_for()
+    await section(anas, "Devices").get_by_text("Synced folder", exact=True).wait_for()
     await choose(anas, "ben", "Make admin")
     await choose(anas, "ben", "Make member")
-    await agree(anas, "Change the role")
-    await button(anas, "Stop keeping here").click()
-    await agree(anas, "Stop keeping")
-    await safety.get_by_text("and has none").wait_for()
+    await confirm(anas, "Change the role")
+    await button(anas, "Remove this replica").click()
+    await confirm(anas, "Remove replica")
+    await redundancy.get_by_text("and has none").wait_for()
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
-    await agree(anas, "Delete the group")
+    await confirm(anas, "Delete the group")
     await anas.get_by_text("Nothing was deleted.").wait_for()
-    await choose(anas, "ben", "Hand over ownership")
-    await agree(anas, "Hand over")
+    await choose(anas, "ben", "Transfer ownership")
+    await confirm(anas, "Transfer")
     await anas.get_by_role("row", name="ben").get_by_text("Owner").wait_for()
     assert await menu_of(anas, "ana") == ["Step down to member", "Leave the group"]
 
     monkeypatch.setattr(copies, "RISK_SECONDS_MAX", 0.5)
     await unreachable(devices.trackers)
-    await look_again("Nobody can tell now whether boats can lose a computer.")
-    await button(safety, "What to do").click()
+    await refresh_and_expect("The redundancy of boats cannot be checked right now.")
+    await button(redundancy, "What to do").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
 
 
-async def test_a_rename_is_a_change_of_both_names(devices: Devices, tmp_path: Path) -> None:
+async def test_a_rename_emits_events_for_both_names(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     (tmp_path / "old").write_text("ahoy")
     await ana.share(tmp_path / "old", "boats")
@@ -278,7 +281,7 @@ async def test_a_rename_is_a_change_of_both_names(devices: Devices, tmp_path: Pa
         await cancel_and_wait(watching)
 
 
-async def test_the_role_that_a_reader_has_already_revokes_no_invite(devices: Devices) -> None:
+async def test_assigning_the_reader_role_again_revokes_no_invite(devices: Devices) -> None:
     ana = await devices.add("ana")
     await devices.register("ben")
     trackers = (await raw_member(devices, "ana")).trackers

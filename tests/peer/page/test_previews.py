@@ -1,4 +1,4 @@
-"""The addresses of previews, and "Show in folder", as a hostile member or a stolen token would use them."""
+"""Security tests of preview URLs and "Show in folder", against a hostile member or a stolen token."""
 
 from __future__ import annotations
 
@@ -24,23 +24,25 @@ class Page:
 
     async def enter(self, device: Device) -> None:
         self.site, code = (await device.ui()).split("/#")
-        async with self.http.post(f"{self.site}/api/enter", json={"code": code}) as answer:
-            self.token = (await answer.json())["token"]
+        async with self.http.post(f"{self.site}/api/enter", json={"code": code}) as response:
+            self.token = (await response.json())["token"]
 
     async def do(self, action: str, **arguments: object) -> Any:
         """Return the result, or the code of the error."""
         headers = {"Authorization": f"Bearer {self.token}"}
-        async with self.http.post(f"{self.site}/api/do/{action}", json=arguments, headers=headers) as answer:
-            said = await answer.json()
-        return said["result"] if answer.ok else said["error"]["code"]
+        async with self.http.post(
+            f"{self.site}/api/do/{action}", json=arguments, headers=headers
+        ) as response:
+            body = await response.json()
+        return body["result"] if response.ok else body["error"]["code"]
 
     async def address(self, shared: str) -> str:
         return str((await self.do("page.preview", shared=shared))["address"])
 
     async def get(self, address: str, **headers: str) -> tuple[int, Any, bytes]:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
-        async with self.http.get(self.site + address, headers=named) as answer:
-            return answer.status, answer.headers, await answer.read()
+        async with self.http.get(self.site + address, headers=named) as response:
+            return response.status, response.headers, await response.read()
 
 
 @pytest.fixture
@@ -49,7 +51,7 @@ async def page() -> AsyncIterator[Page]:
         yield Page(http)
 
 
-async def test_an_address_gives_one_file_and_nothing_else(
+async def test_a_preview_url_serves_one_file_with_safe_headers(
     devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, folder, data = await devices.add("ana"), tmp_path / "all", os.urandom(3 << 20)
@@ -65,14 +67,14 @@ async def test_an_address_gives_one_file_and_nothing_else(
     await ana.share(folder, "boats")
     await page.enter(ana)
     film = await page.address("boats/all/a.MP4")
-    for asked, status, part in [
+    for byte_range, status, part in [
         ("", 200, data),
         ("bytes=5-9", 206, data[5:10]),
         ("bytes=-3", 206, data[-3:]),
         ("bytes=1-", 206, data[1 : 1 + previews.PLAYED_BYTES_MAX]),
         ("bytes=9999999-", 416, b""),
     ]:
-        assert (await page.get(film, Range=asked))[::2] == (status, part), asked
+        assert (await page.get(film, Range=byte_range))[::2] == (status, part), byte_range
     assert (await page.get(film, Range="bytes=5-9"))[1]["Content-Range"] == f"bytes 5-9/{len(data)}"
 
     for name in ("a.html", "a.js", "a.svg", "empty"):
@@ -99,17 +101,17 @@ async def test_an_address_gives_one_file_and_nothing_else(
     assert (await page.get(film, Range="bytes=0-0"))[0] == 206
     monkeypatch.setattr(access, "TOKENS_MAX", 1)
     await page.enter(ana)
-    assert (await page.get(film))[0] == 404, "it ends with the token that asked for it"
+    assert (await page.get(film))[0] == 404, "the URL expires with its token"
 
 
-async def test_a_reading_follows_the_browser_and_a_failure_never_looks_complete(
+async def test_a_disconnect_stops_the_read_and_a_failure_aborts_the_response(
     devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana = await devices.add("ana")
     (tmp_path / "film.mp4").write_bytes(bytes(100))
     await ana.share(tmp_path / "film.mp4", "boats")
     await page.enter(ana)
-    address, fails, has_ended = await page.address("boats/film.mp4"), asyncio.Event(), asyncio.Event()
+    address, fails, is_closed = await page.address("boats/film.mp4"), asyncio.Event(), asyncio.Event()
 
     async def read_half(*_: object) -> AsyncGenerator[bytes]:
         try:
@@ -117,38 +119,38 @@ async def test_a_reading_follows_the_browser_and_a_failure_never_looks_complete(
             await fails.wait()
             raise UnfinishedError("No peer has these bytes.", code="no-peers")
         finally:
-            has_ended.set()
+            is_closed.set()
 
     monkeypatch.setattr("peer.verbs.reading.read_range", read_half)
-    async with page.http.get(page.site + address) as answer:
-        await answer.content.readexactly(50)
-        answer.close()
-    await asyncio.wait_for(has_ended.wait(), 60)
+    async with page.http.get(page.site + address) as response:
+        await response.content.readexactly(50)
+        response.close()
+    await asyncio.wait_for(is_closed.wait(), 60)
 
-    async with page.http.get(page.site + address) as answer:
-        await answer.content.readexactly(50)
+    async with page.http.get(page.site + address) as response:
+        await response.content.readexactly(50)
         fails.set()
         with pytest.raises(aiohttp.ClientPayloadError):
-            await answer.read()
+            await response.read()
     assert (await page.do("page.preview_problem", address=address))["code"] == "no-peers"
 
     fails.clear()
     with monkeypatch.context() as patch:
         patch.setattr("peer.page.previews.SILENT_SECONDS_MAX", 0.1)
-        async with page.http.get(page.site + address) as answer:
+        async with page.http.get(page.site + address) as response:
             with pytest.raises(aiohttp.ClientPayloadError):
-                await answer.read()
+                await response.read()
     assert (await page.do("page.preview_problem", address=address))["code"] == "too-slow"
 
-    async with page.http.get(page.site + address) as answer:
+    async with page.http.get(page.site + address) as response:
         monkeypatch.setattr(access, "TOKENS_MAX", 1)
-        await page.enter(ana)  # ends the earlier token
+        await page.enter(ana)  # This evicts the earlier token.
         with pytest.raises(aiohttp.ClientPayloadError):
-            await answer.read()
+            await response.read()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="plays the programs of a Linux desktop")
-async def test_only_copies_are_shown_and_nothing_of_a_share_is_opened(
+@pytest.mark.skipif(sys.platform != "linux", reason="fakes the programs of a Linux desktop")
+async def test_show_in_folder_stays_in_working_copies_and_opens_no_shared_file(
     devices: Devices, page: Page, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana, folder, programs, log = (

@@ -74,12 +74,12 @@ async def test_unsafe_directories_cannot_be_chosen(
     assert await error_code(web_ui, action, **group, **{parameter: "~/Projects/Campaign"}) is None
 
 
-async def test_ordinary_directories_can_be_followed(web_ui: WebUiClient, tmp_path: Path) -> None:
+async def test_ordinary_directories_can_be_synced(web_ui: WebUiClient, tmp_path: Path) -> None:
     for path in (None, "~/Campaign", f"{tmp_path}/disk/Projects"):
         assert await error_code(web_ui, "sync.add", shared="boats", path=path) is None
 
 
-async def test_a_follow_of_an_unsafe_directory_cannot_be_widened(
+async def test_the_sync_of_an_unsafe_directory_cannot_be_widened(
     ana: Device, web_ui: WebUiClient, home_folder: Path
 ) -> None:
     await ana.sync.add("boats", home_folder / "bin", include=("tool",))
