@@ -9,7 +9,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo lint test test-slow test-all chaos campaign bench clean
+.PHONY: help setup demo lint lint-web test test-slow test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
@@ -27,6 +27,9 @@ lint: setup ## Run ruff, mypy --strict and import-linter.
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin -p state_machine -p cluster -p peer -p trimaran -p trimaran_cli
 	$(BIN)/lint-imports
 
+lint-web: $(VENV)/biome/.installed ## Check the web UI's JavaScript and CSS with Biome (needs npm). FIX=1 applies fixes.
+	$(VENV)/biome/node_modules/.bin/biome check --error-on-warnings $(if $(FIX),--write)
+
 test: setup ## Run the quick tests, including a real failover and a real transfer (about 3 minutes).
 	$(PYTEST) -m "not slow and not long"
 
@@ -36,7 +39,7 @@ test-slow: $(VENV)/.test-tools $(VENV)/axe/.installed ## Run the remaining tests
 chaos: setup ## Inject faults into a real cluster and check its history (2 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
 
-test-all: lint test test-slow chaos ## Run everything that CI runs.
+test-all: lint lint-web test test-slow chaos ## Run everything that CI runs.
 
 # The long runs that CI leaves out. chaos_tests/README.md describes them.
 campaign.fuzz = $(BIN)/python -m chaos_tests.fuzz
@@ -85,3 +88,8 @@ $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 $(VENV)/axe/.installed: testkit/axe/package-lock.json $(VENV)/.installed
 	@mkdir -p $(@D) && cp testkit/axe/*.json $(@D) && (cd $(@D) && npm ci --silent --ignore-scripts --no-audit --no-fund) && touch $@ || \
 		echo "npm cannot install axe-core, so the web UI is not tested."
+
+# Biome formats and lints the web UI. biome.json has its settings.
+$(VENV)/biome/.installed: testkit/biome/package-lock.json
+	@mkdir -p $(@D) && cp testkit/biome/*.json $(@D) && cd $(@D) && npm ci --silent --ignore-scripts --no-audit --no-fund
+	@touch $@
