@@ -1,14 +1,13 @@
 """The interface between the tracker service and Raft.
 
-The service proposes commands through `Consensus`, which `cluster/raft/node.py` implements. Tests also use an
-implementation in memory, and both pass the same tests. Raft applies the commands to a `Replica`, which
-`state_machine/machine.py` implements.
+The service proposes commands through `Consensus`, which `RaftNode` implements. An in-memory implementation
+for tests passes the same contract tests. Raft applies committed commands to a `ReplicatedStateMachine`.
 
-Every proposal ends before its deadline, in one of three ways:
+Every proposal completes by its deadline with one of three outcomes:
 
 * `Applied`: a majority of the nodes has the command on disk, and this node has applied it.
 * `Rejected`: the command did not take effect, and never will.
-* `Unknown`: the command may or may not take effect. With its request id, it can safely be proposed again.
+* `Unknown`: the command may or may not take effect. Retrying with the same request id is safe.
 """
 
 from __future__ import annotations
@@ -33,20 +32,24 @@ class Refusal(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Applied:
+    """The command was committed in the log entry (`index`, `term`), and this node has applied it."""
+
     index: int
     term: int
-    result: Any  # the answer of the state machine, which may have refused the command
+    result: Any  # The state machine's result, which may itself be an error.
 
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
+    """The command did not take effect, and never will."""
+
     refusal: Refusal
     message: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """The deadline passed, or the leader changed, after the proposal was sent."""
+    """The command may or may not take effect, for example because the deadline passed while it was in flight."""
 
     message: str
 
@@ -55,28 +58,30 @@ ProposalEnd = Applied | Rejected | Unknown
 
 
 class BarrierError(Exception):
-    """A majority did not confirm in time that this node's state is up to date. The read can be tried again."""
+    """A linearizable read could not be confirmed in time. The read can be retried."""
 
 
 class MembershipError(Exception):
-    """A change of the membership was refused. It had no effect."""
+    """A membership change or leadership transfer failed. Unless a subclass says otherwise, it had no effect."""
 
 
 class MembershipUnknownError(MembershipError):
-    """A change of the membership may or may not have taken effect. The status shows whether it has."""
+    """A membership change may or may not have taken effect. The cluster status shows the outcome."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node in the cluster's membership. Written to the log and to snapshots."""
+    """The identity and addresses of a cluster member, as stored in the log and in snapshots."""
 
     node_id: str
-    raft: str  # the HOST:PORT to which other nodes connect
-    http: str  # the URL to which users connect
-    key_fingerprint: str  # hex SHA-256 of the node certificate's SubjectPublicKeyInfo; "" when insecure
+    raft: str  # The HOST:PORT that other nodes connect to.
+    http: str  # The URL that clients connect to.
+    key_fingerprint: str  # Hex SHA-256 of the certificate's SubjectPublicKeyInfo; "" without TLS.
 
 
 class Role(StrEnum):
+    """A node's Raft role. A learner receives the log but does not vote."""
+
     LEADER = "leader"
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -86,143 +91,154 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
+    """One member's status, as seen by the reporting node."""
+
     info: NodeInfo
     role: Role
-    reachable: bool  # from the node that reports the status
-    applied: int  # index in the log; 0 when it is not known
-    committed: int
-    log_level: int = 0  # the highest that the node understands; 0 when not known here
+    reachable: bool  # Whether the reporting node is connected to this member.
+    applied: int  # The last applied log index; 0 if unknown.
+    committed: int  # The last committed log index that the member has; 0 if unknown.
+    log_level: int = 0  # The highest cluster version that the member supports; 0 if unknown.
 
 
 @dataclass(frozen=True, slots=True)
 class ConsensusStatus:
+    """The status of the cluster, as seen by the node `node_id`."""
+
     node_id: str
     role: Role
     term: int
     leader: str | None
-    quorum: bool  # the leader is in contact with a majority, and this node with the leader
+    quorum: bool  # Whether the leader is in contact with a majority, and this node with the leader.
     committed: int
     applied: int
     disk_full: bool = False
     nodes: Sequence[NodeStatus] = field(default_factory=tuple)
-    runs_twice: bool = False  # another process runs with this node's data, or with a copy of it
-    is_diverged: bool = False  # its state differs from the majority's, and it waits for a snapshot
+    runs_twice: bool = False  # Another process is running with this node's data, or with a clone of it.
+    # This node's state differs from the majority's, and it is waiting for a snapshot.
+    is_diverged: bool = False
 
 
 class FrozenState(Protocol):
-    """The state at one index of the log. It can be encoded while commands change the present state."""
+    """An immutable view of the state at one log index. It can be serialized while new commands are applied."""
 
     def slices(self) -> Iterator[bytes]:
-        """Yield the encoded state in parts, each of which takes a few milliseconds at most."""
+        """Yield the serialized state in chunks. Each chunk takes at most a few milliseconds to produce."""
 
 
 class StateLoader(Protocol):
-    """Decodes the bytes of `FrozenState.slices`, which may arrive in parts of any size."""
+    """Incrementally decodes the output of `FrozenState.slices`, which may arrive in chunks of any size."""
 
     def feed(self, data: bytes) -> None:
-        """Add the next bytes. Raises `ValueError` when they are no encoded state."""
+        """Add the next bytes. Raises `ValueError` if they are not a serialized state."""
 
     def work(self) -> bool:
-        """Decode for a few milliseconds. Return False when more bytes are needed first."""
+        """Decode for a few milliseconds. Return False if more input is needed."""
 
     def finish(self) -> None:
-        """Replace the present state by the loaded one. Raises `ValueError` if it is not complete."""
+        """Replace the current state with the loaded state. Raises `ValueError` if the input is incomplete."""
 
 
 class Replica(Protocol):
-    """The replicated state machine. It depends on nothing but the commands."""
+    """The state machine that Raft replicates. Its state must depend only on the commands applied to it."""
 
     @property
     def log_level(self) -> int:
-        """The level of the log that the cluster uses. A node that does not understand it gets no entries."""
+        """The active cluster version. A node that does not support this version receives no entries."""
 
     @property
     def log_level_max(self) -> int:
-        """The highest level that this build understands."""
+        """The highest cluster version that this build supports."""
 
     @property
     def internal_errors(self) -> tuple[int, int]:
-        """The count and checksum of the commands that failed unexpectedly and were rolled back; (0, 0) for none.
+        """The count and checksum of the commands that raised an unexpected exception; (0, 0) if none did.
 
-        Snapshots must contain it. Nodes compare it to detect that their states have diverged.
+        Such commands are rolled back. Nodes compare this value to detect divergence, so snapshots must
+        include it.
         """
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
-        """Apply the commands of one entry in order. Return one result for each; a refusal is a result, too.
+        """Apply the commands of one entry in order, and return one result per command.
 
-        Raises `ValueError` for a command that only a newer build understands. The node then stops.
+        A rejected command also has a result. Raises `ValueError` for a command that requires a newer build,
+        which stops the node.
         """
 
     def freeze(self) -> FrozenState:
-        """Return the present state, in almost constant time."""
+        """Return an immutable view of the current state, in nearly constant time."""
 
-    def loader(self) -> StateLoader: ...
+    def loader(self) -> StateLoader:
+        """Return a loader that restores the state from a snapshot."""
 
 
 class Consensus(Protocol):
-    """The replicated log, as one node uses it. Call the methods only in the thread of the event loop."""
+    """One node's handle on the replicated log. Not thread-safe: call it only from the event loop."""
 
     @property
     def node_id(self) -> str: ...
 
     async def start(self) -> None:
-        """Read the log from the disk, and join the other nodes. Raises `ConsensusStartError`."""
+        """Recover the log from disk and connect to the other nodes. Raises `ConsensusStartError`."""
 
     async def stop(self) -> None:
-        """Give up the leadership, end all waiting calls, and close the files."""
+        """Transfer leadership if this node is the leader, complete all pending calls, and close the files."""
 
-    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd: ...
+    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd:
+        """Replicate and apply a command. Any node accepts proposals; a follower forwards them to the leader."""
 
     async def read_barrier(self, *, deadline_seconds: float) -> None:
-        """Wait until this node has applied all commands that any node had confirmed before the call.
+        """Wait until this node has applied every command that any node acknowledged before the call.
 
-        Raises `BarrierError`.
+        A read of the local state is then linearizable. Raises `BarrierError`.
         """
 
     def status(self) -> ConsensusStatus: ...
 
     def quorum_age_seconds(self) -> float:
-        """Return the seconds since the leader, and this node through it, last reached a majority; `inf` if never."""
+        """Return the seconds since the leader last reached a majority, as known here; `inf` if it never did."""
 
     def clock_ahead_ms(self) -> int:
         """Return how far this node's wall clock is ahead of the other nodes' clocks; negative if it is behind."""
 
     def leader_and_term(self) -> tuple[str | None, int]:
-        """Return these two fields of `status`. Every answer has them, and a whole status takes much longer."""
+        """Return the leader's id and the current term. Much cheaper than `status`, so every response can use it."""
 
     def is_leader(self) -> bool:
-        """Whether this node is the leader, and has applied all commands of earlier leaders."""
+        """Whether this node is the leader and has applied all commands from earlier terms."""
 
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
         """Call `callback` with the new value whenever `is_leader` changes."""
 
     def on_fatal(self, callback: Callable[[str], None]) -> None:
-        """Call `callback` with the reason when the node must stop, such as a failed disk or a corrupt state."""
+        """Call `callback` with the reason when the node must stop, for example after a disk failure."""
 
     def on_diverged(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when this node finds that its state differs from the majority's. Call before `start`."""
+        """Call `callback` when this node's state diverges from the majority's. Register it before `start`."""
 
     def on_log_written(self, callback: Callable[[float], None]) -> None:
-        """Call `callback` with the seconds that each write to the log took until it was synced. Call before `start`."""
+        """Call `callback` with the seconds that each log write and fsync took. Register it before `start`."""
 
     async def add_node(self, node: NodeInfo, *, deadline_seconds: float) -> None:
-        """Add a node, which counts for majorities once it has caught up. Raises `MembershipError`.
+        """Add a node as a learner, and wait until it has caught up and become a voter.
 
-        Can be called on every node. The cluster makes one change of its membership at a time.
+        Can be called on any node. The cluster makes one membership change at a time. Raises
+        `MembershipError`.
         """
 
-    async def remove_node(self, node_id: str, *, deadline_seconds: float) -> None: ...
+    async def remove_node(self, node_id: str, *, deadline_seconds: float) -> None:
+        """Remove a node, first transferring leadership if that node is the leader. Raises `MembershipError`."""
 
     async def transfer_leadership(self, node_id: str | None, *, deadline_seconds: float) -> str:
-        """Make `node_id` the leader, or with None the node with the most complete log.
+        """Transfer leadership to `node_id`, or to the most up-to-date voter if `node_id` is None.
 
-        Return the id of the new leader.
+        Return the new leader's id. Raises `MembershipError`.
         """
 
 
 class ConsensusStartError(Exception):
-    """The node cannot start. The message tells the operator why, and what to do."""
+    """The node cannot start. The message gives the operator the cause and the next step."""
 
 
 class AddressTakenError(ConsensusStartError):
-    """The node cannot listen on its address for other nodes."""
+    """The node cannot listen on its Raft address."""

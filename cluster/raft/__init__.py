@@ -1,7 +1,10 @@
-"""Raft: the agreement between the nodes of a cluster. Start with `docs/concepts/raft.md`.
+"""The Raft consensus layer of a tracker.
 
-Only this folder imports PySyncObj. The service uses `open_node` and `RaftSettings`, and then the node through
-`cluster.consensus.Consensus`.
+The service creates a node with `open_node` and `RaftSettings`, and then uses it through the `Consensus`
+interface. `RaftCore` is the best place to start reading. No other package imports PySyncObj.
+
+Comments cite "In Search of an Understandable Consensus Algorithm" as the Raft paper, and Ongaro's
+dissertation "Consensus: Bridging Theory and Practice" as the Raft thesis.
 """
 
 from cluster.raft.node import RaftNode, open_node

@@ -1,19 +1,17 @@
-"""One Raft node without an event loop: `RaftCore` is called for everything that happens, and answers through callbacks.
+"""A complete Raft node as a single-threaded, callback-driven core.
 
-`RaftCore` creates the parts of a node, passes messages and events between them, and runs their timer. The service uses
-it through the coroutines of `RaftNode` (`node.py`). The simulation (`chaos_tests/simulation/`) runs the same class
-with a simulated clock, disk and network.
+`RaftCore` creates the node's components, routes messages and events between them, and runs their timer. Its
+clock, disk and network are injected. `RaftNode` wraps it in coroutines for the tracker service, and the
+deterministic simulation runs the same class in virtual time.
 
-| part | owns |
-|---|---|
-| `recovery/` | log and snapshot at the start |
-| `algorithm/` | elections, replication, commits |
-| `proposals/` | commands on their way into the log, and their outcomes |
-| `reads.py` | read barriers |
-| `membership/` | the members, changes of them, leadership transfer |
-| `snapshots/` | creating, sending and installing snapshots |
-| `divergence.py` | detecting and repairing a state that differs from the majority's |
-| `storage/`, `transport/` | files; connections to the other nodes |
+The components are:
+
+* `Raft`: elections, log replication and commitment.
+* `Proposals`: batching, forwarding and the outcomes of client commands.
+* `ReadBarriers`: linearizable reads.
+* `Membership`, `MembershipChanges`, `LeadershipTransfer` and `OperatorRequests`: cluster administration.
+* `SnapshotCreation`, `SnapshotSending` and `SnapshotInstallation`: log compaction.
+* `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's fault model.
 """
 
 from __future__ import annotations
@@ -53,7 +51,10 @@ log = logging.getLogger("cluster.raft")
 
 
 class RaftCore:
-    """Implements `RaftHost` for the algorithm, and `ConnectionEvents` for the connections."""
+    """Implements `RaftHost` for the algorithm and `ConnectionEvents` for the transport.
+
+    All methods run on the runtime's thread. Deadlines are absolute times on `Runtime.now`.
+    """
 
     def __init__(
         self,
@@ -61,22 +62,23 @@ class RaftCore:
         disk: Disk,
         runtime: Runtime,
         make_connections: Callable[[ConnectionEvents], Connections],
-        replica: Replica,
+        state_machine: Replica,
         open_journal: Callable[..., Journal] = Journal.open,
     ) -> None:
-        """Recover the node from its data folder. Raises `ConsensusStartError` if it must not take part with it."""
+        """Recover the node from its data folder. Raises `ConsensusStartError` if the folder is unsafe to use."""
         self.settings = settings
         self.runtime = runtime
-        self.replica = replica
+        self.state_machine = state_machine
         self.wall_clocks = WallClocks(runtime)
         self.processes = RunningProcesses(runtime, settings.copy_check_seconds)
-        self._connected: dict[str, float] = {}  # nodes with a connection, and when it began
-        self._log_levels: dict[str, int] = {}  # of nodes that have introduced themselves
-        self._compatible: set[str] = set()  # connected nodes that understand the log
+        # When each current connection was established, by node id.
+        self._connected: dict[str, float] = {}
+        self._log_levels: dict[str, int] = {}  # The highest cluster version that each node has announced.
+        self._compatible: set[str] = set()  # Connected nodes that support the active cluster version.
         self._on_fatal: Callable[[str], None] | None = None
         self._fatal_reason: str | None = None
         self._on_leadership: list[Callable[[bool], None]] = []
-        self._is_acting_leader = False  # as last reported to `_on_leadership`
+        self._is_acting_leader = False  # The value last reported to the leadership callbacks.
         self._is_halted = False
         self._timer: Handle | None = None
 
@@ -84,7 +86,7 @@ class RaftCore:
             settings,
             disk,
             runtime,
-            replica,
+            state_machine,
             open_journal=open_journal,
             on_fatal=self.fatal,
             on_disk_full=self._on_disk_full,
@@ -107,13 +109,13 @@ class RaftCore:
         self.reads = ReadBarriers(self.raft)
         self.snapshot_sending = SnapshotSending(self.state, self.store)
         self.snapshot_creation = SnapshotCreation(
-            self.state, self.store, replica, self.snapshot_sending, self.membership.at
+            self.state, self.store, state_machine, self.snapshot_sending, self.membership.at
         )
         self.snapshot_installation = SnapshotInstallation(
-            self.raft, self.store, replica, self.snapshot_creation, self._on_snapshot_installed
+            self.raft, self.store, state_machine, self.snapshot_creation, self._on_snapshot_installed
         )
         self.divergence = DivergenceCheck(
-            self.raft, replica, self.store, self.snapshot_creation, self.snapshot_sending, self.transfer
+            self.raft, state_machine, self.store, self.snapshot_creation, self.snapshot_sending, self.transfer
         )
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             messages.AppendEntries: self.raft.receive,
@@ -128,11 +130,11 @@ class RaftCore:
             messages.ReadIndex: self.reads.on_read_index,
             messages.ReadIndexAck: self.reads.on_read_index_ack,
             messages.Forward: self.proposals.on_forward,
-            messages.ForwardRefused: self.proposals.on_forward_refused,
+            messages.ForwardRejected: self.proposals.on_forward_rejected,
             messages.SnapshotChunk: self.snapshot_installation.on_chunk,
             messages.SnapshotAck: self.snapshot_sending.on_snapshot_ack,
             messages.ControlRequest: self.operator_requests.on_request,
-            messages.ControlAnswer: self.operator_requests.on_answer,
+            messages.ControlResponse: self.operator_requests.on_response,
             messages.Removed: self.membership.on_removed,
             messages.Introduction: self._on_introduction,
             messages.ErrorReport: self.divergence.on_report,
@@ -142,17 +144,17 @@ class RaftCore:
     # -- start and stop
 
     def begin(self) -> None:
-        """Take part in the cluster. Called once, when the connections can be used."""
+        """Start participating in the cluster. Call this once, after the transport is open."""
         self.raft.apply_committed()
         self.raft.elections.reset_timer()
         self._tick()
 
-    def refuse_proposals(self) -> None:
-        """Accept no new proposals, because the node is about to stop. Earlier ones may still be applied."""
-        self.proposals.refuse_new(STOPPING)
+    def reject_proposals(self) -> None:
+        """Reject new proposals because the node is about to stop. Pending proposals may still be applied."""
+        self.proposals.reject_new(STOPPING)
 
     def halt(self) -> None:
-        """Stop taking part, and answer every caller. `close` then closes the files."""
+        """Stop participating in the cluster and complete all pending requests. The files stay open until `close`."""
         if self._is_halted:
             return
         self._is_halted = True
@@ -172,15 +174,17 @@ class RaftCore:
         self.state.journal.close()
 
     def on_fatal(self, callback: Callable[[str], None]) -> None:
-        """Call `callback(reason)` when the node has stopped because it could not continue."""
+        """Call `callback(reason)` after the node has halted because of a fatal error."""
         self._on_fatal = callback
 
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
-        """Call `callback` with True when this node becomes the acting leader, and with False when it is deposed."""
+        """Call `callback` with True when this node becomes the acting leader, and with False when it stops
+        being so.
+        """
         self._on_leadership.append(callback)
 
     def fatal(self, reason: str) -> None:
-        """Stop the node in the next iteration of the event loop, because it cannot continue."""
+        """Halt the node in the next event loop iteration. Only the first reason is reported."""
         if self._fatal_reason is None:
             self._fatal_reason = reason
             self.runtime.call_soon(lambda: self._end(reason))
@@ -195,8 +199,8 @@ class RaftCore:
             return
         self._timer = self.runtime.call_later(self.settings.tick_seconds, self._tick)
         now = self.runtime.now()
-        if self.processes.may_be_copy:
-            self.processes.check_for_copy(self._connected.values(), is_alone=not self.state.other_voters)
+        if self.processes.may_be_clone:
+            self.processes.check_for_clone(self._connected.values(), is_alone=not self.state.other_voters)
         self.raft.tick(now)
         self.proposals.tick(now)
         self.reads.tick(now)
@@ -212,35 +216,35 @@ class RaftCore:
                 self._introduce(node_id)
         self.proposals.propose_soon()
 
-    # -- requests of the service
+    # -- requests from the service
 
-    def submit(self, command: bytes, due: float, on_outcome: Callable[[ProposalEnd], None]) -> None:
+    def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalEnd], None]) -> None:
         """Propose a command; see `Proposals.submit`."""
         if self.state.is_diverged:
             self.runtime.call_soon(lambda: on_outcome(DIVERGED))
         else:
-            self.proposals.submit(command, due, on_outcome)
+            self.proposals.submit(command, deadline, on_outcome)
 
-    def barrier(self, due: float, done: Callable[[bool], None]) -> None:
+    def barrier(self, deadline: float, done: Callable[[bool], None]) -> None:
         """Wait until it is safe to read on this node; see `ReadBarriers.barrier`."""
         if self.state.stopped or self.state.is_diverged:
             self.runtime.call_soon(lambda: done(False))
         else:
-            self.reads.barrier(due, done)
+            self.reads.barrier(deadline, done)
 
-    def control(self, verb: str, argument: bytes, due: float, on_outcome: OnOutcome) -> None:
+    def control(self, action: str, argument: bytes, deadline: float, on_outcome: OnOutcome) -> None:
         """Add or remove a node, or transfer leadership; see `OperatorRequests.submit`."""
-        self.operator_requests.submit(verb, argument, due, on_outcome)
+        self.operator_requests.submit(action, argument, deadline, on_outcome)
 
     def status(self) -> ConsensusStatus:
         return cluster_status(
             self.raft,
             self.membership,
-            self._log_levels | {self.state.node_id: self.replica.log_level_max},
-            runs_twice=self.processes.own_name_runs_twice(),
+            self._log_levels | {self.state.node_id: self.state_machine.log_level_max},
+            runs_twice=self.processes.is_duplicated(),
         )
 
-    # -- events of the connections (`ConnectionEvents`)
+    # -- `ConnectionEvents`
 
     def on_connected(self, node_id: str) -> None:
         if self.state.stopped:
@@ -249,13 +253,13 @@ class RaftCore:
         if self.membership.notify_if_removed(node_id):
             return
         self._introduce(node_id)
-        self._begin_exchange(node_id)
+        self._start_replication(node_id)
 
     def _introduce(self, node_id: str) -> None:
         introduction = self.membership.introduction(
-            self.replica.log_level_max,
+            self.state_machine.log_level_max,
             self.runtime.wall_ms(),
-            self.processes.own_mark,
+            self.processes.incarnation,
             runs_twice=self.processes.runs_twice(node_id),
         )
         self.send(node_id, introduction)
@@ -263,23 +267,24 @@ class RaftCore:
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
         self._log_levels[node_id] = m.log_level
-        self.wall_clocks.heard(node_id, m.wall_ms)
-        is_new = self.processes.heard(node_id, m.mark, runs_twice=m.runs_twice)
-        if is_new or self.processes.runs_twice(node_id):  # its twin may have confirmed more, and then stopped
+        self.wall_clocks.record(node_id, m.wall_ms)
+        is_new = self.processes.record(node_id, m.incarnation, runs_twice=m.runs_twice)
+        # A clone of the node may have acknowledged more entries and then stopped.
+        if is_new or self.processes.runs_twice(node_id):
             self.raft.replication.on_log_end(node_id, m.last_index)
-        if m.log_level < self.replica.log_level:
+        if m.log_level < self.state_machine.log_level:
             log.error(
-                "node %s runs a version of Trimaran that does not understand this cluster's log: upgrade it",
+                "node %s runs a version of Trimaran that is too old for this cluster: upgrade it",
                 node_id,
             )
             self._compatible.discard(node_id)
-        self._begin_exchange(node_id)
+        self._start_replication(node_id)
 
-    def _begin_exchange(self, node_id: str) -> None:
-        """Begin to exchange entries with a node, once it has introduced itself and understands the log."""
+    def _start_replication(self, node_id: str) -> None:
+        """Start replication with a node, once it has announced that it supports the active cluster version."""
         if node_id in self._compatible or node_id not in self._connected:
             return
-        if self._log_levels.get(node_id, 0) < self.replica.log_level:
+        if self._log_levels.get(node_id, 0) < self.state_machine.log_level:
             return
         self._compatible.add(node_id)
         self.raft.replication.on_connected(node_id)
@@ -296,22 +301,26 @@ class RaftCore:
             self.raft.on_disconnected(node_id)
 
     def on_message(self, node_id: str, message: Message) -> None:
+        """Dispatch a message to its handler, unless the sender or this node is currently barred from taking part."""
         if self.state.stopped or self.membership.is_removed:
             return
-        if self.processes.may_be_copy and not isinstance(message, messages.Introduction | messages.Removed):
+        if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return
-        is_outdated = self._log_levels.get(node_id, self.replica.log_level) < self.replica.log_level
+        is_outdated = (
+            self._log_levels.get(node_id, self.state_machine.log_level) < self.state_machine.log_level
+        )
         if is_outdated and not isinstance(message, messages.Introduction):
-            return  # its state is not the cluster's, so it may pass on a request that it should have refused
+            # The sender's state is stale, so it may forward a request that it should have rejected.
+            return
         asks_for_vote = isinstance(message, messages.RequestVote | messages.RequestPreVote)
         if asks_for_vote and self.membership.notify_if_removed(node_id):
             return
-        if asks_for_vote and (self.processes.own_name_runs_twice() or self.processes.runs_twice(node_id)):
+        if asks_for_vote and (self.processes.is_duplicated() or self.processes.runs_twice(node_id)):
             return
         try:
             self._handlers[type(message)](node_id, message)
         except Exception as error:
-            # The message may have changed a part of the node's state only. Continuing could break a promise.
+            # The handler may have left the state half updated, so continuing could violate safety.
             self.state.stopped = True
             self.fail(f"{type(message).__name__} from {node_id}: {type(error).__name__}: {error}.")
             raise
@@ -319,7 +328,7 @@ class RaftCore:
     def authorize(self, fingerprint: str) -> str | None:
         return self.membership.find_by_fingerprint(fingerprint)
 
-    # -- calls of the algorithm (`RaftHost`)
+    # -- `RaftHost`
 
     def send(self, node_id: str, message: Message) -> bool:
         return self._connections.send(node_id, message)
@@ -331,16 +340,19 @@ class RaftCore:
         if command[:1] == COMMANDS:
             batches = decode_batches(command)
             try:
-                results = self.replica.apply([command for _, _, commands in batches for command in commands])
+                results = self.state_machine.apply(
+                    [command for _, _, commands in batches for command in commands]
+                )
             except ValueError as error:
                 self.state.stopped = True
                 self.fatal(f"Entry {index} of the log could not be applied. {error}")
                 return
             except Exception as error:
-                # The replica rolls back a command that fails. What it still raises is local, such as a MemoryError.
+                # The state machine rolls back failed commands itself. An exception that still escapes is a
+                # local problem, such as a MemoryError.
                 self.state.stopped = True
                 self.fatal(
-                    f"Entry {index} of the log could not be applied: {error!r}. Free memory and start the node again. "
+                    f"Entry {index} of the log could not be applied: {error!r}. Free some memory and restart the node. "
                     f"If every node stops at this entry, skip it: {command_line('tracker restore', 'DIR')}"
                 )
                 return
@@ -352,7 +364,7 @@ class RaftCore:
                 start = end
         self.proposals.on_term_applied(term)
 
-    def answer_applied(self) -> None:
+    def notify_applied(self) -> None:
         self.proposals.report_results()
         self.reads.on_applied()
         if self.state.is_acting_leader:
@@ -399,20 +411,20 @@ class RaftCore:
         self.snapshot_sending.send_to(node_id)
 
     def fail(self, reason: str) -> None:
-        self.fatal(f"This must not happen: {reason} The node stops to protect its data.")
+        self.fatal(f"Unexpected failure: {reason} The node is stopping to protect its data.")
 
-    # -- events of the other parts
+    # -- callbacks from components
 
     def _on_snapshot_installed(self, index: int, term: int, configuration: Configuration | None) -> None:
         if configuration is not None:
             self.membership.on_snapshot_installed(index, configuration)
         self.divergence.on_snapshot_installed(index)
         self.proposals.on_snapshot_installed(term)
-        self.answer_applied()
+        self.notify_applied()
 
     def _on_removed(self, message: str) -> None:
-        self.proposals.refuse_new(NOT_A_MEMBER)
-        self.proposals.refuse_queued(NOT_A_MEMBER)
+        self.proposals.reject_new(NOT_A_MEMBER)
+        self.proposals.reject_queued(NOT_A_MEMBER)
         self.fatal(message)
 
     def _on_disk_full(self, full: bool) -> None:

@@ -1,11 +1,11 @@
-"""The files of a node, and the thread that writes them.
+"""The file system abstraction of a Raft node, and the background thread that performs its writes.
 
-Journal and snapshots use the disk only through the protocols `Disk`, `File` and `Syncer`. `FolderDisk` and
-`ThreadSyncer` implement them for a real folder. The simulation (`chaos_tests/simulation/disk.py`) implements disks
-that fail, fill up, or lose what was not synced.
+The journal and the snapshot store access the disk only through the `Disk`, `File` and `Syncer` protocols.
+`FolderDisk` and `ThreadSyncer` are the real implementations. The simulation substitutes disks that fail, fill
+up or lose unsynced data.
 
-Once the node runs, only the sync thread writes, syncs, renames and removes files, so that the event loop never waits
-for a disk.
+While the node is running, only the sync thread writes, syncs, renames and removes files, so the event loop
+never waits for an fsync.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from cluster.consensus import ConsensusStartError
 
 
 class DiskFullError(OSError):
-    """There is no room, or no file descriptor for a new file. No data is lost, and the write can be repeated later."""
+    """The disk is full, or no file descriptor is available. No data was lost, and the write can be retried."""
 
 
 class File(Protocol):
     """A file opened for appending or reading. Only `sync` makes writes survive a power failure."""
 
     def append(self, data: bytes | bytearray) -> None:
-        """Append all of `data`. After a `DiskFullError` the file has its former length."""
+        """Append all of `data`. After a `DiskFullError`, the file has its previous length."""
 
     def size(self) -> int: ...
 
@@ -41,45 +41,46 @@ class File(Protocol):
     def truncate(self, size: int) -> None: ...
 
     def sync(self) -> None:
-        """Wait until all data is on the disk. Called on the sync thread, or before the node has joined."""
+        """Block until all data is durable. Call this on the sync thread, or during startup."""
 
     def close(self) -> None: ...
 
 
 class Disk(Protocol):
-    """The data folder of one node. File names have no separators."""
+    """The data folder of one node. It is flat: file names contain no path separators."""
 
     def list(self) -> list[str]: ...
 
     def open_append(self, name: str) -> File:
-        """Open a file for appending, reading and truncating. Creates it if it is missing."""
+        """Open a file for appending, reading and truncating, creating it if necessary."""
 
     def open_read(self, name: str) -> File:
-        """Open a file for reading, past the kernel's cache. Raises `FileNotFoundError`."""
+        """Open a file for reading, bypassing stale data in the page cache. Raises `FileNotFoundError`."""
 
     def remove(self, name: str) -> None: ...
 
     def rename(self, old: str, new: str) -> None: ...
 
-    def sync_folder(self) -> None: ...
+    def sync_folder(self) -> None:
+        """Make earlier file creations, renames and removals durable."""
 
 
 class Syncer(Protocol):
-    """Runs blocking disk work outside the event loop, in the order of submission."""
+    """Runs blocking disk operations off the event loop, in FIFO order."""
 
     def submit(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
-        """Run `work`, then call `done` on the event loop, with the error that `work` raised or None."""
+        """Run `work`, then call `done` on the event loop with the error that `work` raised, or with None."""
 
     def close(self) -> None: ...
 
 
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
-# Without free descriptors no file can be created. Like a full disk, that can end while the node waits.
+# Running out of file descriptors is treated like a full disk, because it can also be temporary.
 _NO_FILE = _FULL | {errno.EMFILE, errno.ENFILE}
 
 
 class FolderFile:
-    """A real file."""
+    """A `File` backed by a file descriptor."""
 
     def __init__(self, name: str, descriptor: int) -> None:
         self._name = name
@@ -94,7 +95,7 @@ class FolderFile:
         except OSError as error:
             os.ftruncate(self._descriptor, self._size)
             if error.errno in _FULL:
-                raise DiskFullError(error.errno, "no room left", self._name) from error
+                raise DiskFullError(error.errno, "no space left on device", self._name) from error
             raise
         self._size += len(data)
 
@@ -123,9 +124,9 @@ class FolderFile:
 
 
 class FolderDisk:
-    """A real folder, locked by this process until `close`.
+    """A `Disk` backed by a real folder, on which this process holds an exclusive lock until `close`.
 
-    Raises `ConsensusStartError` if another process has locked it, or if it cannot be used.
+    Raises `ConsensusStartError` if the folder is inaccessible or locked by another process.
     """
 
     LOCK = "lock"
@@ -138,7 +139,7 @@ class FolderDisk:
             self._folder_descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
             raise ConsensusStartError(
-                f"The data folder {folder} cannot be used: {error.strerror}. Check its path and its permissions."
+                f"The data folder {folder} cannot be used: {error.strerror}. Check its path and permissions."
             ) from error
         self._descriptors.callback(os.close, self._folder_descriptor)
         try:
@@ -149,8 +150,8 @@ class FolderDisk:
             self.close()
             if isinstance(error, BlockingIOError):
                 raise ConsensusStartError(
-                    f"The data folder {folder} is in use by another process. Only one node may run on it: "
-                    "stop the other one first, or give this one a folder of its own."
+                    f"The data folder {folder} is in use by another process. "
+                    "Stop that process, or give this node its own folder."
                 ) from error
             raise ConsensusStartError(
                 f"The data folder {folder} cannot be locked: {error.strerror}. Check its permissions and that its "
@@ -172,8 +173,8 @@ class FolderDisk:
     def open_read(self, name: str) -> FolderFile:
         descriptor = self._open(name, os.O_RDONLY)
         try:
-            # After a failed sync the kernel's cache may differ from the disk. Write what is not written yet, and drop
-            # the cache, so that reading shows what is on the disk.
+            # After a failed fsync, the page cache may differ from the disk. Flush and then drop the cache, so
+            # that reads return what is really on disk.
             sync_data(descriptor)
             drop_cache(descriptor)
         except OSError:
@@ -191,8 +192,8 @@ class FolderDisk:
         sync_all(self._folder_descriptor)
 
     def close(self) -> None:
-        """Unlock the folder. Journal and snapshots must be closed before."""
-        self._folder_descriptor = -1  # a late call then fails, instead of reaching another folder
+        """Unlock the folder. Close the journal and the snapshot store first."""
+        self._folder_descriptor = -1  # Makes a late call fail instead of using a recycled descriptor.
         self._descriptors.close()
 
     def _open(self, name: str, flags: int) -> int:
@@ -200,9 +201,9 @@ class FolderDisk:
 
 
 class ThreadSyncer:
-    """The sync thread.
+    """A `Syncer` with one worker thread, called the sync thread.
 
-    `report` calls a function on the event loop from another thread, as `loop.call_soon_threadsafe` does.
+    `report` must schedule a call on the event loop from another thread, like `loop.call_soon_threadsafe`.
     """
 
     def __init__(self, report: Callable[..., object]) -> None:
@@ -216,7 +217,7 @@ class ThreadSyncer:
         self._queue.put((work, done))
 
     def close(self) -> None:
-        """Finish the submitted work, then end the thread."""
+        """Finish the submitted work and join the thread. Blocks."""
         self._queue.put(None)
         self._thread.join()
 
@@ -228,7 +229,7 @@ class ThreadSyncer:
                 work()
             except OSError as error:
                 outcome = error
-            except Exception as error:  # report a bug too: the callers must not wait for ever
+            except Exception as error:  # Report bugs too, so that callers do not wait forever.
                 outcome = OSError(errno.EIO, f"{type(error).__name__}: {error}")
-            with suppress(RuntimeError):  # the event loop is closed
+            with suppress(RuntimeError):  # Raised if the event loop is closed.
                 self._report(done, outcome)

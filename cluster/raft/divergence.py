@@ -1,12 +1,13 @@
-"""Detection and repair of a state that differs from the majority's because of an internal error.
+"""Detection and repair of a state machine that has diverged from the majority's after an internal error.
 
-Raft assumes that applying a command has the same effect on every node. A bug can break that: a command may fail with an
-exception on one node only, or succeed when an upgraded node replays it. The replica rolls a failed command back and
-records it in `Replica.internal_errors`, so nodes that have the same record at the same log index have the same state.
+Raft assumes that the state machine is deterministic. A bug can break this assumption: a command may raise an
+exception on one node only, or succeed when an upgraded node replays it. The state machine rolls back a failed
+command and records it in `internal_errors`. Nodes with the same error record at the same log index therefore
+have the same state.
 
-Nodes exchange these records in `ErrorReport` messages. Nothing is sent while no command has ever failed. A node whose
-record is outvoted has *diverged*: it stops applying entries and serving requests, gives up leadership, and loads a
-snapshot from the leader. Its log is intact, so it goes on voting and acknowledging entries meanwhile.
+Nodes exchange their records in `ErrorReport` messages, but send none until a command has failed. A node whose
+record is outvoted has diverged. It stops applying entries and serving requests, gives up leadership, and
+loads a snapshot from the leader. Its log is intact, so it continues to vote and to acknowledge entries.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class DivergenceCheck:
     def __init__(
         self,
         raft: Raft,
-        replica: Replica,
+        state_machine: Replica,
         store: SnapshotStore,
         creation: SnapshotCreation,
         sending: SnapshotSending,
@@ -44,30 +45,34 @@ class DivergenceCheck:
     ) -> None:
         self._raft = raft
         self._state = raft.state
-        self._replica = replica
+        self._state_machine = state_machine
         self._store = store
         self._creation = creation
         self._sending = sending
         self._transfer = transfer
         self.on_diverged: Callable[[], None] | None = None
-        self._errors = replica.internal_errors
-        self._first_index = self._state.applied_index  # from which `_errors` is known to be unchanged
-        self._received: dict[str, ErrorReport] = {}  # the latest report on each open connection
-        self._sent: dict[str, tuple[tuple[int, int], bool]] = {}  # the errors and `is_diverged` in each
-        self._report_at = 0.0
-        self._snapshot_at = 0.0
+        self._errors = state_machine.internal_errors
+        # `_errors` is known to be unchanged since this index.
+        self._first_index = self._state.applied_index
+        self._received: dict[str, ErrorReport] = {}  # The latest report from each connected node.
+        # The errors and `is_diverged` last sent to each node.
+        self._sent: dict[str, tuple[tuple[int, int], bool]] = {}
+        self._report_at = 0.0  # The earliest time to repeat a report.
+        self._snapshot_at = 0.0  # The earliest time for another snapshot caused by an error.
 
     # -- events
 
     def on_applied(self, index: int) -> None:
-        if self._replica.internal_errors != self._errors:
-            self._errors, self._first_index = self._replica.internal_errors, index
+        if self._state_machine.internal_errors != self._errors:
+            self._errors, self._first_index = self._state_machine.internal_errors, index
 
     def on_snapshot_installed(self, index: int) -> None:
         if self._state.is_diverged:
-            log.warning("loaded the leader's snapshot up to entry %d; this node serves requests again", index)
+            log.warning(
+                "loaded the leader's snapshot up to entry %d; this node is serving requests again", index
+            )
         self._state.is_diverged = False
-        self._errors, self._first_index = self._replica.internal_errors, index
+        self._errors, self._first_index = self._state_machine.internal_errors, index
 
     def on_report(self, node_id: str, report: ErrorReport) -> None:
         self._received[node_id] = report
@@ -101,7 +106,7 @@ class DivergenceCheck:
         return ErrorReport(self._errors, self._first_index, state.applied_index, state.is_diverged)
 
     def _send_reports(self, now: float) -> None:
-        """Report each change at once. During a conflict, also repeat the report, because its last index grows."""
+        """Report every change immediately. During a conflict, repeat the report, because its last index grows."""
         state = self._state
         has_conflict = any(report.errors != self._errors for report in self._received.values())
         is_due = has_conflict and now >= self._report_at
@@ -115,11 +120,11 @@ class DivergenceCheck:
                 self._sent[node_id] = summary
 
     def _is_outvoted(self) -> bool:
-        """Whether another record of errors wins the vote against this node's record.
+        """Whether a different error record wins the vote against this node's record.
 
-        A majority of the voters always wins. Without one, the vote waits for all connected voters, which must be a
-        quorum. Ties then go to the record with fewer errors, because a client may have been told that those commands
-        succeeded.
+        A record held by a majority of the voters always wins. Otherwise the decision waits for all connected
+        voters, which must form a quorum. A tie goes to the record with fewer errors, because a client may
+        have been told that those commands succeeded.
         """
         state, own = self._state, self._own_report()
         votes = Counter({own.errors: int(state.is_voter)})
@@ -140,7 +145,7 @@ class DivergenceCheck:
     # -- repair
 
     def _give_up_leadership(self, now: float) -> None:
-        """Hand over to a node that has not diverged, because only the leader sends snapshots."""
+        """Transfer leadership to a node that has not diverged, because only the leader sends snapshots."""
         state = self._state
         if not state.is_leader or self._transfer.is_running:
             return
@@ -157,7 +162,7 @@ class DivergenceCheck:
             self._raft.apply_committed()
 
     def _repair_followers(self) -> None:
-        """Send each diverged follower a snapshot that covers all entries that it has applied."""
+        """Send each diverged follower a snapshot that covers every entry the follower has applied."""
         state = self._state
         can_repair = state.is_leader and not state.is_diverged
         ready = set()
@@ -171,7 +176,7 @@ class DivergenceCheck:
         self._sending.repair(ready)
 
     def _snapshot_after_error(self, now: float) -> None:
-        """Keep a failed command from being replayed, because it might succeed in a build that fixes the bug."""
+        """Take a snapshot so that a failed command is never replayed, because a fixed build might let it succeed."""
         is_uncovered = self._errors != _NO_ERRORS and self._snapshot_index() < self._first_index
         if is_uncovered and now >= self._snapshot_at:
             latest = self._store.latest()
@@ -185,6 +190,6 @@ class DivergenceCheck:
 
 
 def _are_comparable(first: ErrorReport, second: ErrorReport) -> bool:
-    """Whether two reports agree, or disagree about the same log index. Otherwise one node may merely be behind."""
+    """Whether two reports agree or cover a common log index. Otherwise one node may simply be lagging."""
     overlap = max(first.first_index, second.first_index) <= min(first.last_index, second.last_index)
     return overlap or first.errors == second.errors

@@ -1,10 +1,9 @@
-"""The contents of log entries: batches of commands, and the configuration of the cluster.
+"""The encoding of log entry payloads: command batches and cluster configurations.
 
-`proposals/` and `membership/` encode the entries, and `core.py` decodes them to apply them.
+A payload is one type byte followed by msgpack. The type bytes match PySyncObj's, so its no-op entry needs no
+translation. PySyncObj must never decode an entry, because it would use pickle, which can execute code.
 
-An entry is one byte for its kind, followed by msgpack. The kinds have the numbers that PySyncObj gives them, so that
-PySyncObj's own no-op entry needs no translation. PySyncObj never decodes an entry: it would use pickle, which can
-execute code.
+`Proposals` and `MembershipChanges` encode entries. `RaftCore` and `Membership` decode them.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ import msgspec
 from cluster.consensus import NodeInfo
 
 COMMANDS = b"\x00"
-CONFIGURATION = b"\x02"  # 1 is the no-op entry
+CONFIGURATION = b"\x02"  # Type 1 is the no-op entry.
 
 Batch: TypeAlias = tuple[int, int, list[bytes]]
 """(origin, sequence, commands): commands that one node proposed together.
 
-`origin` is a random number of the node's process, not of the node: after a restart the sequence begins again, and the
-process must not take the results of an old batch for its own.
+`origin` is a random number that identifies the proposing process, not the node. Sequence numbers start over
+after a restart, and the new process must not mistake an old batch for its own.
 """
 
 _REMOVED_NODES_MAX = 64
@@ -34,7 +33,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
 
     voters: tuple[NodeInfo, ...]
     learners: tuple[NodeInfo, ...] = ()
-    removed: tuple[NodeInfo, ...] = ()  # the latest ones, which are told of their removal when they connect
+    # Recently removed nodes, which are notified of their removal when they connect.
+    removed: tuple[NodeInfo, ...] = ()
 
     @property
     def members(self) -> tuple[NodeInfo, ...]:
@@ -44,24 +44,24 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return frozenset(node.node_id for node in self.voters)
 
     def find(self, node_id: str) -> NodeInfo | None:
-        """Return a voter or learner."""
+        """Return the voter or learner with this id, or None."""
         return next((node for node in self.members if node.node_id == node_id), None)
 
     def is_removed(self, node_id: str) -> bool:
         return any(node.node_id == node_id for node in self.removed)
 
     def with_learner(self, node: NodeInfo) -> Configuration:
-        """Return the configuration with a new node. It may have the id of a removed one."""
+        """Return a copy with `node` added as a learner. The node may reuse the id of a removed node."""
         removed = tuple(other for other in self.removed if other.node_id != node.node_id)
         return Configuration(self.voters, (*self.learners, node), removed)
 
     def with_voter(self, learner: NodeInfo) -> Configuration:
-        """Return the configuration in which this learner is a voter."""
+        """Return a copy in which `learner` is promoted to voter."""
         learners = tuple(other for other in self.learners if other != learner)
         return Configuration((*self.voters, learner), learners, self.removed)
 
     def with_address(self, moved: NodeInfo) -> Configuration:
-        """Return the configuration in which this member has other addresses."""
+        """Return a copy in which `moved` replaces the member with the same id."""
         voters, learners = (
             tuple(moved if node.node_id == moved.node_id else node for node in nodes)
             for nodes in (self.voters, self.learners)
@@ -69,7 +69,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         return Configuration(voters, learners, self.removed)
 
     def without(self, node: NodeInfo) -> Configuration:
-        """Return the configuration from which this member was removed."""
+        """Return a copy in which `node` is moved from the members to `removed`."""
         return Configuration(
             tuple(voter for voter in self.voters if voter != node),
             tuple(learner for learner in self.learners if learner != node),
@@ -87,7 +87,7 @@ def encode_batches(batches: Sequence[Batch]) -> bytes:
 
 
 def decode_batches(entry: bytes) -> list[Batch]:
-    """Raises `msgspec.DecodeError` if the entry holds anything but batches."""
+    """Decode a `COMMANDS` entry. Raises `msgspec.DecodeError` if it is malformed."""
     return _batches_decoder.decode(memoryview(entry)[1:])
 
 
@@ -100,7 +100,7 @@ def decode_configuration(entry: bytes) -> Configuration:
 
 
 def encode_snapshot_configuration(configuration: Configuration) -> bytes:
-    """Encode the configuration that a snapshot carries. Unlike an entry, it has no byte for its kind."""
+    """Encode the configuration stored in a snapshot. Unlike an entry, it has no type byte."""
     return _encoder.encode(configuration)
 
 

@@ -1,10 +1,10 @@
-"""The messages between nodes. `RaftCore` (`core.py`) passes each kind to the part of the node that handles it.
+"""The messages that Raft nodes exchange. `RaftCore` dispatches each type to its handler.
 
-Nodes of different versions exchange these messages: never change a tag or the order of fields. A new kind gets a new
-tag.
+Messages are encoded as tagged msgpack arrays, and nodes of different versions must understand each other.
+Never change a tag or the order of fields, and give every new message type a new tag.
 
-`sent_at` is the sender's monotonic clock in seconds. The receiver returns it unchanged with its answer. So the leader
-knows when it sent the message that was answered, and needs no other clock than its own (Raft thesis 6.2, 6.4).
+`sent_at` is the sender's monotonic clock in seconds, which the receiver echoes in its response. The leader
+thus knows when it sent the request, and relies on no clock but its own (Raft thesis, 6.2 and 6.4).
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from typing import TypeAlias
 import msgspec
 
 Entry: TypeAlias = tuple[bytes, int, int]
-"""(command, index, term), as PySyncObj's journal keeps them. No named tuple: the garbage collector would keep visiting
-each one of a long log. Unpack it."""
+"""A log entry as (command, index, term), the layout that PySyncObj uses.
+
+This is a plain tuple because the garbage collector would keep traversing every named tuple in a long log.
+"""
 
 
 def index_of(entry: Entry) -> int:
@@ -24,6 +26,8 @@ def index_of(entry: Entry) -> int:
 
 
 class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
+    """Replicates log entries, or serves as a heartbeat if `entries` is empty (Raft paper, figure 2)."""
+
     term: int
     commit_index: int
     previous_index: int
@@ -31,17 +35,17 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     entries: list[Entry]
     sent_at: float
     quorum_age_seconds: float
-    """Time since a majority was certainly reachable for the leader; negative if it never was in this term."""
+    """The time since the leader is last known to have reached a majority; negative if it has not."""
     previous_hash: int = 0
-    """The running hash of the leader's log up to the previous entry; 0 if it is not known."""
+    """The `RunningHash` of the leader's log up to the previous entry; 0 if unknown."""
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
-    """The answer to `AppendEntries`.
+    """The response to `AppendEntries`.
 
-    With `success`, the follower's disk has the leader's log up to the entry before `next_index`. With `reset`, the
-    entries did not fit the follower's log, and the leader must continue at `next_index`. With neither, the follower is
-    only alive.
+    With `success`, the follower's durable log matches the leader's up to the entry before `next_index`. With
+    `reset`, the consistency check failed, and the leader must resend from `next_index`. With neither, the
+    response only shows that the follower is alive.
     """
 
     term: int
@@ -54,19 +58,21 @@ class Ack(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3):
+    """A candidate's request for a vote in `term` (Raft paper, figure 2)."""
+
     term: int
     last_log_index: int
     last_log_term: int
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4):
-    """A granted vote, which is on the voter's disk. A refusal is not sent."""
+    """A granted vote, which the voter has persisted. A denied request gets no response."""
 
     term: int
 
 
 class RequestPreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5):
-    """The question whether the receiver would vote for the sender in `term` (Raft thesis 9.6). Changes no state."""
+    """Asks whether the receiver would vote for the sender in `term` (Raft thesis, 9.6). Changes no state."""
 
     term: int
     last_log_index: int
@@ -75,21 +81,21 @@ class RequestPreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6):
-    """The answer to `RequestPreVote`."""
+    """The response to `RequestPreVote`."""
 
-    term: int  # of the answering node
+    term: int  # The responder's current term.
     round: int
     granted: bool
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=7):
-    """The leader's request to start an election at once, to transfer leadership (Raft thesis 3.10)."""
+    """Tells the receiver to start an election immediately, to transfer leadership (Raft thesis, 3.10)."""
 
     term: int
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=8):
-    """The leader's question whether the receiver still follows it in `term`, for a read barrier."""
+    """Asks the receiver to confirm that the sender is still the leader of `term`, for a linearizable read."""
 
     term: int
     round: int
@@ -97,7 +103,7 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=8):
 
 
 class ProbeAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
-    """The answer to `Probe`. `round` is 0 if the receiver does not follow the leader."""
+    """The response to `Probe`. `round` is 0 if the sender of the probe has a stale term."""
 
     term: int
     round: int
@@ -105,13 +111,13 @@ class ProbeAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=9):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=10):
-    """A part of the leader's snapshot."""
+    """One chunk of the leader's snapshot: the InstallSnapshot RPC (Raft paper, figure 13)."""
 
     term: int
-    index: int  # of the last entry that the snapshot covers
-    index_term: int
-    config: bytes  # the members at `index`
-    size_bytes: int
+    index: int  # The paper's lastIncludedIndex.
+    index_term: int  # The paper's lastIncludedTerm.
+    config: bytes  # The encoded configuration at `index`.
+    size_bytes: int  # The size of the whole snapshot payload.
     digest: bytes
     offset: int
     data: bytes
@@ -120,7 +126,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class SnapshotAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=11):
-    """The answer to `SnapshotChunk`. `offset` is that of the next byte that the follower needs."""
+    """The response to `SnapshotChunk`. `offset` is the next byte that the follower needs."""
 
     term: int
     index: int
@@ -130,7 +136,7 @@ class SnapshotAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=11
 
 
 class Forward(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=12):
-    """A follower's batch of commands for the leader of `term`. A leader of another term refuses it."""
+    """A batch of commands that a follower forwards to the leader of `term`. No other leader accepts it."""
 
     term: int
     origin: int
@@ -138,8 +144,8 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=12):
     commands: list[bytes]
 
 
-class ForwardRefused(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=13):
-    """The leader's refusal of a forwarded batch. None of its commands is in the log."""
+class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=13):
+    """Rejects a forwarded batch, and guarantees that none of its commands was appended."""
 
     origin: int
     sequence: int
@@ -148,14 +154,14 @@ class ForwardRefused(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
 
 
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=14):
-    """A follower's request for an index that is safe to read at (Raft thesis 6.4)."""
+    """A follower's request for a read index, at which a read is linearizable (Raft thesis, 6.4)."""
 
     term: int
     request: int
 
 
 class ReadIndexAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=15):
-    """The answer to `ReadIndex`. `index` is only valid with `ok`."""
+    """The response to `ReadIndex`. `index` is valid only if `ok` is true."""
 
     request: int
     index: int
@@ -163,16 +169,16 @@ class ReadIndexAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
 
 
 class ControlRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=16):
-    """An operator's request that a follower forwards to the leader: `add`, `remove` or `transfer`."""
+    """An operator's request that a follower forwards to the leader. See `OperatorRequests.submit`."""
 
     request: int
-    verb: str
+    action: str
     argument: bytes
     deadline_seconds: float
 
 
-class ControlAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=17):
-    """The answer to `ControlRequest`. `outcome` is `done`, `refused`, `busy` (try again shortly) or `unknown`."""
+class ControlResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=17):
+    """The response to `ControlRequest`. `outcome` is `done`, `refused`, `busy` (retry shortly) or `unknown`."""
 
     request: int
     outcome: str
@@ -180,35 +186,35 @@ class ControlAnswer(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=18):
-    """The notice that the configuration at `index` has removed the receiver from the cluster."""
+    """Notifies the receiver that it is no longer a member in the committed configuration at `index`."""
 
     index: int
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=19):
-    """The members as the sender knows them, and its clock. Sent first on each connection, and then every few seconds.
+    """Announces the sender's configuration, version and clock. Sent on connecting, then every few seconds.
 
-    A node that was away learns from it which nodes may connect. It has no effect on votes and commits. `log_level` is the
-    highest level of the log that the sender understands (`Replica.LOG_LEVEL_MAX`).
+    A node that was offline learns from this message which nodes may connect. The announced configuration does
+    not affect elections or commitment.
     """
 
-    index: int
+    index: int  # The log index of `configuration`.
     configuration: bytes
-    log_level: int = 1
+    log_level: int = 1  # The highest cluster version that the sender supports.
     wall_ms: int = 0
-    """The sender's wall clock, in Unix epoch ms."""
+    """The sender's wall clock, in milliseconds since the Unix epoch."""
     last_index: int = -1
-    """The end of the sender's log."""
-    mark: int = 0
-    """A random number of the sender's process."""
+    """The index of the sender's last log entry."""
+    incarnation: int = 0
+    """A random number that identifies the sender's process, and changes on every restart."""
     runs_twice: bool = False
-    """Whether two processes run with the receiver's name."""
+    """Whether the sender has seen two processes running with the receiver's node id."""
 
 
 class ErrorReport(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=20):
-    """The sender's `Replica.internal_errors`, which was the same after each entry from `first_index` to `last_index`.
+    """The sender's `internal_errors`, which had this value after every entry from `first_index` to `last_index`.
 
-    With `is_diverged`, the sender has stopped at `last_index`, and needs a snapshot that covers that entry.
+    With `is_diverged`, the sender has stopped applying at `last_index`, and needs a snapshot that covers it.
     """
 
     errors: tuple[int, int]
@@ -230,11 +236,11 @@ Message: TypeAlias = (
     | SnapshotChunk
     | SnapshotAck
     | Forward
-    | ForwardRefused
+    | ForwardRejected
     | ReadIndex
     | ReadIndexAck
     | ControlRequest
-    | ControlAnswer
+    | ControlResponse
     | Removed
     | Introduction
     | ErrorReport

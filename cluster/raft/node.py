@@ -1,7 +1,7 @@
-"""A Raft node for the service: `RaftNode` implements `cluster.consensus.Consensus` with coroutines.
+"""The asyncio front end of a Raft node, which the tracker service uses.
 
-`RaftNode` starts and stops the node, and turns the callbacks of `RaftCore` (`core.py`) into results and exceptions.
-`cluster/node/node.py` calls `open_node`, which creates a node with a real disk and real connections.
+`RaftNode` implements `Consensus`. It starts and stops a `RaftCore`, and converts the core's callbacks into
+return values and exceptions. `open_node` creates a node with a real disk and TCP transport.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ _STOP_SECONDS_MAX = 3.0
 
 
 class _LeaderBusyError(MembershipError):
-    """The leader refuses a change only for a moment, for example because it was just elected."""
+    """The leader rejected a change for a transient reason, for example because it was just elected."""
 
 
 class Environment(Protocol):
-    """Disk, clock and connections of a node. Created when the node starts, closed when it has stopped."""
+    """A node's disk, clock and transport. Created when the node starts, and closed after it stops."""
 
     disk: Disk
     runtime: Runtime
@@ -53,15 +53,17 @@ class Environment(Protocol):
     async def close_connections(self) -> None: ...
 
     def close(self) -> None:
-        """Finish the disk work and unlock the folder. Blocks."""
+        """Finish pending disk operations and unlock the data folder. Blocks."""
 
 
 class RaftNode:
+    """The Raft implementation of `Consensus`, which documents the methods."""
+
     def __init__(
-        self, settings: RaftSettings, replica: Replica, open_environment: Callable[[], Environment]
+        self, settings: RaftSettings, state_machine: Replica, open_environment: Callable[[], Environment]
     ) -> None:
         self._settings = settings
-        self._replica = replica
+        self._state_machine = state_machine
         self._open_environment = open_environment
         self._environment: Environment | None = None
         self._core: RaftCore | None = None
@@ -88,13 +90,13 @@ class RaftNode:
                 environment.disk,
                 environment.runtime,
                 environment.make_connections,
-                self._replica,
+                self._state_machine,
             )
         except BaseException:
             environment.close()
             raise
-        core.on_fatal(self._fatal)
-        core.on_leadership(self._leadership)
+        core.on_fatal(self._notify_fatal)
+        core.on_leadership(self._notify_leadership)
         core.divergence.on_diverged = self._on_diverged
         core.state.journal.writer.on_written = self._on_log_written
         self._environment, self._core = environment, core
@@ -117,9 +119,9 @@ class RaftNode:
         until = loop.time() + _STOP_SECONDS_MAX
         state = core.state
         if not state.stopped:
-            core.refuse_proposals()
+            core.reject_proposals()
             if state.is_leader and state.other_voters:
-                # Without a successor the other nodes elect a leader when this one is gone.
+                # If the transfer fails, the other nodes hold a normal election after this node has stopped.
                 with suppress(MembershipError):
                     await self.transfer_leadership(None, deadline_seconds=self._settings.transfer_seconds_max)
             while not core.proposals.is_idle and not state.stopped and loop.time() < until:  # noqa: ASYNC110
@@ -135,17 +137,17 @@ class RaftNode:
             return STOPPING
         loop = asyncio.get_running_loop()
         future: asyncio.Future[ProposalEnd] = loop.create_future()
-        core.submit(command, loop.time() + deadline_seconds, partial(_settle, future))
+        core.submit(command, loop.time() + deadline_seconds, partial(_resolve, future))
         return await future
 
     async def read_barrier(self, *, deadline_seconds: float) -> None:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[bool] = loop.create_future()
-        self.core.barrier(loop.time() + deadline_seconds, partial(_settle, future))
+        self.core.barrier(loop.time() + deadline_seconds, partial(_resolve, future))
         if not await future:
             raise BarrierError(
-                "No majority of the nodes confirmed in time that this answer would be current. Nothing happened; "
-                "try again, or ask another node."
+                "No majority of the nodes confirmed in time that this node's data is current. "
+                "Nothing was changed; try again."
             )
 
     def status(self) -> ConsensusStatus:
@@ -176,11 +178,11 @@ class RaftNode:
     def on_log_written(self, callback: Callable[[float], None]) -> None:
         self._on_log_written = callback
 
-    def _leadership(self, acting: bool) -> None:
+    def _notify_leadership(self, acting: bool) -> None:
         for callback in self._on_leadership:
             callback(acting)
 
-    def _fatal(self, reason: str) -> None:
+    def _notify_fatal(self, reason: str) -> None:
         for callback in self._on_fatal:
             callback(reason)
 
@@ -190,7 +192,7 @@ class RaftNode:
     async def remove_node(self, node_id: str, *, deadline_seconds: float) -> None:
         until = asyncio.get_running_loop().time() + deadline_seconds
         if self.core.state.leader_id == node_id:
-            # A leader cannot remove itself, so another node must lead first.
+            # A leader cannot remove itself, so transfer leadership first.
             await self.transfer_leadership(None, deadline_seconds=deadline_seconds)
             while self._without_other_leader(node_id) and asyncio.get_running_loop().time() < until:  # noqa: ASYNC110
                 await asyncio.sleep(self._settings.tick_seconds)
@@ -209,10 +211,12 @@ class RaftNode:
     async def transfer_leadership(self, node_id: str | None, *, deadline_seconds: float) -> str:
         return await self._control("transfer", (node_id or "").encode(), deadline_seconds)
 
-    async def _control(self, verb: str, argument: bytes, deadline_seconds: float) -> str:
+    async def _control(self, action: str, argument: bytes, deadline_seconds: float) -> str:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[tuple[str, str]] = loop.create_future()
-        self.core.control(verb, argument, loop.time() + deadline_seconds, lambda *end: _settle(future, end))
+        self.core.control(
+            action, argument, loop.time() + deadline_seconds, lambda *end: _resolve(future, end)
+        )
         outcome, message = await future
         if outcome == "busy":
             raise _LeaderBusyError(message)
@@ -223,13 +227,13 @@ class RaftNode:
         return message
 
 
-def _settle(future: asyncio.Future[Any], result: object) -> None:
-    if not future.done():  # the caller may have been cancelled
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
+    if not future.done():  # The caller may have been cancelled.
         future.set_result(result)
 
 
 class _RealEnvironment:
-    """A folder, the running event loop, and sockets."""
+    """An `Environment` with a real folder, the running event loop and TCP sockets."""
 
     def __init__(
         self,
@@ -276,23 +280,23 @@ class _RealEnvironment:
 
 def open_node(
     settings: RaftSettings,
-    replica: Replica,
+    state_machine: Replica,
     *,
     data_dir: Path,
     listen: tuple[str, int] | None = None,
     server_tls: ssl.SSLContext | None = None,
     client_tls: ssl.SSLContext | None = None,
 ) -> RaftNode:
-    """Return a node that uses a real folder and real connections. `start` opens them.
+    """Create a node with a real data folder and TCP transport. Nothing is opened until `start`.
 
-    `data_dir` is the node's own folder for Raft; `start` creates it if it is missing. `listen` is the host and port to
-    listen on for other nodes, by default the node's address in the settings. Without the TLS contexts (`--insecure`),
-    connections are not encrypted, and nodes believe each other's names.
+    `data_dir` is reserved for Raft, and `start` creates it if necessary. `listen` is the (host, port) for
+    connections from other nodes, and defaults to the node's address in `settings`. Without TLS contexts
+    (`--insecure`), connections are neither encrypted nor authenticated.
     """
     if listen is None:
         host, _, port = settings.node.raft.rpartition(":")
         listen = (host.strip("[]"), int(port))
     address = listen
     return RaftNode(
-        settings, replica, lambda: _RealEnvironment(settings, data_dir, address, server_tls, client_tls)
+        settings, state_machine, lambda: _RealEnvironment(settings, data_dir, address, server_tls, client_tls)
     )

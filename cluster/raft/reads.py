@@ -1,11 +1,12 @@
-"""Read barriers: a read after the barrier sees every write that was acknowledged before it (Raft thesis, 6.4).
+"""Linearizable reads with the ReadIndex algorithm (Raft thesis, 6.4).
 
-`RaftCore` (`core.py`) calls `barrier` when the tracker service wants to read. The leader notes its commit index, and
-confirms with a round of probes that a majority still follows it. A follower asks the leader for a confirmed index. Then
-the read waits until the node has applied the entries up to that index. Nothing is written to the log or the disk.
+A read that follows `barrier` sees every write that was acknowledged before the call. The leader records its
+commit index as the read index, and confirms its leadership with a round of probes to a majority. A follower
+asks the leader for a read index. The read then waits until the local node has applied the log up to that
+index. Nothing is written to disk.
 
-A round serves all reads that wait when it begins. Later reads wait for the next round, because the answers to an older
-round prove nothing about them.
+One round serves all reads that were waiting when it started. Later reads must wait for the next round,
+because the leader may have been deposed since the earlier round started.
 """
 
 from __future__ import annotations
@@ -19,20 +20,20 @@ from cluster.raft.algorithm.raft import Raft
 from cluster.raft.messages import Probe, ProbeAck, ReadIndex, ReadIndexAck
 
 OnConfirmed: TypeAlias = Callable[[int | None], None]
-"""Receives the index to wait for; None if it could not be confirmed."""
+"""A callback that receives the read index, or None if leadership could not be confirmed."""
 
 
 class _Read(NamedTuple):
-    due: float
+    deadline: float
     on_confirmed: OnConfirmed
 
 
 class _ConfirmedRead(NamedTuple):
-    """A read that waits until the entry `read_index` is applied."""
+    """A read that is waiting for the entry at `read_index` to be applied."""
 
     read_index: int
-    number: int  # keeps reads of the same index in order
-    due: float
+    number: int  # A tie-breaker that keeps reads with the same index in FIFO order.
+    deadline: float
     done: Callable[[bool], None]
 
 
@@ -41,21 +42,22 @@ class ReadBarriers:
         self._raft = raft
         self._state = raft.state
         self._runtime = raft.state.runtime
-        self._waiting: list[_Read] = []  # for the next round
-        self._in_round: list[_Read] = []  # for the current round, or the leader's answer to `_request`
-        self._confirmed: list[_ConfirmedRead] = []  # heap
+        self._waiting: list[_Read] = []  # Reads that are waiting for the next round.
+        self._in_round: list[_Read] = []  # Reads that the current round or `ReadIndex` request covers.
+        self._confirmed: list[_ConfirmedRead] = []  # A min-heap, ordered by read index.
         self._confirmed_numbers = itertools.count()
         self._is_scheduled = False
         # On the leader:
-        self._round = 0
+        self._round = 0  # Also numbers a follower's `ReadIndex` requests.
         self._round_index = 0
         self._round_term = 0
         self._round_sent_at = 0.0
-        self._answered: set[str] | None = None  # voters that answered the current round; None without a round
+        # Voters that have confirmed the current round; None between rounds.
+        self._responded: set[str] | None = None
         # On a follower:
-        self._request: int | None = None  # the number of the `ReadIndex` that the leader has not answered yet
+        self._request: int | None = None  # The number of the outstanding `ReadIndex` request, if any.
 
-    def barrier(self, due: float, done: Callable[[bool], None]) -> None:
+    def barrier(self, deadline: float, done: Callable[[bool], None]) -> None:
         """Call `done(True)` once it is safe to read on this node, or `done(False)` if that could not be confirmed."""
 
         def confirmed(index: int | None) -> None:
@@ -64,17 +66,17 @@ class ReadBarriers:
             elif self._state.applied_index >= index:
                 done(True)
             else:
-                read = _ConfirmedRead(index, next(self._confirmed_numbers), due, done)
+                read = _ConfirmedRead(index, next(self._confirmed_numbers), deadline, done)
                 heapq.heappush(self._confirmed, read)
 
-        self._add(due, confirmed)
+        self._add(deadline, confirmed)
 
-    def _add(self, due: float, on_confirmed: OnConfirmed) -> None:
-        self._waiting.append(_Read(due, on_confirmed))
+    def _add(self, deadline: float, on_confirmed: OnConfirmed) -> None:
+        self._waiting.append(_Read(deadline, on_confirmed))
         self.confirm_soon()
 
     def confirm_soon(self) -> None:
-        """Begin a round in the next iteration of the event loop, so that more reads share it."""
+        """Start a round in the next event loop iteration, so that more reads share it."""
         if self._waiting and not self._is_scheduled:
             self._is_scheduled = True
             self._runtime.call_soon(self._run_scheduled)
@@ -85,7 +87,7 @@ class ReadBarriers:
         if state.stopped or not self._waiting or self._in_round:
             return
         if state.is_leader:
-            if state.has_committed_in_term:  # before that, the previous leader may have committed more
+            if state.has_committed_in_term:  # Until then, this leader's commit index may be stale.
                 self._begin_round()
         elif state.leader_id is not None:
             self._round += 1
@@ -93,27 +95,27 @@ class ReadBarriers:
                 self._in_round, self._waiting = self._waiting, []
                 self._request = self._round
 
-    # -- rounds of the leader
+    # -- probe rounds on the leader
 
     def _begin_round(self) -> None:
         self._in_round, self._waiting = self._waiting, []
         self._round += 1
         self._round_index = self._state.commit_index
         self._round_term = self._state.term
-        self._answered = set()
+        self._responded = set()
         self._send_probes()
-        self._count_answers()
+        self._count_responses()
 
     def _send_probes(self) -> None:
-        """Ask the voters that have not answered yet."""
+        """Probe the voters that have not responded in this round."""
         state = self._state
         self._round_sent_at = now = self._runtime.now()
         for voter in state.other_voters:
-            if self._answered is not None and voter not in self._answered:
+            if self._responded is not None and voter not in self._responded:
                 state.host.send(voter, Probe(state.term, self._round, now))
 
     def on_probe(self, node_id: str, m: Probe) -> None:
-        """Confirm the leader; answer a deposed one with round 0, which confirms nothing."""
+        """Confirm the sender's leadership. A deposed leader gets round 0, which confirms nothing."""
         confirmed_round = m.round if self._raft.follower.accept_leader(node_id, m.term) else 0
         self._state.host.send(node_id, ProbeAck(self._state.term, confirmed_round, m.sent_at))
 
@@ -127,20 +129,20 @@ class ReadBarriers:
         progress = state.progress.get(node_id)
         if progress is not None:
             progress.record_contact(m.sent_at, self._runtime.now())
-        if self._answered is None or m.round != self._round or m.term != self._round_term:
+        if self._responded is None or m.round != self._round or m.term != self._round_term:
             return
         if node_id in state.other_voters:
-            self._answered.add(node_id)
-            self._count_answers()
+            self._responded.add(node_id)
+            self._count_responses()
 
-    def _count_answers(self) -> None:
-        """End the round if a majority has answered it."""
+    def _count_responses(self) -> None:
+        """Complete the round if a majority has responded."""
         state = self._state
-        if self._answered is None:
+        if self._responded is None:
             return
         voters = len(state.other_voters) + state.is_voter
-        if len(self._answered) + state.is_voter > voters / 2:
-            self._answered = None
+        if len(self._responded) + state.is_voter > voters / 2:
+            self._responded = None
             self._end_round(self._round_index)
 
     def _end_round(self, index: int) -> None:
@@ -151,7 +153,7 @@ class ReadBarriers:
         if self._waiting:
             self.confirm_soon()
 
-    # -- requests of followers
+    # -- requests from followers
 
     def on_read_index(self, node_id: str, m: ReadIndex) -> None:
         state = self._state
@@ -173,11 +175,11 @@ class ReadBarriers:
             self._cancel_round()
 
     def _cancel_round(self) -> None:
-        """Let the reads of the current round wait for the next one, perhaps with another leader."""
+        """Move the reads of the current round back to the queue, to be retried with whichever node leads next."""
         self._waiting = self._in_round + self._waiting
         self._in_round = []
         self._request = None
-        self._answered = None
+        self._responded = None
 
     # -- events
 
@@ -186,7 +188,7 @@ class ReadBarriers:
             heapq.heappop(self._confirmed).done(True)
 
     def on_state_changed(self) -> None:
-        """Role, term or leader changed."""
+        """Restart the current round, because the role, term or leader has changed."""
         if self._in_round:
             self._cancel_round()
         if self._waiting:
@@ -194,37 +196,40 @@ class ReadBarriers:
 
     def on_connected(self, node_id: str) -> None:
         if node_id == self._state.leader_id and not self._state.is_leader and self._in_round:
-            self._cancel_round()  # the question to the leader may be lost
+            self._cancel_round()  # The request may have been lost with the previous connection.
         self.confirm_soon()
 
     def on_quorum_lost(self) -> None:
-        """End the unconfirmed reads now instead of at their deadline: this node has lost the majority."""
+        """Fail all unconfirmed reads now instead of at their deadlines, because this leader has lost its quorum."""
         self._cancel_round()
         waiting, self._waiting = self._waiting, []
         for read in waiting:
             read.on_confirmed(None)
 
     def tick(self, now: float) -> None:
-        if self._answered is not None and now - self._round_sent_at >= self._state.settings.heartbeat_seconds:
-            self._send_probes()  # probes may be lost
+        if (
+            self._responded is not None
+            and now - self._round_sent_at >= self._state.settings.heartbeat_seconds
+        ):
+            self._send_probes()  # Earlier probes may have been lost.
         if self._waiting and not self._in_round:
             self.confirm_soon()
         for reads in (self._waiting, self._in_round):
-            for read in [read for read in reads if read.due <= now]:
+            for read in [read for read in reads if read.deadline <= now]:
                 reads.remove(read)
                 read.on_confirmed(None)
         if not self._in_round:
-            self._answered = None
+            self._responded = None
             self._request = None
-        late = [read for read in self._confirmed if read.due <= now]
+        late = [read for read in self._confirmed if read.deadline <= now]
         if late:
-            self._confirmed = [read for read in self._confirmed if read.due > now]
+            self._confirmed = [read for read in self._confirmed if read.deadline > now]
             heapq.heapify(self._confirmed)
             for confirmed in late:
                 confirmed.done(False)
 
     def abandon(self) -> None:
-        """Answer all callers, because the node stops."""
+        """Fail all pending reads, because the node is stopping."""
         self.on_quorum_lost()
         confirmed, self._confirmed = self._confirmed, []
         for read in confirmed:

@@ -1,13 +1,14 @@
-"""The processes that run as the other nodes: whether one was restarted, and whether two run with the same name.
+"""Detects node restarts and cloned nodes by their incarnation numbers.
 
-Each process of a node sends a random number, its mark, when it introduces itself (`Introduction`). A new mark means that the
-node was restarted. When an earlier mark comes back again and again, two processes run on the same data, such as a cloned
-machine and its original. They take each other's connections, and both would vote. So neither gets a vote or counts as ready
-until one of them is stopped, and both are told why.
+Every process picks a random incarnation number and announces it in `Introduction` messages. A new number
+means that the node restarted. If earlier numbers keep reappearing, two processes are running with the same
+node id, for example on a cloned machine and its original. They displace each other's connections and could
+both vote. Until one is stopped, neither receives votes or reports itself as ready, and both log the reason.
 
-The tracker of a home is often copied, so it does not wait for that to show. After its start it answers nothing until one of
-its connections has lasted `copy_check_seconds`, and nobody says that it runs twice. Until then it gives no vote, wins none
-and confirms no entry. The others repeat what it has not answered.
+A tracker that lives in a device's home folder is especially likely to be cloned, so it sets
+`copy_check_seconds`. After starting, it ignores Raft messages until one connection has lasted that long and
+no node reports it as a duplicate. Until then it cannot vote, win an election or acknowledge entries. The
+other nodes retry what it ignored.
 """
 
 from __future__ import annotations
@@ -20,61 +21,61 @@ from cluster.raft.runtime import Runtime
 
 log = logging.getLogger("cluster.raft")
 
-TWICE_SECONDS: Final = 30.0  # a name counts as running twice for this time after the last sign of it
-_RETURNS_MIN: Final = 2  # one may be a message that was late
-_MARKS_MAX: Final = 16
+DUPLICATE_SECONDS: Final = 30.0  # How long a node counts as duplicated after the last evidence.
+_REAPPEARANCES_MIN: Final = 2  # A single reappearance may only be a delayed message.
+_INCARNATIONS_MAX: Final = 16
 
 
 class RunningProcesses:
     def __init__(self, runtime: Runtime, copy_check_seconds: float) -> None:
-        self.may_be_copy = copy_check_seconds > 0
+        self.may_be_clone = copy_check_seconds > 0  # True until the startup check has passed.
         self._copy_check_seconds = copy_check_seconds
-        self.own_mark = runtime.random.getrandbits(62)
+        self.incarnation = runtime.random.getrandbits(62)
         self._runtime = runtime
-        self._marks: dict[str, list[int]] = {}  # of each other node; the latest is the last
-        self._returned_at: dict[str, list[float]] = {}  # when an earlier mark came back
-        self._told_at = float("-inf")  # when another node last said that this node's name runs twice
+        self._incarnations: dict[str, list[int]] = {}  # The numbers seen from each node, most recent last.
+        self._reappeared_at: dict[str, list[float]] = {}  # When earlier numbers reappeared, by node id.
+        self._reported_at = float("-inf")  # When another node last reported this node as duplicated.
 
-    def heard(self, node_id: str, mark: int, *, runs_twice: bool) -> bool:
-        """Note an introduction. `runs_twice` is what the other node says about this one's name.
+    def record(self, node_id: str, incarnation: int, *, runs_twice: bool) -> bool:
+        """Record an `Introduction`, and return whether it comes from a process that has not been seen before.
 
-        Return whether the other node's process is a new one.
+        `runs_twice` is the sender's verdict on this node, not on the sender.
         """
         now = self._runtime.now()
         if runs_twice:
-            if not self.own_name_runs_twice():
+            if not self.is_duplicated():
                 log.error(
                     "another process runs with this node's data, or with a copy of it: stop one of the two"
                 )
-            self._told_at = now
-        marks = self._marks.setdefault(node_id, [])
-        if marks[-1:] == [mark]:
+            self._reported_at = now
+        incarnations = self._incarnations.setdefault(node_id, [])
+        if incarnations[-1:] == [incarnation]:
             return False
-        is_new = mark not in marks
+        is_new = incarnation not in incarnations
         if not is_new:
-            marks.remove(mark)
+            incarnations.remove(incarnation)
             was_known = self.runs_twice(node_id)
-            returned_at = self._returned_at.setdefault(node_id, [])
-            returned_at[:] = [*(at for at in returned_at if now - at < TWICE_SECONDS), now]
+            reappeared_at = self._reappeared_at.setdefault(node_id, [])
+            reappeared_at[:] = [*(at for at in reappeared_at if now - at < DUPLICATE_SECONDS), now]
             if not was_known and self.runs_twice(node_id):
-                log.error(
-                    "the node %s runs twice, perhaps on a copied computer: stop one of the two", node_id
-                )
-        marks.append(mark)
-        del marks[:-_MARKS_MAX]
+                log.error("node %s runs twice, possibly on a cloned device: stop one of the two", node_id)
+        incarnations.append(incarnation)
+        del incarnations[:-_INCARNATIONS_MAX]
         return is_new
 
-    def check_for_copy(self, connected_at: Iterable[float], *, is_alone: bool) -> None:
-        """End `may_be_copy` when it is time. `connected_at` says when each present connection began."""
+    def check_for_clone(self, connected_at: Iterable[float], *, is_alone: bool) -> None:
+        """Clear `may_be_clone` if the startup check passes. `connected_at` has each connection's start time."""
         now = self._runtime.now()
         has_lasted = any(now - at >= self._copy_check_seconds for at in connected_at)
-        if is_alone or (has_lasted and not self.own_name_runs_twice()):
-            self.may_be_copy = False
+        if is_alone or (has_lasted and not self.is_duplicated()):
+            self.may_be_clone = False
 
     def runs_twice(self, node_id: str) -> bool:
+        """Whether two processes have recently been seen with this node id."""
         now = self._runtime.now()
-        recent = [at for at in self._returned_at.get(node_id, ()) if now - at < TWICE_SECONDS]
-        return len(recent) >= _RETURNS_MIN
+        recent = [at for at in self._reappeared_at.get(node_id, ()) if now - at < DUPLICATE_SECONDS]
+        return len(recent) >= _REAPPEARANCES_MIN
 
-    def own_name_runs_twice(self) -> bool:
-        return self._runtime.now() - self._told_at < TWICE_SECONDS
+    def is_duplicated(self) -> bool:
+        """Whether another node has recently reported this node as duplicated."""
+        return self._runtime.now() - self._reported_at < DUPLICATE_SECONDS

@@ -1,8 +1,8 @@
-"""The clock, the timers and the random numbers of a node.
+"""The injectable clock, timers and random numbers of a Raft node.
 
-`AsyncioRuntime` implements the protocol `Runtime` with asyncio, the simulation (`chaos_tests/simulation/clock.py`) with
-virtual time. All parts of the node use it. Nothing else in `cluster/raft/` reads a clock, schedules a call or draws a
-random number, except `transport/`, which the simulation replaces.
+`AsyncioRuntime` implements `Runtime` with asyncio, and the simulation implements it with virtual time. To
+keep the simulation deterministic, the Raft core must not read a clock, schedule a call or draw a random
+number in any other way. The transport is exempt, because the simulation replaces it.
 """
 
 from __future__ import annotations
@@ -17,20 +17,22 @@ from cluster.raft.disk import Syncer
 
 
 class Handle(Protocol):
+    """A scheduled call that can be cancelled."""
+
     def cancel(self) -> None: ...
 
 
 class Runtime(Protocol):
-    """Runs all callbacks on one thread, one after the other."""
+    """A scheduler that runs all callbacks sequentially on one thread."""
 
     random: random.Random
     syncer: Syncer
 
     def now(self) -> float:
-        """Return monotonic seconds. Two processes have different clocks."""
+        """Return monotonic time in seconds. Values from different processes are not comparable."""
 
     def wall_ms(self) -> int:
-        """Return the time of the machine's clock, in Unix epoch ms. It may be wrong, and may jump."""
+        """Return wall-clock time in milliseconds since the Unix epoch. It may be wrong, and may jump."""
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> Handle: ...
 
@@ -38,12 +40,12 @@ class Runtime(Protocol):
 
 
 class AsyncioRuntime:
-    """The clock and the timers of an asyncio event loop."""
+    """A `Runtime` backed by an asyncio event loop."""
 
     def __init__(self, syncer: Syncer, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self._loop = loop if loop is not None else asyncio.get_running_loop()
         self.syncer = syncer
-        self.random = random.Random()  # noqa: S311 - spreads timers, keeps no secret
+        self.random = random.Random()  # noqa: S311 - not used for secrets
         self.now: Callable[[], float] = self._loop.time
 
     def wall_ms(self) -> int:

@@ -1,9 +1,11 @@
-"""The settings of a Raft node: its identity, times and sizes.
+"""The settings of a Raft node: its identity, timeouts and size limits.
 
-`cluster/node/config.py` reads them from flags, environment and file, and all parts of the node use them.
+The tracker's configuration loader fills them from flags, environment variables and the configuration file.
+The heartbeat interval must be much shorter than the election timeout, and a partitioned leader must step down
+within 1.5 seconds.
 
-The times depend on each other: a heartbeat must be much shorter than an election, and a leader that is cut off must
-step down within 1.5 s. The comments on the fields become `docs/reference/tracker-settings.md`.
+The reference page for tracker settings is generated from the trailing comments, so keep each on its field's
+line.
 """
 
 from __future__ import annotations
@@ -18,48 +20,52 @@ class RaftSettings:
     node: NodeInfo
     cluster_id: str
     founders: tuple[NodeInfo, ...]
-    """The first members of the cluster. A node that joins later is not among them, and waits for the leader."""
+    """The initial members of the cluster. A node that joins later is not among them, and waits for the leader."""
     may_create: bool = True
-    """Whether the node may start with an empty folder. False if the node has run before: a node that lost its folder
-    does not know how it voted, and must be removed and added as a new one."""
+    """Whether the node may start with an empty data folder.
+
+    False if the node has run before. A node that has lost its data no longer knows how it voted, so it must
+    be removed and added as a new node.
+    """
 
     peers: tuple[tuple[str, str], ...] = ()
-    """(id, HOST:PORT) of nodes that have moved. Dialled instead of their addresses in the membership, until those change."""
+    """Address overrides as (node id, HOST:PORT). Each applies until the node's address in the membership changes.
+    """
 
-    election_seconds_min: float = 0.6  # a follower without a leader stands for election after this time
-    election_seconds_max: float = 1.2  # and at the latest after this time; each follower picks a random time
-    heartbeat_seconds: float = 0.1  # how often the leader reports to its followers
-    leader_fallback_seconds: float = 1.2  # a leader without a majority steps down after this time
-    tick_seconds: float = 0.025  # how often timers are checked
-    transfer_seconds_max: float = 1.5  # how long writes may wait while the leadership is handed over
-    lost_leader_seconds_max: float = 0.15  # an election begins this soon after the leader's connection broke
+    election_seconds_min: float = 0.6  # lower bound of the randomized election timeout
+    election_seconds_max: float = 1.2  # upper bound of the randomized election timeout
+    heartbeat_seconds: float = 0.1  # interval between the leader's heartbeats
+    leader_fallback_seconds: float = 1.2  # a leader without a quorum steps down after this time
+    tick_seconds: float = 0.025  # interval at which timers are checked
+    transfer_seconds_max: float = 1.5  # longest pause of writes during a leadership transfer
+    lost_leader_seconds_max: float = 0.15  # election timeout after the connection to the leader is lost
 
-    copy_check_seconds: float = 0.0  # a started node waits this long for a sign of its copy; 2 in a home
+    copy_check_seconds: float = 0.0  # startup delay to detect a clone of this node; 2 in a home folder
 
-    batch_bytes: int = 1 << 20  # size of one log entry
-    batch_commands: int = 1024  # commands in one log entry
-    command_bytes_max: int = 2 << 20  # size of one command
-    queue_bytes_max: int = 64 << 20  # size of the commands that wait
-    queue_commands_max: int = 100_000  # commands that wait; more are refused
-    append_bytes: int = 1 << 20  # size of one message with entries
-    append_entries: int = 256  # entries in one message
-    unacknowledged_entries_max: int = 1024  # entries that wait for a majority
-    forwards_in_flight: int = 4  # batches on their way from a follower to the leader
+    batch_bytes: int = 1 << 20  # target size of a log entry
+    batch_commands: int = 1024  # maximum number of commands in one node's batch
+    command_bytes_max: int = 2 << 20  # maximum size of a command
+    queue_bytes_max: int = 64 << 20  # maximum total size of queued commands
+    queue_commands_max: int = 100_000  # maximum number of queued commands; more are rejected
+    append_bytes: int = 1 << 20  # target size of an AppendEntries message
+    append_entries: int = 256  # maximum number of entries in an AppendEntries message
+    unacknowledged_entries_max: int = 1024  # maximum number of uncommitted entries
+    forwards_in_flight: int = 4  # maximum number of batches in flight from a follower to the leader
 
-    log_bytes_before_snapshot: int = 64 << 20  # size of the log after which a snapshot replaces old entries
-    keep_tail_bytes: int = 16 << 20  # recent entries that stay in the log beside a snapshot
-    segment_bytes: int = 16 << 20  # size of one file of the log
-    snapshot_chunk_bytes: int = 256 << 10  # size of one part of a snapshot
-    snapshot_chunks_in_flight: int = 4  # parts on their way to a follower
-    snapshot_slice_seconds: float = 0.004  # how long the event loop works on a snapshot at a time
-    apply_slice_seconds: float = 0.008  # how long the event loop applies entries at a time
+    log_bytes_before_snapshot: int = 64 << 20  # log growth that triggers a snapshot
+    keep_tail_bytes: int = 16 << 20  # amount of recent log that compaction keeps for lagging followers
+    segment_bytes: int = 16 << 20  # target size of a log segment file
+    snapshot_chunk_bytes: int = 256 << 10  # size of a snapshot chunk
+    snapshot_chunks_in_flight: int = 4  # maximum number of unacknowledged chunks per follower
+    snapshot_slice_seconds: float = 0.004  # time spent on a snapshot before yielding to the event loop
+    apply_slice_seconds: float = 0.008  # time spent applying entries before yielding to the event loop
 
-    learner_lag_entries: int = 64  # a new node may vote when it is at most this many entries behind
+    learner_lag_entries: int = 64  # a learner becomes a voter when it lags by fewer entries than this
 
     def __post_init__(self) -> None:
         if not self.heartbeat_seconds * 3 < self.election_seconds_min < self.election_seconds_max:
             raise ValueError(
-                "heartbeat_seconds, election_seconds_min and _max must rise, the first by three times"
+                "the timeouts must satisfy 3 * heartbeat_seconds < election_seconds_min < election_seconds_max"
             )
         if not self.heartbeat_seconds < self.leader_fallback_seconds <= 1.5:
-            raise ValueError("leader_fallback_seconds must lie between heartbeat_seconds and 1.5")
+            raise ValueError("leader_fallback_seconds must be between heartbeat_seconds and 1.5")

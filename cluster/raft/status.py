@@ -1,4 +1,4 @@
-"""The status of the cluster, as one node sees it. `core.py` calls `cluster_status` for the tracker service."""
+"""Builds the `ConsensusStatus` that `RaftCore` reports: the cluster as this node sees it."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from cluster.raft.membership.membership import Membership
 def cluster_status(
     raft: Raft, membership: Membership, log_levels: Mapping[str, int], *, runs_twice: bool
 ) -> ConsensusStatus:
+    """Return the cluster status. `log_levels` maps node ids to the highest cluster version they support."""
     state, configuration = raft.state, membership.current
     voters = [_node_status(raft, node, is_voter=True) for node in configuration.voters]
     learners = [_node_status(raft, node, is_voter=False) for node in configuration.learners]
@@ -47,7 +48,7 @@ def _role(raft: Raft, membership: Membership) -> Role:
 
 
 def _node_status(raft: Raft, node: NodeInfo, *, is_voter: bool) -> NodeStatus:
-    """Return the status of one member. Only the leader knows how far the other nodes are."""
+    """Return one member's status. Only the leader knows the progress of the other members."""
     state, node_id = raft.state, node.node_id
     if not is_voter:
         role = Role.LEARNER

@@ -1,8 +1,8 @@
-"""The wall clocks of the nodes: whether this node's clock agrees with those of the others.
+"""Estimates the skew of this node's wall clock against the other nodes' clocks.
 
-`core.py` sends this node's time to the others every few seconds, and passes their times to `WallClocks`. Raft itself
-needs no wall clock. But sessions, tokens and certificates have times, so the tracker service stops serving users while
-this node's clock is wrong (`cluster/service/service.py`).
+Raft itself needs no wall clock, but sessions, tokens and certificates expire. The tracker service therefore
+stops serving clients while this node's clock is wrong. `RaftCore` exchanges timestamps in `Introduction`
+messages every few seconds, and passes them to `WallClocks`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from typing import Final
 from cluster.raft.runtime import Runtime
 
 SEND_SECONDS: Final = 5.0
-CONNECTING_SECONDS: Final = 5.0  # after the first connection, until the other running nodes are connected too
+# The time allowed, after the first connection, for the other running nodes to connect.
+CONNECTING_SECONDS: Final = 5.0
 
 
 class WallClocks:
@@ -20,17 +21,18 @@ class WallClocks:
         self._runtime = runtime
         self._send_at = runtime.now() + SEND_SECONDS
         self._connecting_until = 0.0
-        self._others_ms: dict[str, float] = {}  # their time, minus this node's monotonic clock
+        # Each node's wall clock minus this node's monotonic clock.
+        self._others_ms: dict[str, float] = {}
 
     def is_sending_due(self, now: float) -> bool:
-        """Whether to send this node's time again. Returns True once for each interval."""
+        """Whether it is time to send this node's clock again. Returns True once per interval."""
         if now < self._send_at:
             return False
         self._send_at = now + SEND_SECONDS
         return True
 
-    def heard(self, node_id: str, wall_ms: int) -> None:
-        """Note the time that another node has just sent. Nodes of earlier versions send 0."""
+    def record(self, node_id: str, wall_ms: int) -> None:
+        """Record a timestamp just received from another node. Older versions send 0, which is ignored."""
         if wall_ms:
             if not self._others_ms:
                 self._connecting_until = self._runtime.now() + CONNECTING_SECONDS
@@ -43,8 +45,9 @@ class WallClocks:
     def ahead_ms(self) -> int:
         """Return how far this node's clock is ahead of the median of all connected nodes; negative if it is behind.
 
-        Two nodes alone cannot tell which of them is wrong, so this returns 0 for both. But a node that is still
-        connecting takes its own clock for the wrong one, because it has not heard all others yet.
+        With an even number of clocks, the middle value closer to this node's clock is used. Two nodes alone
+        therefore both get 0, because neither can tell which is wrong. A node that is still connecting uses
+        the farther value, and so distrusts its own clock until it has heard from the others.
         """
         own_ms = self._runtime.wall_ms() - self._runtime.now() * 1000
         ahead = sorted([0.0, *(own_ms - other_ms for other_ms in self._others_ms.values())])

@@ -1,5 +1,5 @@
-"""The Raft algorithm: elections, replication and commits.
+"""The Raft algorithm: leader election, log replication and commitment.
 
-PySyncObj 0.3.17 applies the rules of the Raft paper's figure 2. The modules here add what it lacks or does wrong.
-`docs/concepts/raft.md` lists its faults.
+PySyncObj 0.3.17 applies the rules in figure 2 of the Raft paper. This package adds what the library lacks and
+corrects its defects, which the manual's page on Raft lists.
 """

@@ -1,8 +1,8 @@
-"""Elections: when this node stands, whom it votes for, and how it wins.
+"""Leader election (Raft paper, 5.2) with pre-vote (Raft thesis, 9.6).
 
-`Raft` (`raft.py`) passes votes to `Elections`, and calls its `tick` regularly. A node that hears no leader first asks
-the others whether they would vote for it (pre-vote, Raft thesis 9.6). Only if a majority would, it enters a new term.
-So a node that was cut off does not depose a leader when it returns.
+When its election timeout expires, a node first asks the other voters whether they would vote for it. The node
+increments its term only if a majority would, so a node that rejoins after a partition cannot depose a healthy
+leader. `Raft` passes vote messages to `Elections`, and calls `tick` while this node is not the leader.
 """
 
 from __future__ import annotations
@@ -15,14 +15,17 @@ from cluster.raft.messages import PreVote, RequestPreVote, RequestVote, TimeoutN
 
 
 class Elections:
+    """The election timer, the candidate's side of an election, and the voter's side."""
+
     def __init__(self, state: RaftState, replication: Replication) -> None:
         self._state = state
         self._replication = replication
         self._settings = state.settings
         self._runtime = state.runtime
-        self._leader_contact_at: float | None = None  # on a connection that still exists
-        self._deadline = 0.0
-        self._pre_vote_round = 0
+        # When the leader was last heard from; None after its connection is lost.
+        self._leader_contact_at: float | None = None
+        self._deadline = 0.0  # When the election timeout expires, in monotonic seconds.
+        self._pre_vote_round = 0  # Identifies the current pre-vote, so that late responses are ignored.
         self._pre_votes: set[str] = set()
         self._votes: set[str] = set()
         self.reset_timer()
@@ -30,6 +33,7 @@ class Elections:
     # -- timer
 
     def reset_timer(self) -> None:
+        """Restart the election timer with a randomized timeout."""
         seconds = self._runtime.random.uniform(
             self._settings.election_seconds_min, self._settings.election_seconds_max
         )
@@ -40,7 +44,7 @@ class Elections:
         self.reset_timer()
 
     def on_leader_disconnected(self) -> None:
-        """Start a pre-vote soon. If the leader is alive, the others refuse it, and nothing changes."""
+        """Shorten the election timeout. If the leader is still alive, the pre-vote fails harmlessly."""
         self._leader_contact_at = None
         soon = self._runtime.now() + self._runtime.random.uniform(
             0.01, self._settings.lost_leader_seconds_max
@@ -48,6 +52,7 @@ class Elections:
         self._deadline = min(self._deadline, soon)
 
     def tick(self, now: float) -> None:
+        """Start a pre-vote if the election timeout has expired."""
         if now < self._deadline:
             return
         self.reset_timer()
@@ -57,7 +62,7 @@ class Elections:
         self._pre_vote_round += 1
         self._pre_votes = set()
         if not state.other_voters:
-            self._stand()
+            self._start_election()
             return
         message = RequestPreVote(state.term + 1, state.last_index, state.last_term, self._pre_vote_round)
         for node_id in state.other_voters:
@@ -66,6 +71,7 @@ class Elections:
     # -- pre-vote
 
     def on_request_pre_vote(self, node_id: str, m: RequestPreVote) -> None:
+        """Grant a pre-vote if the sender's log is up to date and no other leader was heard from recently."""
         state = self._state
         up_to_date = (m.last_log_term, m.last_log_index) >= (state.last_term, state.last_index)
         has_leader = state.is_leader or (
@@ -77,6 +83,7 @@ class Elections:
         state.host.send(node_id, PreVote(state.term, m.round, granted))
 
     def on_pre_vote(self, node_id: str, m: PreVote) -> None:
+        """Count a pre-vote, and start the election once a majority has granted one."""
         state = self._state
         if m.term > state.term:
             state.step_down(m.term)
@@ -93,19 +100,19 @@ class Elections:
         if len(self._pre_votes) + 1 > (len(state.other_voters) + 1) / 2:
             self._pre_vote_round += 1
             self.reset_timer()
-            self._stand()
+            self._start_election()
 
     def on_timeout_now(self, node_id: str, m: TimeoutNow) -> None:
-        """Stand at once, without a pre-vote: the leader asks for it, to hand over to this node (Raft thesis 3.10)."""
+        """Start an election without a pre-vote, because the leader is transferring leadership (Raft thesis, 3.10)."""
         state = self._state
         if m.term == state.term and node_id == state.leader_id and state.is_voter and not state.disk_full:
             self.reset_timer()
-            self._stand()
+            self._start_election()
 
     # -- vote
 
-    def _stand(self) -> None:
-        """Enter a new term as candidate. Ask for votes once the node's own vote is on the disk."""
+    def _start_election(self) -> None:
+        """Become a candidate in a new term, and request votes once this node's own vote is durable."""
         state = self._state
         self._votes = set()
         try:
@@ -130,11 +137,14 @@ class Elections:
         state.notify_if_changed()
 
     def on_request_vote(self, node_id: str, m: RequestVote) -> None:
+        """Decide on a vote request. A granted vote is sent only after it is durable."""
         state = self._state
         if state.disk_full:
-            return  # the vote could not be saved
+            return  # The vote could not be persisted.
         if m.term == state.term and state.leader_id is not None:
-            return  # the term has a leader; the candidate may be a reinstalled node that voted in it before
+            # This term already has a leader. The candidate may be a reinstalled node that voted in this term
+            # before.
+            return
         if state.grant_vote(node_id, m.term, m.last_log_index, m.last_log_term):
             self.reset_timer()
             state.when_durable(lambda: state.host.send(node_id, Vote(m.term)))

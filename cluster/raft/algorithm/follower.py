@@ -1,7 +1,7 @@
-"""The follower's part: taking entries from the leader, and acknowledging what is on the disk.
+"""The follower's side of log replication (Raft paper, 5.3): appending entries and acknowledging them.
 
-`Raft` (`raft.py`) passes AppendEntries to it. Read barriers and snapshots report messages of the leader through
-`accept_leader`, and answer it through the `reject` and `acknowledge` methods.
+An entry is acknowledged only after it is on disk. `Raft` passes AppendEntries messages to `Follower`.
+`ReadBarriers` and `SnapshotInstallation` also use it to recognize the leader and to respond.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ class Follower:
         self._state = state
         self._elections = elections
         self._runtime = state.runtime
-        self.quorum_contact_at = float("-inf")  # as the leader reported, by this node's clock
+        # When the leader last reached a majority, converted to this node's monotonic clock.
+        self.quorum_contact_at = float("-inf")
 
     def accept_leader(self, node_id: str, term: int) -> bool:
-        """Follow the sender of a message that only a leader sends. Returns False if its `term` has passed."""
+        """Recognize the sender of a leader-only message as the leader. Return False if its `term` is stale."""
         state = self._state
         if term < state.term:
             return False
@@ -34,9 +35,10 @@ class Follower:
         return True
 
     def on_append_entries(self, node_id: str, m: AppendEntries) -> None:
+        """Handle AppendEntries. Stops the node if the leader's log contradicts the safety properties of Raft."""
         state = self._state
         if m.term < state.term:
-            self.reject(node_id, m.sent_at)  # the answer tells a deposed leader the newer term
+            self.reject(node_id, m.sent_at)  # The response tells a deposed leader about the newer term.
             return
         self._elections.on_leader_contact()
         if m.quorum_age_seconds >= 0:
@@ -48,11 +50,11 @@ class Follower:
         previous_index, previous_term, entries, verified = self._new_entries(m)
         is_before_commit = previous_index < min(state.commit_index, state.last_index)
         contradicts_commit = is_before_commit and state.has_entry(previous_index, previous_term)
-        if (entries and contradicts_commit) or self._has_other_log(m):
+        if (entries and contradicts_commit) or self._violates_log_matching(m):
             state.host.fatal(
-                f"This node has another log than the leader {node_id}, so one of the two was put back from an old copy. "
-                f"If the other nodes go on, replace this one: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`. If all "
-                "nodes were put back from copies, begin a new cluster with the copy that has the most: "
+                f"This node's log conflicts with the log of the leader {node_id}: one of them was restored from an old backup. "
+                f"If the other nodes are healthy, replace this node: `{command_line('cluster remove', 'NODE')}`, then `{command_line('tracker invite', 'NODE', raft='HOST:PORT')}`. "
+                "If all nodes were restored from backups, start a new cluster from the most complete one: "
                 f"`{command_line('tracker doctor', 'DIR')}`, then `{command_line('tracker restore', 'DIR')}`."
             )
             return
@@ -63,25 +65,25 @@ class Follower:
             else:
                 self.request_from_commit(node_id, m.sent_at)
         finally:
-            # Also if the disk became full half-way: the entries that are in the log count.
+            # This also runs if the disk filled up partway, because the entries already appended take effect.
             if entries:
                 state.host.on_log_changed(previous_index + 1)
         if state.commit_index != committed_before:
             state.host.on_committed()
 
     def _new_entries(self, m: AppendEntries) -> tuple[int, int, list[Entry], int]:
-        """Leave out the entries that the log has already.
+        """Drop the entries of a message that the log already contains.
 
-        PySyncObj deletes everything after the previous entry, even if it equals what the leader sent. A late message
-        would delete acknowledged entries.
+        PySyncObj truncates everything after the previous entry, even if it matches what the leader sent. A
+        delayed message would therefore delete acknowledged entries.
 
-        Returns index and term of the previous entry, the entries after it, and the index up to which log and leader agree
-        once they are appended.
+        Return the index and term of the previous entry, the entries to append after it, and the index up to
+        which the log will then match the leader's.
         """
         state = self._state
         first, last = state.first_index, state.last_index
         previous_index, previous_term, entries = m.previous_index, m.previous_term, m.entries
-        if previous_index < first:  # everything up to the log's first entry is committed, hence equal
+        if previous_index < first:  # Everything up to the log's first entry is committed, so it matches.
             entries = [entry for entry in entries if index_of(entry) > first]
             previous_index, previous_term = first, state.term_at(first)
         verified = previous_index + len(entries)
@@ -96,10 +98,10 @@ class Follower:
             previous_term = state.term_at(previous_index)
         return previous_index, previous_term, entries, verified
 
-    def _has_other_log(self, m: AppendEntries) -> bool:
-        """Whether an entry of the leader differs from this node's entry with the same index and term.
+    def _violates_log_matching(self, m: AppendEntries) -> bool:
+        """Whether the message violates the Log Matching Property: same index and term, but different contents.
 
-        In Raft that is impossible, unless a node has forgotten what it acknowledged.
+        Raft rules this out unless a node has lost entries that it acknowledged.
         """
         state = self._state
         first, last = state.first_index, state.last_index
@@ -116,32 +118,33 @@ class Follower:
                     return True
         return False
 
-    # -- answers
+    # -- responses
 
     def _acknowledge_when_durable(self, node_id: str, m: AppendEntries, verified: int) -> None:
-        """Acknowledge the entries once they are on the disk."""
+        """Acknowledge the entries up to the index `verified` once they are on disk."""
         state = self._state
         if state.journal.synced_index >= verified:
             self.acknowledge(node_id, verified, m.sent_at)
             return
         if not m.entries:
-            self.reject(node_id, m.sent_at)  # answers the heartbeat at once, and acknowledges nothing yet
+            # Respond to the heartbeat now, without acknowledging anything yet.
+            self.reject(node_id, m.sent_at)
         state.when_durable(lambda: self.acknowledge(node_id, verified, m.sent_at))
 
     def acknowledge(self, node_id: str, index: int, sent_at: float) -> None:
-        """Report that this node has the leader's log up to `index` on its disk."""
-        self._answer(node_id, index + 1, sent_at, success=True)
+        """Report that this node has the leader's log up to `index` on disk."""
+        self._respond(node_id, index + 1, sent_at, success=True)
 
     def request_from_commit(self, node_id: str, sent_at: float) -> None:
-        """Ask for the entries after the committed ones. The leader has these for certain."""
+        """Ask the leader to resend from just after the commit index, where the two logs are certain to match."""
         first_wanted = max(self._state.commit_index, self._state.first_index) + 1
-        self._answer(node_id, first_wanted, sent_at, reset=True)
+        self._respond(node_id, first_wanted, sent_at, reset=True)
 
     def reject(self, node_id: str, sent_at: float) -> None:
-        """Acknowledge nothing; report only this node's term, and that it is alive."""
-        self._answer(node_id, 0, sent_at)
+        """Respond without acknowledging any entry. The leader learns this node's term, and that it is alive."""
+        self._respond(node_id, 0, sent_at)
 
-    def _answer(
+    def _respond(
         self, node_id: str, next_index: int, sent_at: float, *, success: bool = False, reset: bool = False
     ) -> None:
         state = self._state

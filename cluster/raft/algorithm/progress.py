@@ -1,6 +1,6 @@
-"""The leader's record of how far one follower is, as in etcd's `tracker.Progress`.
+"""The leader's view of one follower's replication progress, modeled on etcd's `tracker.Progress`.
 
-`RaftState` (`state.py`) has one for each other node, and `replication.py` updates them.
+`RaftState` holds one `Progress` for every other member, and `Replication` updates them.
 """
 
 from __future__ import annotations
@@ -11,31 +11,32 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True, kw_only=True)
 class Progress:
-    """Replication to one voter or learner."""
+    """Replication state for one voter or learner. Times are seconds on the leader's monotonic clock."""
 
-    next_index: int  # of the next entry to send
-    since: float  # answers to earlier messages concern another leader or another node
-    contact_at: float  # when the latest message that was answered had been sent
-    match_index: int = 0  # up to here the follower's log on disk equals the leader's
+    next_index: int  # The paper's nextIndex: the next entry to send.
+    since: float  # When this record was created. Responses to earlier messages are stale.
+    contact_at: float  # The send time of the latest message that the follower responded to.
+    match_index: int = 0  # The paper's matchIndex: the follower's durable log matches up to here.
     applied_index: int = 0
-    commit_sent: int = 0  # the highest commit index that was sent
-    reset_at: float | None = None  # when `next_index` was last set back
+    commit_sent: int = 0  # The highest commit index sent to the follower.
+    reset_at: float | None = None  # When `next_index` was last rewound.
     disk_full: bool = False
-    in_flight: deque[tuple[int, int]] = field(default_factory=deque)  # (last index, bytes) of each message
+    # (last index, size in bytes) of each unacknowledged AppendEntries, oldest first.
+    in_flight: deque[tuple[int, int]] = field(default_factory=deque)
     in_flight_bytes: int = 0
 
     def record_contact(self, sent_at: float, now: float) -> None:
-        """The follower answered the message that was sent at `sent_at`, by the leader's clock."""
+        """Record a response to the message that was sent at `sent_at`."""
         self.contact_at = max(self.contact_at, min(sent_at, now))
 
     def add_in_flight(self, last_index: int, size_bytes: int) -> None:
-        """A message with the entries up to `last_index` was sent."""
+        """Record that a message with the entries up to `last_index` was sent."""
         self.next_index = last_index + 1
         self.in_flight.append((last_index, size_bytes))
         self.in_flight_bytes += size_bytes
 
     def acknowledge(self, index: int) -> None:
-        """Remove the messages up to `index` from those in flight."""
+        """Stop tracking the in-flight messages whose entries end at or before `index`."""
         while self.in_flight:
             last_index, size_bytes = self.in_flight[0]
             if last_index > index:

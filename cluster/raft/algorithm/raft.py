@@ -1,16 +1,11 @@
-"""`Raft`, the algorithm of one node: its parts, the messages between nodes, and applying committed entries.
+"""The Raft algorithm for one node: message dispatch, timers, and applying committed entries.
 
-`RaftCore` (`cluster/raft/core.py`) creates it, and passes it the messages of other nodes (`cluster/raft/messages.py`).
-What must be sent, applied or reported goes to the `RaftHost`. Three promises wait for the disk: a vote, an
-acknowledgement, and the leader counting its own copy.
+`Raft` combines `RaftState` (term, role, log and members) with `Elections`, `Replication` (the leader's side)
+and `Follower`. `RaftCore` feeds it messages and ticks, and receives its output through the `RaftHost`
+interface.
 
-| module | owns |
-|---|---|
-| `state.py` | what all parts share: term, role, log, members |
-| `syncobj_adapter.py` | PySyncObj behind plain names |
-| `elections.py` | timer, pre-vote, votes |
-| `replication.py` | the leader's part |
-| `follower.py` | the follower's part |
+Three actions must wait for an fsync: sending a vote, acknowledging entries, and counting the leader's own log
+towards a majority.
 """
 
 from __future__ import annotations
@@ -25,7 +20,7 @@ from cluster.raft.runtime import Runtime
 from cluster.raft.settings import RaftSettings
 from cluster.raft.storage.journal import Journal
 
-_APPLY_ENTRIES = 64  # read from the log at once
+_APPLY_ENTRIES = 64  # The number of entries read from the log at a time.
 _JOURNAL_TICK_SECONDS = 1.0
 
 
@@ -35,7 +30,7 @@ class Raft:
         self.replication = Replication(self.state)
         self.elections = Elections(self.state, self.replication)
         self.follower = Follower(self.state, self.elections)
-        self._applying = False
+        self._applying = False  # Guards `apply_committed` against reentrant calls.
         self._journal_tick_at = 0.0
 
     # -- events
@@ -73,10 +68,10 @@ class Raft:
             self._journal_tick_at = now + _JOURNAL_TICK_SECONDS
             self.state.journal.onOneSecondTimer()
 
-    # -- the replicated state
+    # -- state machine
 
     def apply_committed(self) -> None:
-        """Apply committed entries. After `apply_slice_seconds` let the event loop run, and continue then."""
+        """Apply committed entries to the state machine, yielding to the event loop every `apply_slice_seconds`."""
         state = self.state
         if self._applying or state.stopped or state.is_diverged:
             return
@@ -91,11 +86,12 @@ class Raft:
                     state.host.apply(command, index, term)
                     if state.stopped:
                         return
-                    # Before callers are answered: an exception in a callback must not repeat the entry.
+                    # Advance before notifying callers, so that an exception in a callback cannot apply the
+                    # entry twice.
                     state.applied_index = index
                     if state.runtime.now() > until:
                         break
-                state.host.answer_applied()
+                state.host.notify_applied()
         finally:
             self._applying = False
             state.replay_seconds += state.runtime.now() - started_at
@@ -103,14 +99,15 @@ class Raft:
             state.runtime.call_soon(self.apply_committed)
 
     def restore(self, index: int) -> None:
-        """Continue after the snapshot that a restarted node has loaded, whose last entry is `index`."""
+        """Resume after a restart, from a loaded snapshot whose last included index is `index`."""
         self.state.applied_index = index
         self.state.set_commit_index(max(self.state.commit_index, index))
 
     def install(self, index: int, term: int) -> None:
-        """Continue after the leader's snapshot, which is on the disk and loaded. Only now may the commit index move.
+        """Resume from the leader's snapshot, which must already be durable and loaded.
 
-        A log that has the snapshot's last entry stays, because later entries may have been acknowledged (Raft paper, 7).
+        The commit index may not advance any earlier. If the log contains the snapshot's last entry, the log
+        is retained, because later entries may have been acknowledged (Raft paper, 7).
         """
         state = self.state
         if not state.has_entry(index, term):
@@ -122,7 +119,7 @@ class Raft:
     # -- status
 
     def quorum_age_seconds(self) -> float:
-        """Return the seconds since a majority was certainly reachable for the leader; `inf` if it never was."""
+        """Return the seconds since the leader is last known to have reached a majority; `inf` if it never did."""
         now = self.state.runtime.now()
         if self.state.is_leader:
             return max(0.0, now - self.replication.quorum_contact_at())

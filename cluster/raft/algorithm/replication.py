@@ -1,8 +1,8 @@
-"""The leader's part: sending entries to the followers, and committing what a majority has on its disks.
+"""The leader's side of log replication (Raft paper, 5.3): sending entries and advancing the commit index.
 
-`Raft` (`raft.py`) passes acknowledgements and ticks to it, and `RaftCore` (`cluster/raft/core.py`) new connections.
-`elections.py` starts it; `cluster/raft/proposals/` and `cluster/raft/membership/` append entries.
-The follower's part is `follower.py`.
+AppendEntries messages are pipelined, and the leader writes to its own disk in parallel with the followers
+(Raft thesis, 10.2). `Elections` calls `start_leading`, `Proposals` and `MembershipChanges` call `append`, and
+`Raft` passes in acknowledgements and ticks.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from cluster.raft.messages import Ack, AppendEntries, Entry, index_of
 
 log = logging.getLogger("cluster.raft")
 
-_IN_FLIGHT_APPENDS = 8  # this many full AppendEntries may be on their way to one follower
+_IN_FLIGHT_APPENDS = 8  # Limits the bytes in flight to one follower, in multiples of `append_bytes`.
 
 
 class Replication:
@@ -24,11 +24,11 @@ class Replication:
         self._state = state
         self._settings = state.settings
         self._runtime = state.runtime
-        self._heartbeat_at = -math.inf
-        self._commit_notice_due = False
+        self._heartbeat_at = -math.inf  # When the last heartbeat was sent.
+        self._is_commit_notice_scheduled = False  # Whether a call to `_notify_followers` is scheduled.
 
     def start_leading(self) -> None:
-        """Begin a term as its leader. The term's no-op entry is in the log already."""
+        """Initialize the leader's state after an election. The new term's no-op entry is already in the log."""
         state = self._state
         now = self._runtime.now()
         for node_id in state.others:
@@ -38,7 +38,7 @@ class Replication:
         self._sync_and_count()
 
     def append(self, command: bytes) -> int:
-        """Append one entry to the log and send it; return its index. Raises `DiskFullError`, with nothing appended."""
+        """Append and replicate one entry, and return its index. Raises `DiskFullError` without appending."""
         state = self._state
         index = state.last_index + 1
         state.journal.add(command, index, state.term)
@@ -48,7 +48,7 @@ class Replication:
         return index
 
     def tick(self, now: float) -> None:
-        """Send a heartbeat when it is due. Step down if no majority answers, because there may be a newer leader."""
+        """Send a heartbeat when one is due. Step down if no majority responds (Raft thesis, 6.2)."""
         if now - self.quorum_contact_at() > self._settings.leader_fallback_seconds:
             self._state.step_down()
             self._state.host.on_quorum_lost()
@@ -59,7 +59,7 @@ class Replication:
     # -- quorum
 
     def quorum_contact_at(self) -> float:
-        """The latest time at which a majority, this leader included, was certainly reachable; -inf if there is none."""
+        """Return the latest time at which a majority is known to have been reachable; -inf if there is none."""
         state = self._state
         majority = (len(state.other_voters) + 1) // 2 + 1
         followers_needed = majority - 1 if state.is_voter else majority
@@ -69,7 +69,7 @@ class Replication:
         return contacts[-followers_needed] if len(contacts) >= followers_needed else -math.inf
 
     def is_majority_full(self) -> bool:
-        """Whether so many followers have a full disk that nothing can be committed now."""
+        """Whether so many followers have full disks that nothing can be committed."""
         state = self._state
         full = sum(state.progress[node_id].disk_full for node_id in state.other_voters)
         voters = len(state.other_voters) + int(state.is_voter)
@@ -80,7 +80,8 @@ class Replication:
     def on_connected(self, node_id: str) -> None:
         progress = self._state.progress.get(node_id)
         if self._state.is_leader and progress is not None:
-            # Messages in flight on the old connection may be lost; acknowledged entries are not.
+            # Messages in flight on the old connection may be lost, so resume after the last acknowledged
+            # entry.
             if progress.match_index:
                 progress.next_index = progress.match_index + 1
             progress.clear_in_flight()
@@ -95,16 +96,16 @@ class Replication:
             self._send(node_id, heartbeat=heartbeat)
 
     def _send(self, node_id: str, *, heartbeat: bool = False) -> None:
-        """Send the entries that a follower lacks, without waiting for answers, up to the limits in flight.
+        """Send a follower its missing entries without waiting for responses, up to the in-flight limits.
 
-        With `heartbeat`, send an empty message if there are none.
+        With `heartbeat`, send an empty AppendEntries if there are no entries to send.
         """
         state = self._state
         progress = state.progress.get(node_id)
         if progress is None or not state.is_leader or not state.host.is_connected(node_id):
             return
         first, last = state.first_index, state.last_index
-        if progress.next_index <= first:  # the log no longer has the entries that it lacks
+        if progress.next_index <= first:  # The entries that the follower needs have been compacted.
             state.host.send_snapshot(node_id)
             if heartbeat:
                 self._send_entries(node_id, progress, first, [])
@@ -124,7 +125,7 @@ class Replication:
             self._send_entries(node_id, progress, progress.next_index - 1, [])
 
     def _entries_from(self, index: int) -> tuple[list[Entry], int]:
-        """The entries of one message, and the size of their commands in bytes."""
+        """Return the entries for one message, starting at `index`, and the total size of their commands in bytes."""
         start = index - self._state.first_index
         entries: list[Entry] = self._state.journal[start : start + self._settings.append_entries]
         size_bytes = 0
@@ -159,9 +160,10 @@ class Replication:
     # -- acknowledgements
 
     def on_ack(self, node_id: str, m: Ack) -> None:
+        """Handle a follower's response to AppendEntries."""
         state = self._state
-        # An acknowledgement counts only in the term in which it was given. Later the follower may have
-        # replaced the entries.
+        # An acknowledgement counts only in the term in which it was sent. In a later term the follower may
+        # have overwritten the entries.
         if m.term > state.term:
             state.step_down(m.term)
             return
@@ -171,13 +173,14 @@ class Replication:
         if not state.is_leader or progress is None:
             return
         if m.sent_at < progress.since:
-            return  # from a removed node that had the same id
+            return  # The response is from a removed node that had the same id.
         progress.record_contact(m.sent_at, self._runtime.now())
         progress.disk_full = m.disk_full
         progress.applied_index = m.applied_index
         if m.reset:
             if progress.reset_at is not None and m.sent_at < progress.reset_at:
-                return  # several messages in flight were refused for the same reason
+                # Several pipelined messages were rejected for the same mismatch, so rewind only once.
+                return
             progress.reset_at = self._runtime.now()
             progress.next_index = max(m.next_index, progress.match_index + 1)
             progress.clear_in_flight()
@@ -193,16 +196,16 @@ class Replication:
             self._send(node_id)
 
     def on_log_end(self, node_id: str, last_index: int) -> None:
-        """Send a follower again what it had acknowledged and no longer has: its folder was put back from an old copy.
+        """Rewind a follower that has lost acknowledged entries, for example after a restore from an old backup.
 
-        The cluster is as safe as with a follower that is behind, once another follower has these entries.
+        Once another follower has these entries, the cluster is as safe as with any lagging follower.
         """
         progress = self._state.progress.get(node_id)
         if not self._state.is_leader or progress is None or last_index >= progress.match_index:
             return
         log.warning(
-            "node %s has lost entries that it had confirmed, from %d to %d, and gets them again: its data folder is an old "
-            "copy, or its disk does not keep what it confirms",
+            "node %s lost the acknowledged entries %d to %d, resending them: its data folder was restored from an "
+            "old backup, or its disk loses synced writes",
             node_id,
             last_index + 1,
             progress.match_index,
@@ -214,13 +217,13 @@ class Replication:
     # -- committing
 
     def _sync_and_count(self) -> None:
-        """Count the leader's own copy once it is on the disk. The followers need not wait for that."""
+        """Sync the leader's log, and count it towards the majority once it is durable. Followers do not wait."""
         journal = self._state.journal
         journal.flush()
         journal.when_synced(journal.last_position, self._advance_commit)
 
     def _advance_commit(self) -> None:
-        """Commit what a majority has on its disks, if its last entry is of the current term (Raft paper, 5.4.2)."""
+        """Commit the highest index that a majority has on disk, if it is from the current term (Raft paper, 5.4.2)."""
         state = self._state
         if state.stopped or not state.is_leader:
             return
@@ -237,11 +240,11 @@ class Replication:
             self._notify_followers_soon()
 
     def _notify_followers_soon(self) -> None:
-        """Tell the followers of a commit even if no entry follows, because their callers wait for it too."""
-        if not self._commit_notice_due:
-            self._commit_notice_due = True
-            # Two iterations of the event loop later: proposals that waited for this commit are appended in the next
-            # one, and their AppendEntries carry the commit index.
+        """Send the new commit index even if no entry follows, because callers on the followers are waiting for it."""
+        if not self._is_commit_notice_scheduled:
+            self._is_commit_notice_scheduled = True
+            # Wait for two event loop iterations. Proposals that were waiting for this commit are appended in
+            # the first, and their AppendEntries messages carry the commit index anyway.
             self._runtime.call_soon(self._notify_followers_in_next_iteration)
 
     def _notify_followers_in_next_iteration(self) -> None:
@@ -249,7 +252,7 @@ class Replication:
 
     def _notify_followers(self) -> None:
         state = self._state
-        self._commit_notice_due = False
+        self._is_commit_notice_scheduled = False
         if state.stopped or not state.is_leader:
             return
         for node_id in state.others:

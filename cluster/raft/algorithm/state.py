@@ -1,8 +1,8 @@
-"""The state of one Raft node, which the algorithm, the membership, proposals and snapshots share.
+"""The state of one Raft node (Raft paper, figure 2), shared by all of its components.
 
-`RaftState` adds to PySyncObj's state (`syncobj_adapter.py`): the other nodes and their progress, whether the disk is
-full, and the two steps that every part needs: to wait for the disk, and to step down. `RaftHost` is the node around
-the algorithm; `cluster/raft/core.py` implements it.
+`RaftState` extends `SyncObjAdapter` with the membership, the followers' progress and the disk-full flag. It
+also provides the two operations that every component needs: waiting for durability and stepping down.
+`RaftHost` is the algorithm's interface to the rest of the node, which `RaftCore` implements.
 """
 
 from __future__ import annotations
@@ -21,86 +21,90 @@ from cluster.raft.storage.journal import Journal
 
 
 class RaftHost(Protocol):
-    """What the algorithm calls on the node around it."""
+    """The algorithm's interface to the network, the state machine and the node's other components."""
 
     def send(self, node_id: str, message: Message) -> bool:
-        """Send a message. Returns False if there is no connection."""
+        """Send a message. Return False if there is no connection."""
 
     def is_connected(self, node_id: str) -> bool: ...
 
     def apply(self, command: bytes, index: int, term: int) -> None:
-        """Apply one committed entry to the replicated state."""
+        """Apply one committed entry to the state machine."""
 
-    def answer_applied(self) -> None:
-        """Answer the callers whose commands `apply` has just executed."""
+    def notify_applied(self) -> None:
+        """Notify the callers that are waiting for the entries just applied."""
 
     def send_snapshot(self, node_id: str) -> None:
-        """Send a snapshot to a follower that needs entries which the log no longer has."""
+        """Send a snapshot to a follower that needs entries which have been compacted."""
 
     def on_state_changed(self) -> None:
-        """Role, term or leader changed."""
+        """Called when the role, term or leader has changed."""
 
     def on_log_changed(self, index: int) -> None:
-        """The entries from `index` on were added or replaced."""
+        """Called when the entries from `index` onwards were appended or overwritten."""
 
-    def on_committed(self) -> None: ...
+    def on_committed(self) -> None:
+        """Called when the commit index has advanced."""
 
     def on_acknowledged(self, node_id: str) -> None:
-        """A follower has more entries on its disk than before."""
+        """Called when a follower's match index has advanced."""
 
     def on_quorum_lost(self) -> None:
-        """This leader stepped down because no majority answers it."""
+        """Called when this leader has stepped down because no majority responds."""
 
     def fatal(self, reason: str) -> None:
-        """Stop the node, for a reason that tells the operator what to do."""
+        """Stop the node. `reason` is shown to the operator as it is."""
 
     def fail(self, reason: str) -> None:
-        """Stop the node: it is in a state that must not occur."""
+        """Stop the node because of an unexpected condition, such as a violated invariant."""
 
 
 class RaftState(SyncObjAdapter):
+    """The node's mutable Raft state. Only the event loop's thread may access it."""
+
     def __init__(self, host: RaftHost, journal: Journal, settings: RaftSettings, runtime: Runtime) -> None:
         super().__init__(settings.node.node_id, journal)
         self.host = host
         self.settings = settings
         self.runtime = runtime
-        self.applied_index = self.first_index
-        self.replay_seconds = (
-            0.0  # spent applying entries since the latest snapshot; a restart would repeat it
-        )
+        self.applied_index = self.first_index  # The paper's lastApplied.
+        # Time spent applying entries since the latest snapshot, which a restart would have to spend again.
+        self.replay_seconds = 0.0
         self.stopped = False
         self.disk_full = False
-        self.is_diverged = False  # the replica differs from the majority's, so no entries are applied to it
+        # While the state machine differs from the majority's, no entries are applied.
+        self.is_diverged = False
         self.is_voter = False
-        self.other_voters: tuple[str, ...] = ()  # sorted
-        self.others: tuple[str, ...] = ()  # voters and learners, sorted
-        self.progress: dict[str, Progress] = {}
-        self._notified: tuple[int, int, str | None] | None = None  # role, term and leader
+        self.other_voters: tuple[str, ...] = ()  # Sorted ids, without this node.
+        self.others: tuple[str, ...] = ()  # Sorted ids of voters and learners, without this node.
+        self.progress: dict[str, Progress] = {}  # Has a record for every id in `others`.
+        # The role, term and leader last reported to the host.
+        self._notified: tuple[int, int, str | None] | None = None
 
     @property
     def has_committed_in_term(self) -> bool:
-        """Leader that committed an entry of its term, so that its commit index is the cluster's (Raft paper, 8)."""
+        """Whether this leader has committed an entry of its term, so its commit index is current (Raft paper, 8)."""
         return self.is_leader and self.noop_index is not None and self.commit_index >= self.noop_index
 
     @property
     def is_acting_leader(self) -> bool:
-        """Leader that applied an entry of its term, so that its replicated state is current."""
+        """Whether this leader has applied an entry of its term, so its state machine is current."""
         return self.is_leader and self.noop_index is not None and self.applied_index >= self.noop_index
 
     def match_index(self, node_id: str) -> int:
-        """The index up to which a follower has the leader's log on its disk; 0 if that is not known."""
+        """Return the index up to which a follower's durable log matches the leader's; 0 if unknown."""
         progress = self.progress.get(node_id)
         return 0 if progress is None else progress.match_index
 
     def is_reachable(self, node_id: str) -> bool:
-        """Whether a node is connected and has answered this leader within `leader_fallback_seconds`."""
+        """Whether a node is connected and has responded to this leader within `leader_fallback_seconds`."""
         progress = self.progress.get(node_id)
         if progress is None or not self.host.is_connected(node_id):
             return False
         return self.runtime.now() - progress.contact_at < self.settings.leader_fallback_seconds
 
     def set_members(self, voters: Iterable[NodeInfo], learners: Iterable[NodeInfo]) -> None:
-        """Put a configuration in force. Learners receive the log and are counted in no majority."""
+        """Activate a configuration. Learners receive the log but do not count towards majorities."""
         voter_ids = {node.node_id for node in voters}
         learner_ids = {node.node_id for node in learners}
         self.is_voter = self.node_id in voter_ids
@@ -114,7 +118,7 @@ class RaftState(SyncObjAdapter):
         }
 
     def when_durable(self, action: Callable[[], object]) -> None:
-        """Run `action` once everything written so far is on the disk, unless the term has changed by then."""
+        """Run `action` once everything written so far is on disk, unless the term has changed by then."""
         journal, term = self.journal, self.term
         journal.flush()
 
@@ -126,7 +130,7 @@ class RaftState(SyncObjAdapter):
         journal.when_synced(journal.last_position, run)
 
     def step_down(self, term: int | None = None) -> None:
-        """Become a follower without a leader; with `term`, enter that term if it is newer."""
+        """Become a follower with no known leader, and advance to `term` if it is newer."""
         self.become_follower()
         if term is not None and term > self.term:
             try:
@@ -136,19 +140,19 @@ class RaftState(SyncObjAdapter):
         self.notify_if_changed()
 
     def set_disk_full(self, full: bool) -> None:
-        """While the disk is full, this node neither leads nor votes nor appends. It keeps what it acknowledged."""
+        """Set the disk-full flag. While it is set, this node does not lead, vote or append, but keeps its log."""
         self.disk_full = full
         if not full or self.role == FOLLOWER:
             return
         if self.is_leader and self.other_voters:
-            # The follower with the longest log can replace this leader without waiting for its election timer.
+            # Let the most up-to-date follower take over without waiting for its election timeout.
             successor = max(self.other_voters, key=lambda node_id: (self.match_index(node_id), node_id))
             self.host.send(successor, TimeoutNow(self.term))
         self.step_down()
 
     def notify_if_changed(self) -> None:
-        """Tell the host if role, term or leader changed since the last call."""
-        now = (self.role, self.term, self.leader_id)
-        if now != self._notified:
-            self._notified = now
+        """Notify the host if the role, term or leader has changed since the last call."""
+        current = (self.role, self.term, self.leader_id)
+        if current != self._notified:
+            self._notified = current
             self.host.on_state_changed()

@@ -1,10 +1,10 @@
-"""PySyncObj's state and rules under plain names. `RaftState` (`state.py`) inherits them.
+"""An adapter that exposes PySyncObj's private state and rules under readable names.
 
-No other module uses PySyncObj's private names.
+PySyncObj holds the term, vote, role, leader and commit index. It applies the rules in figure 2 of the Raft
+paper: whether to grant a vote, whether entries pass the consistency check, and when a candidate has won. Its
+timers, sockets, files and replication are not used, because they can lose acknowledged writes.
 
-PySyncObj keeps the term, the vote, the role, the leader and the commit index, and it applies the rules of the Raft
-paper's figure 2: whether a vote is granted, whether entries fit the log, when a candidate has won. Its timers,
-sockets, files and replication are not used, because they lose acknowledged writes.
+`RaftState` inherits from the adapter. No other module may use PySyncObj's private names.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from cluster.raft.storage.journal import Journal
 
 PYSYNCOBJ_VERSION = "0.3.17"
 if VERSION != PYSYNCOBJ_VERSION:
-    # Another version may give the private names another meaning, without any error.
+    # Another version could silently change the meaning of the private names.
     raise ImportError(f"Trimaran needs PySyncObj {PYSYNCOBJ_VERSION}, found {VERSION}")
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
@@ -50,21 +50,21 @@ class _SyncObj(Protocol):
 
 
 class _Outbox(Transport):
-    """Transport that keeps PySyncObj's answer to the message it has just received."""
+    """A fake transport that captures PySyncObj's response to the message it has just received."""
 
     ready = True
 
     def __init__(self) -> None:
         super().__init__(None, None, [])  # type: ignore[no-untyped-call]
-        self.answer: dict[str, Any] | None = None
+        self.response: dict[str, Any] | None = None
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
-        self.answer = message
+        self.response = message
         return True
 
 
 class SyncObjAdapter:
-    """One PySyncObj object that works on `journal`."""
+    """Drives one PySyncObj instance synchronously, with `journal` as its log."""
 
     def __init__(self, node_id: str, journal: Journal) -> None:
         self.node_id = node_id
@@ -73,7 +73,8 @@ class SyncObjAdapter:
         conf = SyncObjConf(autoTick=False, dynamicMembershipChange=False, useFork=False)  # type: ignore[no-untyped-call]
         syncobj = SyncObj(_node(node_id), [], conf, transport=self._outbox)  # type: ignore[no-untyped-call]
         self._syncobj = cast("_SyncObj", syncobj)
-        # Without a file name PySyncObj made a journal in memory. Replace it and what was read from it.
+        # Without a file name, PySyncObj creates an in-memory journal. Replace that journal and the state that
+        # was read from it.
         self._syncobj._SyncObj__raftLog = journal
         self._syncobj._SyncObj__raftCurrentTerm = max(journal.getCurrentTerm(), self.last_term)
         self._syncobj._SyncObj__votedForNodeId = journal.getVotedForNodeId()
@@ -107,7 +108,7 @@ class SyncObjAdapter:
 
     @property
     def noop_index(self) -> int | None:
-        """The index of the entry with which this node began to lead; None if it never led."""
+        """The index of the no-op entry that began this node's latest term as leader; None if it never led."""
         return self._syncobj._SyncObj__noopIDx
 
     @property
@@ -135,22 +136,22 @@ class SyncObjAdapter:
         self.journal.setRaftCommitIndex(index)
 
     def set_other_voters(self, node_ids: Iterable[str]) -> None:
-        """Set the nodes that, with this one, make up the majority of an election."""
+        """Set the other nodes whose votes count towards a majority in an election."""
         self._syncobj._SyncObj__otherNodes = {_node(node_id) for node_id in node_ids}
 
     def set_term(self, term: int) -> None:
-        """Enter a newer term, in which this node has not voted. Raises `DiskFullError`."""
+        """Advance to a newer term, in which this node has not voted. Raises `DiskFullError`."""
         self._syncobj._SyncObj__setCurrentTerm(term, None)
 
-    # -- rules of the follower
+    # -- rules for followers
 
     def become_follower(self) -> None:
-        """Stop leading or standing for election. The leader is unknown until it sends a message."""
+        """Revert to follower. The leader is unknown until it sends a message."""
         self._syncobj._SyncObj__setState(FOLLOWER)
         self._syncobj._SyncObj__raftLeader = None
 
     def follow(self, leader_id: str, term: int) -> None:
-        """Recognise the leader of `term`. Log and commit index stay as they are."""
+        """Recognize the leader of `term`, without changing the log or the commit index."""
         self._receive(
             leader_id,
             {"type": "append_entries", "term": term, "commit_index": self.commit_index, "serialized": None},
@@ -165,11 +166,12 @@ class SyncObjAdapter:
         entries: list[Entry],
         commit_index: int,
     ) -> bool:
-        """Replace everything after the previous entry by `entries`, and commit up to `commit_index`.
+        """Replace everything after the previous entry with `entries`, and commit up to `commit_index`.
 
-        Returns False, and changes nothing, if the log does not contain the previous entry. Raises `DiskFullError`.
+        Return False, leaving the log unchanged, if it does not contain the previous entry. Raises
+        `DiskFullError`.
         """
-        answer = self._receive(
+        response = self._receive(
             leader_id,
             {
                 "type": "append_entries",
@@ -180,14 +182,14 @@ class SyncObjAdapter:
                 "entries": entries,
             },
         )
-        return answer is not None and bool(answer["success"])
+        return response is not None and bool(response["success"])
 
     def grant_vote(self, candidate_id: str, term: int, last_log_index: int, last_log_term: int) -> bool:
-        """Vote for a candidate if it is up to date and this node has not voted in `term`. Returns whether it did.
+        """Vote for a candidate if its log is up to date and this node has not voted in `term`.
 
-        Raises `DiskFullError`.
+        Return whether the vote was granted. Raises `DiskFullError`.
         """
-        answer = self._receive(
+        response = self._receive(
             candidate_id,
             {
                 "type": "request_vote",
@@ -196,21 +198,21 @@ class SyncObjAdapter:
                 "last_log_index": last_log_index,
             },
         )
-        return answer is not None
+        return response is not None
 
-    # -- rules of the candidate
+    # -- rules for candidates
 
     def become_candidate(self) -> None:
-        """Enter the next term and vote for this node. `count_vote` counts this vote too. Raises `DiskFullError`."""
+        """Increment the term and vote for this node. Pass that vote to `count_vote` too. Raises `DiskFullError`."""
         self._syncobj._SyncObj__votesCount = 0
         self._syncobj._SyncObj__raftLeader = None
         self._syncobj._SyncObj__setState(CANDIDATE)
         self._syncobj._SyncObj__setCurrentTerm(self.term + 1, self.node_id)
 
     def count_vote(self, voter_id: str) -> bool:
-        """Count a vote of the current term. Returns whether the candidate has won with it.
+        """Count a vote in the current term, and return whether it wins the election.
 
-        The winner is leader at once, and a no-op entry of its term is in the log. Raises `DiskFullError`.
+        The winner becomes leader immediately and appends a no-op entry. Raises `DiskFullError`.
         """
         if self.role != CANDIDATE:
             return False
@@ -218,10 +220,10 @@ class SyncObjAdapter:
         return self.is_leader
 
     def _receive(self, node_id: str, message: dict[str, Any]) -> dict[str, Any] | None:
-        """Give PySyncObj a message and return its answer."""
-        self._outbox.answer = None
+        """Deliver a message to PySyncObj, and return its response if it sends one."""
+        self._outbox.response = None
         self._syncobj._SyncObj__onMessageReceived(_node(node_id), message)
-        return self._outbox.answer
+        return self._outbox.response
 
 
 def _node(node_id: str) -> Node:

@@ -1,1 +1,1 @@
-"""The members of the cluster: who they are, how an operator changes them, and how leadership is transferred."""
+"""Cluster membership: the active configuration, membership changes and leadership transfer."""

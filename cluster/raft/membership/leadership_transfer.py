@@ -1,8 +1,8 @@
-"""Leadership transfer (Raft thesis, 3.10): the leader hands over to another voter.
+"""Leadership transfer (Raft thesis, 3.10).
 
-`operator_requests.py` starts a transfer. The leader pauses new proposals for a moment, so that the other node can
-catch up. Then it tells that node to start an election at once. The election needs two writes to disks, which may be
-slow. So the caller waits for its result for longer than the pause lasts.
+The leader briefly pauses proposals so that the successor can catch up, and then sends it TimeoutNow to start
+an election. The election needs two fsyncs, which may be slow, so the caller keeps waiting for the outcome
+after the pause has ended. `OperatorRequests` and `DivergenceCheck` start transfers.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from cluster.raft.algorithm.state import RaftState
 from cluster.raft.messages import TimeoutNow
 
 OnOutcome: TypeAlias = Callable[[str, str], None]
-"""Receives the outcome of an operator's request, and a message.
+"""A callback that receives the outcome of an operator's request, and a message.
 
-The outcome is `done`, `refused` (nothing happened), `busy` (refused only for a moment) or `unknown` (it may or may
-not have happened).
+The outcome is `done`, `refused` (no effect), `busy` (no effect; retry shortly) or `unknown` (may or may not
+have taken effect). These strings are part of the wire protocol.
 """
 
 _ELECTION_SECONDS_MAX = 20.0
@@ -27,7 +27,7 @@ class _Transfer(NamedTuple):
     successor: str
     term: int
     paused_until: float
-    due: float
+    deadline: float
     on_outcome: OnOutcome
 
 
@@ -35,44 +35,44 @@ class LeadershipTransfer:
     def __init__(self, state: RaftState) -> None:
         self._state = state
         self._transfer: _Transfer | None = None
-        self._has_told_successor = False
+        self._has_sent_timeout_now = False
 
     @property
     def is_running(self) -> bool:
-        """Whether the leader holds back proposals and changes of the members."""
+        """Whether a transfer is currently pausing proposals and membership changes."""
         return self._transfer is not None and self._state.runtime.now() < self._transfer.paused_until
 
-    def start(self, successor: str | None, due: float, on_outcome: OnOutcome) -> None:
-        """Hand over to `successor`, or to the voter with the longest log if it is None.
+    def start(self, successor: str | None, deadline: float, on_outcome: OnOutcome) -> None:
+        """Transfer leadership to `successor`, or to the most up-to-date voter if `successor` is None.
 
-        The message of the outcome `done` is the new leader's id.
+        With the outcome `done`, the message is the new leader's id.
         """
         state = self._state
         if not state.is_leader:
             on_outcome("refused", "This node is not the leader.")
             return
         if self.is_running:
-            on_outcome("refused", "Leadership is being handed over already.")
+            on_outcome("refused", "A leadership transfer is already in progress.")
             return
-        self._end("unknown", "Another handover has begun. Look at the status.")
+        self._end("unknown", "Another leadership transfer has started. Check the status.")
         if successor == state.node_id:
             on_outcome("done", state.node_id)
             return
         if successor is None:
             successor = self._best_successor()
             if successor is None:
-                on_outcome("refused", "No other node that could lead can be reached.")
+                on_outcome("refused", "No other node that could become leader is reachable.")
                 return
         elif successor not in state.other_voters:
-            on_outcome("refused", f"There is no node {successor} that could lead.")
+            on_outcome("refused", f"There is no node {successor} that could become leader.")
             return
         elif not state.is_reachable(successor):
             on_outcome("refused", f"Node {successor} cannot be reached.")
             return
         paused_until = state.runtime.now() + state.settings.transfer_seconds_max
-        due = min(due, paused_until + _ELECTION_SECONDS_MAX)
-        self._transfer = _Transfer(successor, state.term, paused_until, due, on_outcome)
-        self._has_told_successor = False
+        deadline = min(deadline, paused_until + _ELECTION_SECONDS_MAX)
+        self._transfer = _Transfer(successor, state.term, paused_until, deadline, on_outcome)
+        self._has_sent_timeout_now = False
         self.advance()
 
     def _best_successor(self) -> str | None:
@@ -85,34 +85,34 @@ class LeadershipTransfer:
         return max(candidates, key=lambda voter: (state.match_index(voter), voter), default=None)
 
     def advance(self) -> None:
-        """Tell the successor to start an election once it has the whole log."""
+        """Send TimeoutNow once the successor has the whole log."""
         state, transfer = self._state, self._transfer
-        if transfer is None or self._has_told_successor or not state.is_leader:
+        if transfer is None or self._has_sent_timeout_now or not state.is_leader:
             return
         if state.match_index(transfer.successor) == state.last_index:
-            self._has_told_successor = state.host.send(transfer.successor, TimeoutNow(state.term))
+            self._has_sent_timeout_now = state.host.send(transfer.successor, TimeoutNow(state.term))
 
     def on_state_changed(self) -> None:
-        """Role, term or leader changed: the transfer is done when another node leads."""
+        """Finish the transfer once a new leader is known."""
         state, transfer = self._state, self._transfer
         if transfer is None or state.leader_id is None:
             return
         if not state.is_leader:
             self._end("done", state.leader_id)
         elif state.term > transfer.term:
-            self._end("refused", f"Node {transfer.successor} lost the election, so the leader is the same.")
+            self._end("refused", f"Node {transfer.successor} lost the election, so the leader is unchanged.")
 
     def tick(self, now: float) -> None:
         transfer = self._transfer
         if transfer is None:
             return
-        if transfer.due <= now:
-            self._end("unknown", f"Node {transfer.successor} did not take over in time. Look at the status.")
+        if transfer.deadline <= now:
+            self._end("unknown", f"Node {transfer.successor} did not take over in time. Check the status.")
         self.advance()
 
     def abandon(self) -> None:
-        """Answer the caller, because the node stops."""
-        self._end("unknown", "The node stopped. Look at the status.")
+        """Report a pending transfer as `unknown`, because the node is stopping."""
+        self._end("unknown", "The node stopped. Check the status.")
 
     def _end(self, outcome: str, message: str) -> None:
         transfer, self._transfer = self._transfer, None

@@ -1,6 +1,7 @@
-"""The connections to the members: this node dials every voter and learner of the configuration in force.
+"""Keeps the transport's connections in line with the active configuration.
 
-`Membership` (`membership.py`) calls `update` whenever the configuration changes.
+This node dials every other voter and learner. `Membership` calls `update` whenever the members or their
+addresses change.
 """
 
 from __future__ import annotations
@@ -21,36 +22,38 @@ class MemberConnections:
         self._connections = connections
         self._state = state
         self._dialled: dict[str, NodeInfo] = {}
-        self._leaving: set[str] = set()  # dialled nodes that are no members any more
-        self._moved = dict(state.settings.peers)
-        self._left_addresses: dict[str, str] = {}  # of the moved nodes, in the membership
+        self._leaving: set[str] = set()  # Former members whose connections will be closed shortly.
+        self._address_overrides = dict(
+            state.settings.peers
+        )  # Address overrides from the operator, by node id.
+        self._replaced_addresses: dict[str, str] = {}  # The configured address that each override replaces.
 
     def update(self, configuration: Configuration) -> None:
-        """Dial new members, and members with a new address or key. Hang up on removed nodes a little later."""
+        """Dial new members and members whose address or key changed. Disconnect removed nodes after a delay."""
         members = {node.node_id: node for node in configuration.members}
         members.pop(self._state.node_id, None)
         for node_id in sorted(members):
             node, before = members[node_id], self._dialled.get(node_id)
             if before is not None and before != node:
-                self._connections.hang_up(node_id)  # the connection leads to the node that had this id before
+                self._connections.hang_up(node_id)  # The connection leads to the old address or key.
             if before != node or node_id in self._leaving:
-                self._connections.dial(self._at_new_address(node))
+                self._connections.dial(self._with_address_override(node))
             self._dialled[node_id] = node
             self._leaving.discard(node_id)
         for node_id in sorted(self._dialled.keys() - members.keys() - self._leaving):
             self._leaving.add(node_id)
-            # The leader still has to tell the node of its removal.
+            # The delay gives the leader time to notify the node of its removal.
             self._state.runtime.call_later(_HANG_UP_SECONDS, partial(self._hang_up, node_id))
 
-    def _at_new_address(self, node: NodeInfo) -> NodeInfo:
-        """Return the node with the address that the operator has given, until the membership has another one."""
-        moved_to = self._moved.get(node.node_id)
-        if moved_to is None or self._left_addresses.setdefault(node.node_id, node.raft) != node.raft:
+    def _with_address_override(self, node: NodeInfo) -> NodeInfo:
+        """Apply the operator's address override, unless the node's address in the configuration has since changed."""
+        moved_to = self._address_overrides.get(node.node_id)
+        if moved_to is None or self._replaced_addresses.setdefault(node.node_id, node.raft) != node.raft:
             return node
         return replace(node, raft=moved_to)
 
     def _hang_up(self, node_id: str) -> None:
-        if node_id in self._leaving:  # unless it was added again
+        if node_id in self._leaving:  # The node may have been added again in the meantime.
             self._leaving.discard(node_id)
             del self._dialled[node_id]
             self._connections.hang_up(node_id)

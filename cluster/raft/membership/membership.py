@@ -1,9 +1,11 @@
-"""The members of the cluster, as this node's log names them.
+"""Tracks the cluster configuration that this node's log defines.
 
-`RaftCore` (`cluster/raft/core.py`) reports every change of the log to `Membership`. A configuration is in force as soon
-as it is in the log, whether or not it is committed (Raft thesis, 4.1). A restarted node therefore finds it there again.
-`Membership` also decides which nodes may connect, and tells removed nodes of their removal. `changes.py` writes new
-configurations, `member_connections.py` keeps the connections.
+A configuration takes effect as soon as it is appended, whether or not it is committed (Raft thesis, 4.1). It
+is rolled back if its entry is overwritten, and is read from the log again after a restart. `RaftCore` reports
+every log change to `Membership`.
+
+`Membership` also decides which nodes may connect, and notifies removed nodes. `MembershipChanges` creates new
+configurations.
 """
 
 from __future__ import annotations
@@ -33,23 +35,24 @@ class Membership:
         index: int,
         on_removed: Callable[[str], None],
     ) -> None:
-        """`configuration` was in force at `index`, the end of the latest snapshot; 0 without one.
+        """Start from `configuration`, which was active at the latest snapshot's `index` (0 without a snapshot).
 
-        `on_removed(message)` is called when the cluster has removed this node.
+        `on_removed(message)` is called when this node learns that it was removed from the cluster.
         """
         self._state = state
         self._on_removed = on_removed
         self._connections = MemberConnections(connections, self._state)
-        self._configurations = [_Logged(index, configuration)]  # oldest first
-        self._introduced: _Logged | None = None  # the newest that another member has told
-        self._notified: set[str] = set()  # removed nodes that this leader has told of their removal
+        self._configurations = [_Logged(index, configuration)]  # Oldest first, and never empty.
+        self._introduced: _Logged | None = None  # The newest configuration announced by another member.
+        # Removed nodes that have been notified under the current leader.
+        self._notified: set[str] = set()
         self.is_removed = False
 
     # -- configurations
 
     @property
     def current(self) -> Configuration:
-        """The configuration in force."""
+        """The active configuration, which may be uncommitted."""
         return self._configurations[-1].configuration
 
     @property
@@ -57,32 +60,32 @@ class Membership:
         return self._configurations[-1].entry_index
 
     def at(self, index: int) -> Configuration:
-        """Return the configuration that was in force at `index`."""
+        """Return the configuration that was active at log index `index`."""
         for start, configuration in reversed(self._configurations):
             if start <= index:
                 return configuration
         return self._configurations[0].configuration
 
     def recover(self) -> None:
-        """Put the latest configuration of the log in force after a restart."""
+        """Activate the latest configuration in the log after a restart."""
         self._read_log(self.current_index + 1)
-        self._enforce()
+        self._activate()
 
     def on_log_changed(self, index: int) -> None:
-        """Follow the log, whose entries from `index` on were added or replaced."""
+        """Update the configuration after the entries from `index` onwards were appended or overwritten."""
         before = self.current
         while len(self._configurations) > 1 and self._configurations[-1].entry_index >= index:
             self._configurations.pop()
         self._read_log(index)
         if self.current is not before:
-            self._enforce()
+            self._activate()
 
     def on_snapshot_installed(self, index: int, configuration: Configuration) -> None:
-        """Replace the configurations up to `index` by the snapshot's. Later ones stay if they are still in the log."""
+        """Replace the configurations up to `index` with the snapshot's. Keep later ones that are still in the log."""
         last_index = self._state.last_index
         later = [item for item in self._configurations if index < item.entry_index <= last_index]
         self._configurations = [_Logged(index, configuration), *later]
-        self._enforce()
+        self._activate()
 
     def _read_log(self, start: int) -> None:
         log = self._state.journal
@@ -90,12 +93,12 @@ class Membership:
             if command[:1] == CONFIGURATION:
                 self._configurations.append(_Logged(index, decode_configuration(command)))
 
-    def _enforce(self) -> None:
+    def _activate(self) -> None:
         self._state.set_members(self.current.voters, self.current.learners)
         self._update_connections()
 
     def _update_connections(self) -> None:
-        """Dial the members in force, at the newest addresses that this node has heard of."""
+        """Dial the current members at their most recently announced addresses."""
         members = self.current
         for node in self._introduced_members():
             known = members.find(node.node_id)
@@ -105,23 +108,25 @@ class Membership:
 
     # -- nodes that may connect
 
-    def introduction(self, log_level: int, wall_ms: int, mark: int, *, runs_twice: bool) -> Introduction:
-        """Return the message with which this node introduces itself and the members to a node that has connected."""
+    def introduction(
+        self, log_level: int, wall_ms: int, incarnation: int, *, runs_twice: bool
+    ) -> Introduction:
+        """Build the `Introduction` that announces this node and its configuration to a connected node."""
         return Introduction(
             self.current_index,
             encode_configuration(self.current),
             log_level,
             wall_ms,
             self._state.last_index,
-            mark,
+            incarnation,
             runs_twice,
         )
 
     def on_introduction(self, node_id: str, m: Introduction) -> None:
-        """Let the members connect that another member knows, and dial the addresses that it knows.
+        """Accept connections from the members that another member announces, and dial their new addresses.
 
-        Without this, a node that was away while members were added would refuse them all, even a new leader.
-        And a node that was away while all nodes moved would never find the leader.
+        Otherwise a node that was offline while members were added would reject all of them, even a new
+        leader. A node that was offline while every address changed would never find the leader.
         """
         is_new = self._introduced is None or m.index > self._introduced.entry_index
         if self.current.find(node_id) is not None and m.index > self.current_index and is_new:
@@ -131,11 +136,11 @@ class Membership:
     def _may_connect(self) -> Iterator[NodeInfo]:
         current = self.current
         yield from current.members
-        yield from current.removed  # to be told of their removal
+        yield from current.removed  # Removed nodes may connect so that they can be notified.
         yield from self._introduced_members()
 
     def _introduced_members(self) -> tuple[NodeInfo, ...]:
-        """The members that another member has told, unless this node's log has caught up with that."""
+        """Return the members that another member announced, unless this node's log has caught up since."""
         if self._introduced is None or self._introduced.entry_index <= self.current_index:
             return ()
         return self._introduced.configuration.members
@@ -153,7 +158,7 @@ class Membership:
     # -- removed nodes
 
     def notify_if_removed(self, node_id: str) -> bool:
-        """Tell a node of its removal, once that is committed. Returns whether the node is removed."""
+        """Return whether a node has been removed, and notify it if the active configuration is committed."""
         if not self.current.is_removed(node_id):
             return False
         if self.current_index <= self._state.commit_index:
@@ -162,7 +167,7 @@ class Membership:
         return True
 
     def notify_removed_nodes(self) -> None:
-        """Tell each removed node of its removal, once for each leader."""
+        """Notify every removed node that has not been notified under the current leader."""
         removed = [node.node_id for node in self.current.removed]
         self._notified.intersection_update(removed)
         for node_id in removed:
@@ -170,7 +175,7 @@ class Membership:
                 self.notify_if_removed(node_id)
 
     def on_removed(self, node_id: str, m: Removed) -> None:
-        """Stop this node if another member says that it was removed, unless the log shows that it was added again."""
+        """Stop this node when a member reports its removal, unless the log shows that it was added again."""
         if self.current.find(node_id) is None or (
             self.current_index > m.index and self.current.find(self._state.node_id) is not None
         ):
@@ -178,10 +183,10 @@ class Membership:
         if not self.is_removed:
             self.is_removed = True
             self._on_removed(
-                f"This node was removed from the cluster (told by {node_id}). To take part again it must be added "
-                "as a new node: empty its data folder, and have it invited."
+                f"This node was removed from the cluster (reported by {node_id}). "
+                "To rejoin, empty its data folder and invite it as a new node."
             )
 
     def on_state_changed(self) -> None:
-        """Role, term or leader changed: the next leader notifies the removed nodes again."""
+        """Forget which removed nodes were notified, so that the next leader notifies them again."""
         self._notified.clear()

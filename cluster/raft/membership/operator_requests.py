@@ -1,7 +1,7 @@
-"""Requests of an operator: to add a node, to remove one, or to transfer leadership.
+"""Routes an operator's requests to the leader: add a node, remove a node, or transfer leadership.
 
-`RaftCore` (`cluster/raft/core.py`) passes them to this module. Only the leader can carry them out. Every other node
-forwards them to the leader, and passes the outcome back to the caller.
+`RaftCore` accepts these requests on any node, but only the leader can execute them. Every other node forwards
+the request in a `ControlRequest` and relays the outcome to the caller.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from cluster.consensus import NodeInfo
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.membership.changes import MembershipChanges
 from cluster.raft.membership.leadership_transfer import LeadershipTransfer, OnOutcome
-from cluster.raft.messages import ControlAnswer, ControlRequest
+from cluster.raft.messages import ControlRequest, ControlResponse
 
 
 class OperatorRequests:
@@ -20,67 +20,68 @@ class OperatorRequests:
         self._state = state
         self._changes = changes
         self._transfer = transfer
-        self._forwarded: dict[int, tuple[float, OnOutcome]] = {}  # by request number: (due, callback)
+        # (deadline, callback) by request number.
+        self._forwarded: dict[int, tuple[float, OnOutcome]] = {}
         self._last_number = 0
 
-    def submit(self, verb: str, argument: bytes, due: float, on_outcome: OnOutcome) -> None:
-        """Carry out a request, on this node or on the leader.
+    def submit(self, action: str, argument: bytes, deadline: float, on_outcome: OnOutcome) -> None:
+        """Execute a request, or forward it to the leader.
 
-        `verb` is `add` (with an encoded `NodeInfo`), `remove` (with a node's id) or `transfer` (with a node's id, or
-        empty).
+        `action` is `add` (the argument is a msgpack `NodeInfo`), `remove` (a node id) or `transfer` (a node
+        id, or empty to let the leader choose).
         """
         state = self._state
         if state.stopped:
-            on_outcome("refused", "The node is stopping. Nothing happened.")
+            on_outcome("refused", "The node is stopping. Nothing was changed.")
         elif state.is_leader:
-            self._carry_out(verb, argument, due, on_outcome)
+            self._execute(action, argument, deadline, on_outcome)
         elif state.leader_id is None:
-            on_outcome("refused", "There is no leader at the moment. Nothing happened; try again.")
+            on_outcome("refused", "The cluster has no leader. Nothing was changed; try again.")
         else:
             self._last_number += 1
-            seconds = max(0.0, due - state.runtime.now())
-            if state.host.send(state.leader_id, ControlRequest(self._last_number, verb, argument, seconds)):
-                self._forwarded[self._last_number] = (due, on_outcome)
+            seconds = max(0.0, deadline - state.runtime.now())
+            if state.host.send(state.leader_id, ControlRequest(self._last_number, action, argument, seconds)):
+                self._forwarded[self._last_number] = (deadline, on_outcome)
             else:
-                on_outcome("refused", "The leader cannot be reached. Nothing happened; try again.")
+                on_outcome("refused", "The leader is unreachable. Nothing was changed; try again.")
 
-    def _carry_out(self, verb: str, argument: bytes, due: float, on_outcome: OnOutcome) -> None:
-        if verb == "add":
-            self._changes.add(msgspec.msgpack.decode(argument, type=NodeInfo), due, on_outcome)
-        elif verb == "remove":
-            self._changes.remove(argument.decode(), due, on_outcome)
-        elif verb == "transfer":
-            self._transfer.start(argument.decode() or None, due, on_outcome)
+    def _execute(self, action: str, argument: bytes, deadline: float, on_outcome: OnOutcome) -> None:
+        if action == "add":
+            self._changes.add(msgspec.msgpack.decode(argument, type=NodeInfo), deadline, on_outcome)
+        elif action == "remove":
+            self._changes.remove(argument.decode(), deadline, on_outcome)
+        elif action == "transfer":
+            self._transfer.start(argument.decode() or None, deadline, on_outcome)
         else:
-            on_outcome("refused", f"Unknown request {verb!r}: the nodes run different versions.")
+            on_outcome("refused", f"Unknown request {action!r}: the nodes run different versions.")
 
     def on_request(self, node_id: str, m: ControlRequest) -> None:
-        """Carry out a request that another node has forwarded."""
+        """Execute a request that another node has forwarded."""
         state = self._state
 
-        def answer(outcome: str, message: str) -> None:
-            state.host.send(node_id, ControlAnswer(m.request, outcome, message))
+        def response(outcome: str, message: str) -> None:
+            state.host.send(node_id, ControlResponse(m.request, outcome, message))
 
         if not state.is_leader:
-            answer("refused", "This node is not the leader any more. Nothing happened; try again.")
+            response("refused", "This node is no longer the leader. Nothing was changed; try again.")
             return
         try:
-            self._carry_out(m.verb, m.argument, state.runtime.now() + m.deadline_seconds, answer)
+            self._execute(m.action, m.argument, state.runtime.now() + m.deadline_seconds, response)
         except (msgspec.DecodeError, UnicodeDecodeError):
-            answer("refused", "The request could not be read. Nothing happened.")
+            response("refused", "The request is malformed. Nothing was changed.")
 
-    def on_answer(self, _node_id: str, m: ControlAnswer) -> None:
-        """Pass on the leader's answer to a forwarded request."""
+    def on_response(self, _node_id: str, m: ControlResponse) -> None:
+        """Relay the leader's response to the caller of a forwarded request."""
         self._end(m.request, m.outcome, m.message)
 
     def tick(self, now: float) -> None:
-        for number in [number for number, (due, _) in self._forwarded.items() if due <= now]:
-            self._end(number, "unknown", "The leader did not answer in time. Look at the status.")
+        for number in [number for number, (deadline, _) in self._forwarded.items() if deadline <= now]:
+            self._end(number, "unknown", "The leader did not respond in time. Check the status.")
 
     def abandon(self) -> None:
-        """Answer all callers, because the node stops."""
+        """Report forwarded requests as `unknown`, because the node is stopping."""
         for number in list(self._forwarded):
-            self._end(number, "unknown", "The node stopped before the outcome was known. Look at the status.")
+            self._end(number, "unknown", "The node stopped before the outcome was known. Check the status.")
 
     def _end(self, number: int, outcome: str, message: str) -> None:
         _, on_outcome = self._forwarded.pop(number, (0.0, None))

@@ -1,1 +1,1 @@
-"""Proposals: the way of a command from its caller into the log, and the outcome on its way back."""
+"""The write path: batching client commands, forwarding them to the leader, and reporting their outcomes."""

@@ -1,6 +1,6 @@
-"""The queue of commands that this node's callers have submitted and that are in no batch yet.
+"""A FIFO queue, with deadlines, of submitted commands that have not been batched yet.
 
-`Proposals` (`proposals.py`) adds each command, and takes many at once for a batch.
+`Proposals` adds commands one at a time, and takes many at once to build a batch.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ OnOutcome: TypeAlias = Callable[[ProposalEnd], None]
 
 class QueuedCommand(NamedTuple):
     command: bytes
-    due: float
-    """When the caller must have an outcome."""
+    deadline: float
+    """The time on `Runtime.now` by which the caller must receive an outcome."""
     on_outcome: OnOutcome
 
 
 class CommandQueue:
     def __init__(self) -> None:
         self._commands: deque[QueuedCommand] = deque()
-        self._next_due = float("inf")
+        self._next_deadline = float("inf")  # A lower bound on the deadlines in the queue.
         self.size_bytes = 0
 
     def __len__(self) -> int:
@@ -35,17 +35,17 @@ class CommandQueue:
         self._count(item)
 
     def put_back(self, items: Sequence[QueuedCommand]) -> None:
-        """Put commands that were taken back to the head of the queue."""
+        """Return previously taken commands to the head of the queue, in order."""
         self._commands.extendleft(reversed(items))
         for item in items:
             self._count(item)
 
     def _count(self, item: QueuedCommand) -> None:
         self.size_bytes += len(item.command)
-        self._next_due = min(self._next_due, item.due)
+        self._next_deadline = min(self._next_deadline, item.deadline)
 
     def take(self, count_max: int, bytes_max: int) -> list[QueuedCommand]:
-        """Take commands from the head, up to these limits; at least one, however large, if there is any."""
+        """Take commands from the head, up to both limits. The first command is taken regardless of its size."""
         taken: list[QueuedCommand] = []
         taken_bytes = 0
         while self._commands and len(taken) < count_max:
@@ -56,21 +56,21 @@ class CommandQueue:
             taken.append(self._commands.popleft())
         self.size_bytes -= taken_bytes
         if not self._commands:
-            self._next_due = float("inf")
+            self._next_deadline = float("inf")
         return taken
 
     def take_expired(self, now: float) -> list[QueuedCommand]:
         """Take the commands whose deadline has passed."""
-        if now < self._next_due:
+        if now < self._next_deadline:
             return []
         items = self.take_all()
         for item in items:
-            if item.due > now:
+            if item.deadline > now:
                 self.append(item)
-        return [item for item in items if item.due <= now]
+        return [item for item in items if item.deadline <= now]
 
     def take_all(self) -> list[QueuedCommand]:
         items = list(self._commands)
         self._commands.clear()
-        self._next_due, self.size_bytes = float("inf"), 0
+        self._next_deadline, self.size_bytes = float("inf"), 0
         return items

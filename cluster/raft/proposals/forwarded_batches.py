@@ -1,7 +1,7 @@
-"""The batches that other nodes have forwarded to this leader and that are not in the log yet.
+"""The leader's queue of batches that followers have forwarded, with deduplication.
 
-`Proposals` (`proposals.py`) adds the batches that arrive, and takes them when it appends to the log. A node forwards a
-batch again when its connection to the leader breaks, so the same batch can arrive twice. The leader appends it once.
+`Proposals` adds batches as they arrive, and takes them when it appends an entry. A follower resends its
+batches after reconnecting, so a batch can arrive twice. The leader appends it only once.
 """
 
 from __future__ import annotations
@@ -11,25 +11,26 @@ from collections import deque
 from cluster.consensus import Rejected
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.entries import Batch
-from cluster.raft.messages import Forward, ForwardRefused
+from cluster.raft.messages import Forward, ForwardRejected
 from cluster.raft.proposals.outcomes import DISK_FULL, NO_LEADER, OVERLOADED
 
 
 class ForwardedBatches:
     def __init__(self, state: RaftState) -> None:
         self._state = state
-        self._batches: deque[tuple[str, int, Batch]] = deque()  # (sender's id, term, batch)
+        self._batches: deque[tuple[str, int, Batch]] = deque()  # (sender id, term, batch)
         self._size_bytes = 0
-        # Highest sequence of each origin that went into the log in this term.
+        # The highest sequence number appended in `_appended_term`, by origin.
         self._appended: dict[int, int] = {}
-        # A restarted node does not know what it appended earlier in this term; a later term begins with nothing.
+        # A restarted node does not know what it appended in its current term. Starting one term ahead makes
+        # `_reject` stay silent about batches from that term.
         self._appended_term = state.term + 1
 
     def __len__(self) -> int:
         return len(self._batches)
 
     def receive(self, node_id: str, m: Forward) -> bool:
-        """Queue a batch, or refuse it. Returns whether it was queued."""
+        """Queue or reject a batch. Return whether it was queued."""
         state = self._state
         if not state.is_leader or m.term != state.term:
             refusal = NO_LEADER
@@ -41,11 +42,11 @@ class ForwardedBatches:
             self._batches.append((node_id, m.term, (m.origin, m.sequence, m.commands)))
             self._size_bytes += sum(map(len, m.commands))
             return True
-        self._refuse(node_id, m.term, m.origin, m.sequence, refusal)
+        self._reject(node_id, m.term, m.origin, m.sequence, refusal)
         return False
 
     def take(self, bytes_max: int) -> tuple[list[Batch], int]:
-        """Take batches for the next entry, until they have `bytes_max`. Returns them and their size in bytes."""
+        """Take batches for the next entry until they reach `bytes_max`. Return them and their size in bytes."""
         term = self._state.term
         if self._appended_term != term:
             self._appended_term = term
@@ -58,28 +59,29 @@ class ForwardedBatches:
             size_bytes = sum(map(len, commands))
             self._size_bytes -= size_bytes
             if batch_term != term:
-                continue  # this node lost leadership and won it again; the sender proposes the batch anew
+                # This node was re-elected in a later term. The sender will propose the commands again.
+                continue
             if sequence <= self._appended.get(origin, 0):
-                continue  # the batch arrived twice
+                continue  # The batch is a duplicate.
             self._appended[origin] = sequence
             batches.append(batch)
             taken_bytes += size_bytes
         return batches, taken_bytes
 
-    def refuse_all(self, refusal: Rejected) -> None:
+    def reject_all(self, refusal: Rejected) -> None:
         while self._batches:
             node_id, term, (origin, sequence, _) = self._batches.popleft()
-            self._refuse(node_id, term, origin, sequence, refusal)
+            self._reject(node_id, term, origin, sequence, refusal)
         self._size_bytes = 0
 
-    def _refuse(self, node_id: str, term: int, origin: int, sequence: int, refusal: Rejected) -> None:
-        """Refuse a batch, unless the same batch arrived earlier and is in the log or may still get there.
+    def _reject(self, node_id: str, term: int, origin: int, sequence: int, refusal: Rejected) -> None:
+        """Reject a batch, unless an earlier duplicate of it was appended or may still be appended.
 
-        The sender then learns the outcome from the log.
+        In that case the sender learns the outcome from the log.
         """
         if (term, sequence) <= (self._appended_term, self._appended.get(origin, 0)):
             return
         if any((origin, sequence) == batch[:2] for _, _, batch in self._batches):
             return
-        message = ForwardRefused(origin, sequence, refusal.refusal.value, refusal.message)
+        message = ForwardRejected(origin, sequence, refusal.refusal.value, refusal.message)
         self._state.host.send(node_id, message)

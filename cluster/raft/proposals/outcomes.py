@@ -1,27 +1,30 @@
-"""Outcomes of proposals that were not applied, or perhaps not. `proposals.py` reports them to the callers."""
+"""The `Rejected` and `Unknown` outcomes that a proposal can have, with their messages for the client."""
 
 from __future__ import annotations
 
 from cluster.consensus import Refusal, Rejected, Unknown
 
 NO_LEADER = Rejected(
-    Refusal.NO_LEADER, "No leader took the request before its deadline. Nothing happened; try again."
+    Refusal.NO_LEADER, "No leader accepted the request in time. Nothing was changed; try again."
 )
-OVERLOADED = Rejected(Refusal.OVERLOADED, "Too many requests are waiting. Nothing happened; try again later.")
-STOPPING = Rejected(Refusal.STOPPING, "This node is stopping. Nothing happened; ask another node.")
-DISK_FULL = Rejected(
-    Refusal.DISK_FULL, "No room left on the disk. Nothing happened; make room, or ask another node."
+OVERLOADED = Rejected(
+    Refusal.OVERLOADED, "Too many requests are queued. Nothing was changed; try again later."
 )
+STOPPING = Rejected(Refusal.STOPPING, "This node is stopping. Nothing was changed; try another node.")
+DISK_FULL = Rejected(Refusal.DISK_FULL, "The node's disk is full. Nothing was changed; free some space.")
 MAJORITY_FULL = Rejected(
-    Refusal.DISK_FULL, "No room left on the disks of a majority. Nothing happened; make room there."
+    Refusal.DISK_FULL,
+    "A majority of the nodes have full disks. Nothing was changed; free some space on them.",
 )
-DIVERGED = Rejected(Refusal.DIVERGED, "This node is reloading its state. Nothing happened; ask another node.")
+DIVERGED = Rejected(
+    Refusal.DIVERGED, "This node is reloading its state. Nothing was changed; try another node."
+)
 NOT_A_MEMBER = Rejected(
-    Refusal.NOT_A_MEMBER, "This node was removed from the cluster. Nothing happened; ask another."
+    Refusal.NOT_A_MEMBER, "This node was removed from the cluster. Nothing was changed; try another node."
 )
 
-DEADLINE_PASSED = Unknown("The deadline passed before the outcome was known. It may still take effect.")
+DEADLINE_PASSED = Unknown("The request timed out. It may still take effect.")
 SNAPSHOT_INSTALLED = Unknown(
-    "This node was brought up to date by a snapshot, which may hold the request's effect."
+    "This node caught up from a snapshot, so the request may or may not have taken effect."
 )
-NODE_STOPPED = Unknown("This node stopped before the outcome was known. It may still take effect.")
+NODE_STOPPED = Unknown("This node stopped before the outcome was known. The request may still take effect.")

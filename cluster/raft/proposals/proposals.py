@@ -1,15 +1,16 @@
-"""The proposals of this node's callers: each has exactly one outcome, at its deadline at the latest.
+"""Tracks client commands from submission to outcome. Each command gets exactly one outcome by its deadline.
 
-`RaftCore` (`cluster/raft/core.py`) passes each command to `Proposals.submit`. `Proposals` gathers commands into
-batches. The leader appends a batch to its log; any other node forwards it to the leader. When the batch's entry is
-applied on this node, the callers get their results.
+`RaftCore` passes every command to `Proposals.submit`, and commands are grouped into batches. The leader
+appends a batch to its log; any other node forwards the batch to the leader. Callers receive their results
+when this node applies the batch's entry.
 
-A batch that does not appear in the log needs an outcome too:
+A batch that never appears in the log is resolved as follows:
 
-* A batch is forwarded to the leader of one term, and no later leader accepts it. So once an entry of a later term is
-  applied here, a batch that was not applied before it never will be. `Proposals` then proposes its commands again.
-* If this node installs a snapshot instead of the entries, the snapshot may contain the batch: the outcome is unknown.
-* At the deadline the outcome is unknown if the command is in a batch. Otherwise the command was certainly not applied.
+* Only the leader of one term accepts a given batch. Once this node applies an entry from a later term, the
+  batch can never be applied, so its commands are safely proposed again.
+* If this node installs a snapshot, the snapshot may include the batch, so the outcome is `Unknown`.
+* At the deadline, a command that is in a batch is `Unknown`, and a command that is still queued is
+  `Rejected`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from cluster.consensus import Applied, ProposalEnd, Refusal, Rejected
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import DiskFullError
 from cluster.raft.entries import encode_batches
-from cluster.raft.messages import Forward, ForwardRefused
+from cluster.raft.messages import Forward, ForwardRejected
 from cluster.raft.proposals.command_queue import CommandQueue, OnOutcome, QueuedCommand
 from cluster.raft.proposals.forwarded_batches import ForwardedBatches
 from cluster.raft.proposals.outcomes import (
@@ -38,18 +39,19 @@ from cluster.raft.proposals.outcomes import (
 
 
 class _Batch:
-    """Commands that this node proposed together and whose outcome it does not know yet."""
+    """Commands that this node proposed together, and whose outcome is not known yet."""
 
-    __slots__ = ("due", "forwarded_to", "items", "sequence", "term")
+    __slots__ = ("deadline", "forwarded_to", "items", "sequence", "term")
 
     def __init__(
         self, sequence: int, term: int, items: list[QueuedCommand], forwarded_to: str | None
     ) -> None:
         self.sequence = sequence
         self.term = term
-        self.items: list[QueuedCommand | None] = [*items]  # None: the caller has its outcome already
-        self.forwarded_to = forwarded_to  # None: this node was the leader and appended the batch itself
-        self.due = min(item.due for item in items)
+        # An item becomes None when its deadline passes.
+        self.items: list[QueuedCommand | None] = [*items]
+        self.forwarded_to = forwarded_to  # None if this node appended the batch itself, as leader.
+        self.deadline = min(item.deadline for item in items)
 
     def commands(self) -> list[bytes]:
         return [b"" if item is None else item.command for item in self.items]
@@ -68,35 +70,35 @@ class Proposals:
         self._origin = origin
         self._is_paused = is_paused
         self._queue = CommandQueue()
-        self._forwarded = ForwardedBatches(state)  # by other nodes, to this leader
-        self._in_flight: dict[int, _Batch] = {}  # this node's batches, by sequence
-        self._in_flight_to_leader = 0  # how many of these were forwarded
+        self._forwarded = ForwardedBatches(state)  # Batches that followers have sent to this node.
+        self._in_flight: dict[int, _Batch] = {}  # This node's batches, by sequence number.
+        self._in_flight_to_leader = 0  # The number of batches in `_in_flight` that were forwarded.
         self._last_sequence = 0
-        self._last_position = 0  # the journal position of the latest entry with proposals
+        self._last_position = 0  # The journal position of the latest entry that contains proposals.
         self._applied_term = 0
         self._is_scheduled = False
-        self._results: list[tuple[OnOutcome, ProposalEnd]] = []  # applied, but not reported yet
-        self._refusal: Rejected | None = None  # for all new proposals
+        self._results: list[tuple[OnOutcome, ProposalEnd]] = []  # Applied, but not yet reported.
+        self._refusal: Rejected | None = None  # If set, the outcome of every new proposal.
 
     # -- submitting
 
-    def submit(self, command: bytes, due: float, on_outcome: OnOutcome) -> None:
-        """Propose a command. `on_outcome` is called exactly once, and not before this method returns."""
-        refusal = self._reason_to_refuse(len(command))
+    def submit(self, command: bytes, deadline: float, on_outcome: OnOutcome) -> None:
+        """Propose a command. `on_outcome` is called exactly once, and never before this method returns."""
+        refusal = self._reason_to_reject(len(command))
         if refusal is not None:
             self._runtime.call_soon(lambda: on_outcome(refusal))
             return
-        self._queue.append(QueuedCommand(command, due, on_outcome))
+        self._queue.append(QueuedCommand(command, deadline, on_outcome))
         self.propose_soon()
 
-    def _reason_to_refuse(self, size_bytes: int) -> Rejected | None:
+    def _reason_to_reject(self, size_bytes: int) -> Rejected | None:
         settings, queue = self._settings, self._queue
         if self._refusal is not None:
             return self._refusal
         if size_bytes > settings.command_bytes_max:
             return Rejected(
                 Refusal.TOO_LARGE,
-                f"A request has at most {settings.command_bytes_max} bytes. Nothing happened.",
+                f"The request exceeds the limit of {settings.command_bytes_max} bytes. Nothing was changed.",
             )
         if self._state.disk_full:
             return DISK_FULL
@@ -110,7 +112,7 @@ class Proposals:
     # -- proposing
 
     def propose_soon(self) -> None:
-        """Propose the queued commands in the next iteration of the event loop, so that more of them share a batch."""
+        """Propose the queued commands in the next event loop iteration, so that more of them share a batch."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._runtime.call_soon(self._run_scheduled)
@@ -125,24 +127,25 @@ class Proposals:
         if self._state.is_leader:
             self._append_batches()
         else:
-            self._forwarded.refuse_all(NO_LEADER)
+            self._forwarded.reject_all(NO_LEADER)
             self._forward_batches()
 
     def _append_batches(self) -> None:
-        """Append the queued commands to the log, as its leader, together with what other nodes have forwarded."""
+        """As leader, append the forwarded batches and this node's queued commands to the log."""
         state, settings, journal = self._state, self._settings, self._state.journal
         if self._raft.replication.is_majority_full():
-            # Nothing can be committed. A refusal now is better than an unknown outcome at the deadline.
-            self.refuse_queued(MAJORITY_FULL)
-            self._forwarded.refuse_all(MAJORITY_FULL)
+            # Nothing can be committed. Rejecting now is better than an unknown outcome at the deadline.
+            self.reject_queued(MAJORITY_FULL)
+            self._forwarded.reject_all(MAJORITY_FULL)
             return
         while (self._queue or self._forwarded) and not self._is_paused():
             if state.disk_full:
                 return
             if self._last_position > journal.synced_position:
-                return  # gather commands until the previous entry is on the disk; `_on_synced` continues
+                # Group commit: collect commands until the previous entry is durable. `_on_synced` resumes.
+                return
             if state.last_index - state.commit_index >= settings.unacknowledged_entries_max:
-                return  # the followers are far behind; the queue's limits and the deadlines apply
+                return  # Backpressure: the followers are far behind, so commands wait in the queue.
             batches, size_bytes = self._forwarded.take(settings.batch_bytes)
             own_batch = None
             if size_bytes < settings.batch_bytes:
@@ -184,8 +187,8 @@ class Proposals:
         return self._state.host.send(leader_id, message)
 
     def _take_batch(self, bytes_max: int, *, forwarded_to: str | None) -> _Batch | None:
-        """Make a batch of queued commands; None if there are none."""
-        self._refuse_expired()
+        """Build a batch from queued commands and track it as in flight. Return None if the queue is empty."""
+        self._reject_expired()
         items = self._queue.take(self._settings.batch_commands, bytes_max)
         if not items:
             return None
@@ -199,7 +202,7 @@ class Proposals:
     # -- messages
 
     def on_connected(self, node_id: str) -> None:
-        """Forward the batches to the leader again that may have been lost with the previous connection."""
+        """Resend the forwarded batches that may have been lost with the previous connection to the leader."""
         state = self._state
         if node_id != state.leader_id or state.is_leader:
             return
@@ -213,7 +216,7 @@ class Proposals:
         if self._forwarded.receive(node_id, m):
             self.propose_soon()
 
-    def on_forward_refused(self, _node_id: str, m: ForwardRefused) -> None:
+    def on_forward_rejected(self, _node_id: str, m: ForwardRejected) -> None:
         batch = self._in_flight.get(m.sequence) if m.origin == self._origin else None
         if batch is None:
             return
@@ -225,7 +228,7 @@ class Proposals:
     # -- outcomes
 
     def on_applied(self, index: int, term: int, origin: int, sequence: int, results: Sequence[Any]) -> None:
-        """Keep the results of a batch for `report_results`, if it is one of this node's."""
+        """Store the results of an applied batch for `report_results`, if this process proposed the batch."""
         batch = self._in_flight.get(sequence) if origin == self._origin else None
         if batch is None:
             return
@@ -235,7 +238,7 @@ class Proposals:
                 self._results.append((item.on_outcome, Applied(index, term, result)))
 
     def on_term_applied(self, term: int) -> None:
-        """An entry of `term` was applied. Propose the commands again whose batch belongs to an earlier term."""
+        """Requeue the batches from terms before `term`, which can no longer be applied."""
         if term <= self._applied_term:
             return
         self._applied_term = term
@@ -246,71 +249,72 @@ class Proposals:
                 self.propose_soon()
 
     def on_snapshot_installed(self, term: int) -> None:
-        """A snapshot replaced entries that this node has not seen. Any batch in flight may be among them."""
+        """Report all batches in flight as `Unknown`, because the installed snapshot may include them."""
         for batch in list(self._in_flight.values()):
             self._end_batch(batch, SNAPSHOT_INSTALLED)
         self._applied_term = max(self._applied_term, term)
 
     def report_results(self) -> None:
-        """Call back the callers whose commands were applied."""
+        """Deliver the stored results to their callers."""
         results, self._results = self._results, []
         for on_outcome, outcome in results:
-            with suppress(Exception):  # an error of the caller must not disturb the log
+            with suppress(Exception):  # An exception in one callback must not interrupt applying the log.
                 on_outcome(outcome)
         if self._queue:
             self.propose_soon()
 
     def tick(self, now: float) -> None:
-        """End the proposals whose deadline has passed."""
+        """Time out the proposals whose deadline has passed."""
         for batch in list(self._in_flight.values()):
-            if batch.due <= now:
+            if batch.deadline <= now:
                 self._end_expired(batch, now)
-        self._refuse_expired()
+        self._reject_expired()
 
     def _end_expired(self, batch: _Batch, now: float) -> None:
-        """End the expired commands of a batch. The others still wait for its outcome."""
-        for place, item in enumerate(batch.items):
-            if item is not None and item.due <= now:
-                batch.items[place] = None
+        """Time out the expired commands of a batch. The other commands keep waiting for its outcome."""
+        for offset, item in enumerate(batch.items):
+            if item is not None and item.deadline <= now:
+                batch.items[offset] = None
                 self._end(item, DEADLINE_PASSED)
-        batch.due = min((item.due for item in batch.waiting()), default=float("inf"))
+        batch.deadline = min((item.deadline for item in batch.waiting()), default=float("inf"))
         if not batch.waiting():
             self._remove(batch)
 
-    def _refuse_expired(self) -> None:
+    def _reject_expired(self) -> None:
         for item in self._queue.take_expired(self._runtime.now()):
             self._end(item, NO_LEADER)
 
-    def refuse_queued(self, refusal: Rejected) -> None:
+    def reject_queued(self, refusal: Rejected) -> None:
         for item in self._queue.take_all():
             self._end(item, refusal)
 
-    def refuse_new(self, refusal: Rejected) -> None:
-        """Refuse all proposals from now on."""
+    def reject_new(self, refusal: Rejected) -> None:
+        """Reject all future proposals."""
         self._refusal = refusal
 
     @property
     def is_idle(self) -> bool:
-        """Whether every caller has its outcome."""
+        """Whether no command is queued or in flight."""
         return not self._queue and not self._in_flight
 
     def abandon(self) -> None:
-        """Give every caller an outcome, because the node stops."""
-        self.refuse_new(self._refusal or STOPPING)
-        self.refuse_queued(STOPPING)
+        """Complete all pending proposals, because the node is stopping."""
+        self.reject_new(self._refusal or STOPPING)
+        self.reject_queued(STOPPING)
         for batch in list(self._in_flight.values()):
             self._end_batch(batch, NODE_STOPPED)
         self.report_results()
 
     def _put_back(self, batch: _Batch) -> None:
-        """Requeue the commands of a batch that was certainly not applied.
+        """Requeue the commands of a batch that is known not to have been applied.
 
-        They are not proposed at once, because the same leader would refuse them again. The next tick proposes them.
+        This method does not propose them again, because the same leader might reject them. The next tick
+        does.
         """
         self._remove(batch)
         self._queue.put_back(batch.waiting())
         if self._state.disk_full:
-            self.refuse_queued(DISK_FULL)
+            self.reject_queued(DISK_FULL)
 
     def _remove(self, batch: _Batch) -> None:
         del self._in_flight[batch.sequence]

@@ -1,1 +1,1 @@
-"""Data folders of nodes: opened at the start of a node, or read and written while no node runs on them."""
+"""Recovery of a node's data folder at startup, and offline access to it for disaster recovery."""

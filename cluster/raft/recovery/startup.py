@@ -1,6 +1,7 @@
-"""Recovery of a node from its data folder: the log, the latest snapshot, and the check that they fit together.
+"""Crash recovery at startup: opens the journal, loads the latest snapshot, and reconciles the two.
 
-`RaftCore` (`core.py`) calls `recover` once, before the node takes part in the cluster. `storage/` reads the files.
+`RaftCore` calls `recover` once, before the node joins the cluster. `Journal` and `SnapshotStore` validate
+their own files.
 """
 
 from __future__ import annotations
@@ -23,24 +24,24 @@ class RecoveredNode(NamedTuple):
     journal: Journal
     snapshots: SnapshotStore
     snapshot_index: int
-    """The last entry that the loaded snapshot covers; 0 without a snapshot."""
+    """The last index included in the loaded snapshot; 0 without a snapshot."""
     configuration: Configuration
-    """The members at `snapshot_index`. Later entries of the log may change them."""
+    """The configuration at `snapshot_index`. Later log entries may supersede it."""
 
 
 def recover(
     settings: RaftSettings,
     disk: Disk,
     runtime: Runtime,
-    replica: Replica,
+    state_machine: Replica,
     *,
     open_journal: Callable[..., Journal],
     on_fatal: Callable[[str], None],
     on_disk_full: Callable[[bool], None],
 ) -> RecoveredNode:
-    """Open the log and load the latest snapshot into `replica`. Blocks.
+    """Open the journal and load the latest snapshot into `state_machine`. Blocks.
 
-    Raises `ConsensusStartError` if the node must not take part with this data folder.
+    Raises `ConsensusStartError` if the data folder is unsafe to use.
     """
     snapshots = SnapshotStore.open(
         disk, runtime, cluster_id=settings.cluster_id, piece_bytes=settings.snapshot_chunk_bytes
@@ -58,25 +59,26 @@ def recover(
     if meta is not None:
         _fit_to_snapshot(journal, meta)
     if not len(journal):
-        # All founders write the same first entry, so they need no leader to agree on it.
+        # All initial members write the same first entry, so no leader is needed to agree on it.
         journal.add(encode_configuration(Configuration(settings.founders)), 1, 0)
     journal.flush()
     if meta is not None:
-        load_snapshot(snapshots.read, meta, replica, settings.snapshot_chunk_bytes)
+        load_snapshot(snapshots.read, meta, state_machine, settings.snapshot_chunk_bytes)
         return RecoveredNode(journal, snapshots, meta.index, decode_snapshot_configuration(meta.config))
     if journal.first_index > 1:
         raise ConsensusStartError(
-            f"The log begins at entry {journal.first_index}, but the snapshot of the entries before it is missing. "
-            "Restore the data folder from a copy made while the node was stopped, or remove the node from the cluster, "
+            f"The log starts at entry {journal.first_index}, but the snapshot of the entries before it is missing. "
+            "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
             "empty its data folder and add it again as a new node."
         )
     return RecoveredNode(journal, snapshots, 0, Configuration(settings.founders))
 
 
 def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:
-    """Begin the log anew at the snapshot's end if it ends before or contradicts the snapshot.
+    """Reset the log to the snapshot's last entry if the log ends before that entry or conflicts with it.
 
-    Otherwise keep the log: the entries after the snapshot may have been acknowledged.
+    Otherwise keep the log, because the entries after the snapshot may have been acknowledged. Raises
+    `ConsensusStartError` if there is a gap between the snapshot and the log.
     """
     if (
         not len(journal)
@@ -86,20 +88,20 @@ def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:
         journal.reset_to(meta.index, meta.term)
     elif journal.first_index > meta.index:
         raise ConsensusStartError(
-            f"The log begins at entry {journal.first_index}, but the latest snapshot ends at entry {meta.index}: the "
-            "entries between them are missing. Restore the data folder from a copy made while the node was stopped, or "
-            "remove the node from the cluster, empty its data folder and add it again as a new node."
+            f"The entries between the latest snapshot (up to {meta.index}) and the log (from {journal.first_index}) are missing. "
+            "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
+            "empty its data folder and add it again as a new node."
         )
 
 
 def load_snapshot(
-    read: Callable[[int, int], bytes], meta: SnapshotMeta, replica: Replica, chunk_bytes: int
+    read: Callable[[int, int], bytes], meta: SnapshotMeta, state_machine: Replica, chunk_bytes: int
 ) -> None:
-    """Replace the state of `replica` by a snapshot; `read(offset, length)` returns a part of it.
+    """Restore `state_machine` from a snapshot whose payload `read(offset, length)` returns.
 
-    Raises `ConsensusStartError`.
+    Raises `ConsensusStartError` if the snapshot is corrupt or cannot be decoded.
     """
-    loader = replica.loader()
+    loader = state_machine.loader()
     offset = 0
     try:
         while offset < meta.size_bytes:
@@ -113,6 +115,6 @@ def load_snapshot(
         raise
     except ValueError as error:
         raise ConsensusStartError(
-            f"The snapshot up to entry {meta.index} cannot be read as a state: {error}. Start the version of "
+            f"The snapshot up to entry {meta.index} cannot be decoded: {error}. Run the version of "
             "Trimaran that wrote it, or a later one."
         ) from error

@@ -1,7 +1,7 @@
-"""The Raft folder of a node that does not run: reading one without changing it, and writing the first one of a cluster.
+"""Offline access to a node's Raft data folder, for inspection and disaster recovery.
 
-`cluster/node/recovery/` uses it to inspect a folder, and to begin a new cluster with the state of an old one. A node that
-runs opens its folder with `startup.py`.
+`read_folder` replays the folder of a stopped node without modifying it. `write_folder` creates the folder of
+a new single-node cluster from the recovered state. The tracker's recovery commands use both.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from cluster.raft.entries import (
 from cluster.raft.recovery.startup import load_snapshot
 from cluster.raft.runtime import AsyncioRuntime
 from cluster.raft.storage import journal_recovery
-from cluster.raft.storage.checked_block import WHAT_TO_DO
+from cluster.raft.storage.checked_block import RECOVERY_HINT
 from cluster.raft.storage.journal import Journal
 from cluster.raft.storage.journal_format import Identity, Replay
 from cluster.raft.storage.snapshot_format import is_snapshot, open_stored
@@ -34,29 +34,29 @@ from cluster.raft.storage.snapshot_store import PIECE_BYTES, SnapshotStore
 
 @dataclass(slots=True)
 class FolderContent:
-    """What a folder holds. The state at `last_index` is in the replica that `read_folder` was given."""
+    """A summary of what `read_folder` recovered. The state at `last_index` is in the caller's state machine."""
 
-    last_index: int = 0  # of the last entry that can be used; 0 when the folder has no usable state
+    last_index: int = 0  # The last usable entry; 0 if the folder has no usable state.
     last_term: int = 0
-    members: tuple[NodeInfo, ...] = ()  # voters and learners
-    damage: str = ""  # what could not be read, and so is missing; "" for an intact folder
+    members: tuple[NodeInfo, ...] = ()  # Voters and learners.
+    damage: str = ""  # Describes what could not be read; "" for an intact folder.
 
 
-def read_folder(folder: Path, identity: Identity, replica: Replica) -> FolderContent:
-    """Load the state of a stopped node into `replica`, up to the last entry of its log, and change no file.
+def read_folder(folder: Path, identity: Identity, state_machine: Replica) -> FolderContent:
+    """Replay a stopped node's snapshot and log into `state_machine`, without modifying any file.
 
-    Nobody knows which of the last entries were committed, so all of them count, as in etcd and Consul. A damaged folder is
-    read up to the damage. Raises `ValueError` for entries of a newer version, and `OSError`.
+    It is unknown which of the last entries were committed, so all of them are applied. A corrupt folder is
+    read up to the corruption. Raises `OSError`, or `ValueError` for entries from a newer version.
     """
     disk = _ReadOnlyDisk(folder)
     content = FolderContent()
-    faults: list[str] = []
+    problems: list[str] = []
     for name in reversed([name for name in disk.list() if is_snapshot(name)]):
         try:
             stored = open_stored(disk, name, identity.cluster_id)
-            load_snapshot(stored.read, stored.meta, replica, PIECE_BYTES)
+            load_snapshot(stored.read, stored.meta, state_machine, PIECE_BYTES)
         except ConsensusStartError as error:
-            faults.append(str(error))
+            problems.append(str(error))
             continue
         content.last_index, content.last_term = stored.meta.index, stored.meta.term
         content.members = decode_snapshot_configuration(stored.meta.config).members
@@ -66,29 +66,29 @@ def read_folder(folder: Path, identity: Identity, replica: Replica) -> FolderCon
     try:
         journal_recovery.recover(disk, identity, replay).file.close()
     except ConsensusStartError as error:
-        faults.append(str(error))
+        problems.append(str(error))
     for command, index, term in replay.log:
         if index <= content.last_index:
             continue
         if index != content.last_index + 1:
-            faults.append(f"The entries from {content.last_index + 1} to {index - 1} are missing.")
+            problems.append(f"The entries from {content.last_index + 1} to {index - 1} are missing.")
             break
         if command[:1] == COMMANDS:
-            replica.apply([command for _, _, batch in decode_batches(command) for command in batch])
+            state_machine.apply([command for _, _, batch in decode_batches(command) for command in batch])
         elif command[:1] == CONFIGURATION:
             content.members = decode_configuration(command).members
         content.last_index, content.last_term = index, term
-    # The advice for a node that starts would be wrong here: this folder may be the last copy.
-    content.damage = " ".join(fault.replace(WHAT_TO_DO, "").strip() for fault in faults)
+    # Strip the usual advice to empty the folder, because this folder may hold the last copy of the data.
+    content.damage = " ".join(problem.replace(RECOVERY_HINT, "").strip() for problem in problems)
     return content
 
 
 async def write_folder(
-    folder: Path, identity: Identity, replica: Replica, member: NodeInfo, index: int, term: int
+    folder: Path, identity: Identity, state_machine: Replica, member: NodeInfo, index: int, term: int
 ) -> None:
-    """Write the folder of the only node of a new cluster. Its log begins after the entry (index, term).
+    """Create the data folder of a new single-node cluster, with a snapshot of `state_machine` at (index, term).
 
-    Raises `ConsensusStartError` and `OSError`.
+    Raises `ConsensusStartError` or `OSError`.
     """
     disk = FolderDisk(folder)
     loop = asyncio.get_running_loop()
@@ -97,7 +97,7 @@ async def write_folder(
     try:
         snapshots = SnapshotStore.open(disk, runtime, cluster_id=identity.cluster_id)
         writer = snapshots.writer(index, term, encode_snapshot_configuration(Configuration((member,))))
-        for data in replica.freeze().slices():
+        for data in state_machine.freeze().slices():
             writer.feed(data)
         written: asyncio.Future[OSError | None] = loop.create_future()
         writer.finish(written.set_result)
@@ -120,7 +120,7 @@ async def write_folder(
 
 
 class _ReadOnlyFile(FolderFile):
-    """A file on which changes have no effect."""
+    """A file that ignores writes."""
 
     def append(self, data: bytes | bytearray) -> None:
         pass
@@ -133,7 +133,7 @@ class _ReadOnlyFile(FolderFile):
 
 
 class _ReadOnlyDisk:
-    """A `Disk` on which changes have no effect, so that the code for the start of a node can read any folder."""
+    """A `Disk` that ignores writes, so that the normal recovery code can read a folder without repairing it."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

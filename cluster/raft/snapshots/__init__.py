@@ -1,1 +1,1 @@
-"""Snapshots of the replicated state: creating them, sending them to followers, and installing the leader's."""
+"""Log compaction (Raft paper, 7): creating snapshots, sending them to followers, and installing them."""

@@ -1,8 +1,8 @@
-"""Creating a snapshot of this node's state when the log has grown, and compacting the log afterwards (Raft paper, 7).
+"""Takes a snapshot of the state machine when the log has grown, and then compacts the log (Raft paper, 7).
 
-`RaftCore` (`cluster/raft/core.py`) calls `tick` regularly, which starts a snapshot when one is due. The state is
-encoded in slices of a few milliseconds, between which the event loop runs. The log is compacted only when the snapshot
-is on the disk, and keeps its latest entries, so that a follower a moment behind needs no snapshot.
+`RaftCore` calls `tick`, which starts a snapshot when one is due. The state is serialized in time slices of a
+few milliseconds, so the event loop stays responsive. The log is compacted only after the snapshot is durable.
+Compaction keeps the most recent entries, so a slightly lagging follower does not need a snapshot.
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ from cluster.raft.entries import Configuration, encode_snapshot_configuration
 from cluster.raft.snapshots.sending import SnapshotSending
 from cluster.raft.storage.snapshot_store import SnapshotStore, SnapshotWriter
 
-_PENDING_BYTES_MAX = 8 << 20
+_PENDING_BYTES_MAX = 8 << 20  # Serialization pauses while more than this is waiting to be written.
 _REPLAY_SECONDS_MAX = 10.0
-_LOADED_BYTES_PER_SECOND = 4 << 20  # roughly, when a node loads a snapshot
+_LOADED_BYTES_PER_SECOND = 4 << 20  # An estimate of how fast a node loads a snapshot.
 
 
 class _Writing(NamedTuple):
-    last_index: int  # of the entries that the snapshot covers
+    """A snapshot that is being written."""
+
+    last_index: int  # The last index that the snapshot includes.
     slices: Iterator[bytes]
     writer: SnapshotWriter
 
@@ -33,7 +35,7 @@ class SnapshotCreation:
         self,
         state: RaftState,
         store: SnapshotStore,
-        replica: Replica,
+        state_machine: Replica,
         sending: SnapshotSending,
         configuration_at: Callable[[int], Configuration],
     ) -> None:
@@ -41,23 +43,23 @@ class SnapshotCreation:
         self._runtime = state.runtime
         self._settings = state.settings
         self._store = store
-        self._replica = replica
+        self._state_machine = state_machine
         self._sending = sending
         self._configuration_at = configuration_at
         self._writing: _Writing | None = None
         self._is_suspended = False
-        self._log_bytes_before = state.journal.size_bytes
-        self.written = 0
+        self._log_bytes_before = state.journal.size_bytes  # The baseline for measuring log growth.
+        self.written = 0  # The number of completed snapshots, for tests.
 
     @property
     def is_writing(self) -> bool:
         return self._writing is not None
 
     def tick(self) -> None:
-        """Begin a snapshot if the log has grown too large, or would take too long to replay.
+        """Start a snapshot if the log has grown too large or would take too long to replay.
 
-        Small commands can be expensive, so the size of the log alone does not bound the time that a restart takes. Both
-        limits grow with the latest snapshot, so that a large state is not written all the time.
+        Small commands can be expensive, so log size alone does not bound the restart time. Both thresholds
+        scale with the size of the latest snapshot, so that a large state is not rewritten constantly.
         """
         latest = self._store.latest()
         snapshot_bytes = 0 if latest is None else latest.size_bytes
@@ -68,7 +70,7 @@ class SnapshotCreation:
             self.begin()
 
     def begin(self) -> None:
-        """Begin a snapshot of the state as it is now, unless that is impossible or useless at the moment."""
+        """Start a snapshot of the current state, unless one is impossible or unnecessary right now."""
         state = self._state
         index = state.applied_index
         latest = self._store.latest()
@@ -78,7 +80,7 @@ class SnapshotCreation:
             or state.stopped
             or state.disk_full
             or state.is_diverged
-            or self._sending.is_progressing()  # a new snapshot would make the receivers start over
+            or self._sending.is_progressing()  # A new snapshot would force the transfers to start over.
             or index <= state.first_index
             or (latest is not None and index <= latest.index)
         ):
@@ -88,7 +90,7 @@ class SnapshotCreation:
             writer = self._store.writer(index, state.term_at(index), configuration)
         except DiskFullError:
             return
-        self._writing = _Writing(index, self._replica.freeze().slices(), writer)
+        self._writing = _Writing(index, self._state_machine.freeze().slices(), writer)
         self._runtime.call_soon(self._write_slice)
 
     def _write_slice(self) -> None:
@@ -96,7 +98,7 @@ class SnapshotCreation:
         if writing is None or self._state.stopped:
             return
         if writing.writer.pending_bytes > _PENDING_BYTES_MAX:
-            self._runtime.call_later(0.005, self._write_slice)  # wait for the disk
+            self._runtime.call_later(0.005, self._write_slice)  # Let the disk catch up.
             return
         until = self._runtime.now() + self._settings.snapshot_slice_seconds
         try:
@@ -118,31 +120,31 @@ class SnapshotCreation:
                 self._cancel()
             return
         if outcome is not None:
-            self._state.host.fail(f"The disk failed under a snapshot: {outcome.strerror or outcome}.")
+            self._state.host.fail(f"The disk failed while writing a snapshot: {outcome.strerror or outcome}.")
             return
         self._writing = None
         self.written += 1
         self._state.journal.compact_to(writing.last_index, self._settings.keep_tail_bytes)
-        self.measure_log()
+        self.reset_triggers()
 
     def _cancel(self) -> None:
-        """Give up the current snapshot. The next one begins when the log has grown further."""
+        """Abort the current snapshot. The next attempt waits until the log has grown further."""
         writing, self._writing = self._writing, None
         if writing is not None:
             writing.writer.abort()
-            self.measure_log()
+            self.reset_triggers()
 
-    # -- while another node's snapshot is installed
+    # -- coordination with `SnapshotInstallation`
 
     def suspend(self) -> None:
-        """Give up the current snapshot, and begin none until `resume`."""
+        """Abort the current snapshot, and start no other until `resume`."""
         self._is_suspended = True
         self._cancel()
 
     def resume(self) -> None:
         self._is_suspended = False
 
-    def measure_log(self) -> None:
-        """Count the growth of the log, and the time to replay it, from now."""
+    def reset_triggers(self) -> None:
+        """Reset the measurements of log growth and replay time that trigger the next snapshot."""
         self._state.replay_seconds = 0.0
         self._log_bytes_before = self._state.journal.size_bytes

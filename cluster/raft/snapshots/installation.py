@@ -1,8 +1,9 @@
-"""Installing the leader's snapshot on a follower whose log ends too early (Raft paper, 7), or whose state has diverged.
+"""The follower's side of InstallSnapshot (Raft paper, 7).
 
-`RaftCore` (`cluster/raft/core.py`) passes it the chunks that arrive. The chunks are written to a file. When the
-snapshot is complete and on the disk, it is loaded in slices of a few milliseconds, between which the event loop runs.
-Only then do log and commit index move to its end.
+A follower needs the leader's snapshot if the entries it lacks have been compacted, or if its state has
+diverged. `RaftCore` passes in the chunks, which are written to a temporary file. Once the snapshot is
+complete and durable, it is loaded in time slices of a few milliseconds. Only then do the log and the commit
+index advance.
 """
 
 from __future__ import annotations
@@ -24,29 +25,30 @@ class SnapshotInstallation:
         self,
         raft: Raft,
         store: SnapshotStore,
-        replica: Replica,
+        state_machine: Replica,
         creation: SnapshotCreation,
         on_installed: Callable[[int, int, Configuration | None], None],
     ) -> None:
-        """`on_installed(index, term, configuration)` is called when this node's state is the snapshot's.
+        """`on_installed(index, term, configuration)` is called after the snapshot has replaced this node's state.
 
-        `configuration` is None if the log was kept, and so still determines the members.
+        `configuration` is None if the log was retained, because the log then still defines the membership.
         """
         self._raft = raft
         self._state = raft.state
         self._runtime = raft.state.runtime
         self._settings = raft.state.settings
         self._store = store
-        self._replica = replica
+        self._state_machine = state_machine
         self._creation = creation
         self._on_installed = on_installed
-        self._receiver: SnapshotReceiver | None = None  # while chunks are missing
-        self._installing: SnapshotMeta | None = None  # once all chunks have arrived
-        # Sender and time of the latest chunk. That is answered when the snapshot is installed.
+        self._receiver: SnapshotReceiver | None = None  # Set while chunks are still missing.
+        # Set from the last chunk until the snapshot is loaded.
+        self._installing: SnapshotMeta | None = None
+        # The sender and `sent_at` of the latest chunk, for the acknowledgement after installation.
         self._latest_chunk: tuple[str, float] | None = None
         self._loader: StateLoader | None = None
         self._load_offset = 0
-        self.installed = 0
+        self.installed = 0  # The number of installed snapshots, for tests.
 
     # -- receiving
 
@@ -58,9 +60,10 @@ class SnapshotInstallation:
         if state.disk_full:
             return
         if state.is_diverged and self._creation.is_writing:
-            return  # this node's own snapshot could replace the leader's, which may have the same index
+            # This node's own snapshot could overwrite the leader's, which may have the same index.
+            return
         if not self._is_needed(m.index):
-            # This node has all entries of the snapshot, and needs the ones after them.
+            # This node already has every entry in the snapshot, so ask for the entries after it.
             follower.request_from_commit(node_id, m.sent_at)
             return
         if self._installing is not None:
@@ -77,7 +80,7 @@ class SnapshotInstallation:
             if m.offset == receiver.offset and m.data:
                 receiver.feed(m.offset, m.data)
         except (DiskFullError, ValueError):
-            self._give_up_receiving()  # the leader sends the chunk again, and the transfer starts over
+            self._abort_receiving()  # The leader resends the chunk, and the transfer starts over.
             return
         self._acknowledge(node_id, m, receiver.offset)
         if receiver.offset >= m.size_bytes:
@@ -94,29 +97,29 @@ class SnapshotInstallation:
         self._state.host.send(node_id, SnapshotAck(self._state.term, m.index, offset, False, m.sent_at))
 
     def tick(self) -> None:
-        """Stop receiving a snapshot that is not needed any more, or when the log needs the room on the disk."""
+        """Discard a partial snapshot if it is no longer needed, or if the log needs the disk space."""
         receiver = self._receiver
         if receiver is not None and (not self._is_needed(receiver.meta.index) or self._state.disk_full):
-            self._give_up_receiving()
+            self._abort_receiving()
 
-    def _give_up_receiving(self) -> None:
+    def _abort_receiving(self) -> None:
         self._receiver = None
-        self._store.give_up_receiving()
+        self._store.abort_receiving()
 
     # -- loading
 
     def _on_received(self, outcome: Exception | None) -> None:
-        """Load the snapshot, which is complete and on the disk if `outcome` is None."""
+        """Start loading the received snapshot, which is complete and durable if `outcome` is None."""
         if self._state.stopped:
             return
         if outcome is None:
-            self._loader = self._replica.loader()
+            self._loader = self._state_machine.loader()
             self._load_offset = 0
             self._load_slice()
             return
         self._end()
         if not isinstance(outcome, DiskFullError | ValueError):
-            self._state.host.fail(f"The disk failed under a snapshot: {outcome}.")
+            self._state.host.fail(f"The disk failed while writing a snapshot: {outcome}.")
 
     def _load_slice(self) -> None:
         meta, loader = self._installing, self._loader
@@ -135,7 +138,7 @@ class SnapshotInstallation:
                 loader.feed(data)
         except ValueError as error:
             self._state.host.fail(
-                f"The leader's snapshot up to entry {meta.index} cannot be read as a state: {error}"
+                f"The leader's snapshot up to entry {meta.index} cannot be decoded: {error}"
             )
             return
         self._runtime.call_later(0.001, self._load_slice)
@@ -143,12 +146,12 @@ class SnapshotInstallation:
     def _install(self, meta: SnapshotMeta, loader: StateLoader) -> None:
         self._end()
         if meta.index <= self._state.applied_index and not self._is_needed(meta.index):
-            return  # meanwhile the missing entries arrived
+            return  # The missing entries arrived while the snapshot was loading.
         loader.finish()
         self.installed += 1
         keeps_log = self._state.has_entry(meta.index, meta.term)
         self._raft.install(meta.index, meta.term)
-        self._creation.measure_log()
+        self._creation.reset_triggers()
         self._on_installed(
             meta.index, meta.term, None if keeps_log else decode_snapshot_configuration(meta.config)
         )

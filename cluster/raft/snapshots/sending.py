@@ -1,7 +1,8 @@
-"""Sending the leader's latest snapshot to followers that need entries which the log no longer has (Raft paper, 7).
+"""The leader's side of InstallSnapshot (Raft paper, 7).
 
-`RaftCore` (`cluster/raft/core.py`) calls `send_to` when the algorithm finds such a follower. A snapshot travels in
-chunks, several of them in flight. The follower answers each with the offset it needs next.
+`Replication` requests a transfer when a follower needs entries that have been compacted, and
+`DivergenceCheck` requests one to repair a diverged follower. The latest snapshot is sent in chunks with a
+sliding window. The follower responds to each chunk with the offset that it needs next.
 """
 
 from __future__ import annotations
@@ -22,11 +23,12 @@ class _Transfer:
     """The transfer of one snapshot to one follower."""
 
     meta: SnapshotMeta
-    next_offset: int = 0  # of the next chunk to send
-    acknowledged: int = 0  # the follower has the bytes before this offset; goes back if it starts over
-    acknowledged_at: float  # when `acknowledged` changed
+    next_offset: int = 0  # The offset of the next chunk to send.
+    # The follower has all bytes before this offset. Decreases if the follower starts over.
+    acknowledged: int = 0
+    acknowledged_at: float  # When `acknowledged` last changed.
     highest_acknowledged: int = 0
-    progress_at: float  # when `highest_acknowledged` changed
+    progress_at: float  # When `highest_acknowledged` last changed.
     resent_at: float
 
 
@@ -36,17 +38,18 @@ class SnapshotSending:
         self._runtime = state.runtime
         self._settings = state.settings
         self._store = store
-        self._transfers: dict[str, _Transfer] = {}  # by the follower's id
-        self._repairs: set[str] = set()  # followers that need the snapshot although their logs are complete
-        self.sent = 0
+        self._transfers: dict[str, _Transfer] = {}  # By follower id.
+        # Diverged followers, which need a snapshot even though their logs are complete.
+        self._repairs: set[str] = set()
+        self.sent = 0  # The number of transfers started, for tests.
 
     def is_progressing(self) -> bool:
-        """Whether a follower has received something new lately."""
+        """Whether any transfer has made progress recently."""
         now = self._runtime.now()
         return any(now - transfer.progress_at < _STALLED_SECONDS for transfer in self._transfers.values())
 
     def send_to(self, node_id: str) -> None:
-        """Begin to send the latest snapshot to a follower, unless that has begun."""
+        """Start sending the latest snapshot to a follower, unless that transfer is already running."""
         meta = self._store.latest()
         if meta is None:
             self._state.host.fail(
@@ -62,7 +65,7 @@ class SnapshotSending:
             self._send_chunks(node_id, transfer)
 
     def repair(self, node_ids: set[str]) -> None:
-        """Send the latest snapshot to these diverged followers, and stop sending it to those that were repaired."""
+        """Send the latest snapshot to these diverged followers, and cancel the repair of all others."""
         for node_id in self._repairs - node_ids:
             self._transfers.pop(node_id, None)
         self._repairs = node_ids
@@ -70,12 +73,12 @@ class SnapshotSending:
             self.send_to(node_id)
 
     def _send_chunks(self, node_id: str, transfer: _Transfer) -> None:
-        """Send the next chunks, up to the limit in flight."""
+        """Send chunks until the window is full."""
         state, meta = self._state, transfer.meta
         if not state.is_leader:
             return
         if meta != self._store.latest():
-            # A newer snapshot has replaced this one on the disk.
+            # A newer snapshot has replaced this snapshot on disk.
             del self._transfers[node_id]
             self.send_to(node_id)
             return
@@ -126,7 +129,7 @@ class SnapshotSending:
             self._send_chunks(node_id, transfer)
 
     def tick(self, now: float) -> None:
-        """Send the chunks again that were not acknowledged in time."""
+        """Resend the chunks that were not acknowledged in time."""
         for node_id, transfer in list(self._transfers.items()):
             if now - max(transfer.resent_at, transfer.acknowledged_at) > _RESEND_SECONDS:
                 transfer.resent_at = now
@@ -137,20 +140,20 @@ class SnapshotSending:
         self._send_chunks(node_id, transfer)
 
     def on_connected(self, node_id: str) -> None:
-        """Send the chunks again that may have been lost with the previous connection."""
+        """Resend the chunks that may have been lost with the previous connection."""
         transfer = self._transfers.get(node_id)
         if transfer is not None:
             self._resend(node_id, transfer)
 
     def on_log_acknowledged(self, node_id: str) -> None:
-        """End the transfer once the follower can continue from the log."""
+        """End the transfer once the follower can catch up from the log."""
         if node_id in self._repairs:
             return
         if node_id in self._transfers and self._state.match_index(node_id) >= self._state.first_index:
             del self._transfers[node_id]
 
     def on_state_changed(self) -> None:
-        """Role, term or leader changed: only a leader sends snapshots, and only to members."""
+        """Cancel all transfers if this node is no longer the leader, and any transfers to former members."""
         if not self._state.is_leader:
             self._transfers.clear()
         for node_id in self._transfers.keys() - self._state.progress.keys():

@@ -1,1 +1,1 @@
-"""The log and the snapshots of a node on its disk."""
+"""Persistent storage for a Raft node: the write-ahead log, called the journal, and the snapshot files."""

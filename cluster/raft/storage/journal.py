@@ -1,9 +1,12 @@
-"""The log, the term and the vote of one node.
+"""Raft's persistent state (Raft paper, figure 2): the log, the current term and the vote.
 
-The Raft algorithm (`raft/algorithm/`) adds entries to it and reads them. `Journal` keeps the log in memory, as a list
-of (command, index, term) with consecutive indexes, and hands every change to a `JournalWriter` (`journal_writer.py`),
-which makes it durable. The first entry anchors Raft's log check; it stays until compaction or a reset moves it.
-`raft/algorithm` decides what must wait until which change is durable, `raft/snapshots/creation.py` when to compact.
+`Journal` keeps the whole log in memory as a list of (command, index, term) with consecutive indexes. It
+passes every change to a `JournalWriter`, which appends the change to a write-ahead log. Changes are not
+durable when a method returns: call `flush`, and wait with `when_synced`. The first entry anchors the
+AppendEntries consistency check, and stays until compaction or a reset replaces it.
+
+Three kinds of numbers are used. An *index* is a Raft log index, an *offset* is a zero-based subscript into
+the in-memory list, and a *position* is the sequence number of a write-ahead log record.
 """
 
 from __future__ import annotations
@@ -23,9 +26,9 @@ from cluster.raft.storage.running_hash import RunningHash
 
 
 class Journal(pysyncobj.journal.Journal):
-    """One node's log. Every method is called on the event loop's thread.
+    """One node's log, term and vote. Call all methods on the event loop's thread.
 
-    PySyncObj calls the methods with camelCase names.
+    The camelCase methods implement PySyncObj's journal interface.
     """
 
     def __init__(self, log: list[Entry], writer: JournalWriter, dropped_bytes: int) -> None:
@@ -33,7 +36,7 @@ class Journal(pysyncobj.journal.Journal):
         self._hash = RunningHash(log)
         self.writer = writer
         self.dropped_bytes = dropped_bytes
-        """Length of the torn tail that `open` removed from the disk."""
+        """The length of the torn tail that `open` truncated."""
 
     @classmethod
     def open(
@@ -47,12 +50,14 @@ class Journal(pysyncobj.journal.Journal):
         on_fatal: Callable[[str], None],
         on_disk_full: Callable[[bool], None] = lambda _full: None,
     ) -> Journal:
-        """Read the journal back, or make an empty one with `create`. Blocks; called before the node takes part.
+        """Recover the journal from disk, or create an empty journal with `create`. Blocks.
 
-        `on_fatal(reason)` is called at most once. `on_disk_full(full)` is called when room runs out and when there is
-        room again. Raises `ConsensusStartError` when the journal is damaged, of another node or of a newer format, and
-        with `create` when there is one already. Without `create` a missing journal is refused too: a node that lost
-        its data may not vote as its old self.
+        `on_fatal(reason)` is called at most once. `on_disk_full(full)` is called when the disk fills up, and
+        again when space becomes available.
+
+        Raises `ConsensusStartError` if the journal is corrupt, belongs to another node or has a newer format.
+        With `create`, an existing journal is an error. Without `create`, a missing journal is an error,
+        because a node that has lost its data must not vote under its old identity.
         """
         if create:
             recovered = journal_recovery.create(disk, identity, runtime.random.randbytes(SALT_BYTES))
@@ -71,8 +76,8 @@ class Journal(pysyncobj.journal.Journal):
 
     @staticmethod
     def exists(disk: Disk) -> bool:
-        """Whether the folder holds a journal that a node has used, complete or not."""
-        return journal_recovery.holds_journal(disk.list())
+        """Whether the folder contains a journal that a node has used, even an incomplete one."""
+        return journal_recovery.contains_journal(disk.list())
 
     # --- reading ----------------------------------------------------------------------------------------------
 
@@ -81,7 +86,7 @@ class Journal(pysyncobj.journal.Journal):
     @overload
     def __getitem__(self, item: slice) -> list[Entry]: ...
     def __getitem__(self, item: SupportsIndex | slice) -> Entry | list[Entry]:
-        """Return entries by their place in the list, not by their index."""
+        """Return entries by list offset, not by log index."""
         return self._log[item]
 
     def __len__(self) -> int:
@@ -89,37 +94,37 @@ class Journal(pysyncobj.journal.Journal):
 
     @property
     def first_index(self) -> int:
-        """0 when the log is empty."""
+        """The index of the first entry; 0 if the log is empty."""
         return index_of(self._log[0]) if self._log else 0
 
     @property
     def last_index(self) -> int:
-        """0 when the log is empty."""
+        """The index of the last entry; 0 if the log is empty."""
         return index_of(self._log[-1]) if self._log else 0
 
     @property
     def next_index(self) -> int:
-        """The only index that the next entry may have; 0 when it may have any. Kept when the log is emptied."""
+        """The index that the next entry must have; 0 if any is allowed. Truncating the whole log keeps it valid."""
         return self.writer.next_index
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at `index`; None when the log does not hold that entry."""
+        """Return the term of the entry at `index`, or None if the log does not contain that index."""
         if not self._log or not self.first_index <= index <= self.last_index:
             return None
         _, _, term = self._log[index - self.first_index]
         return term
 
     def hash_at(self, index: int) -> int:
-        """Return the running hash up to the entry at `index`, which the log holds; 0 if it is not known."""
+        """Return the running hash up to `index`, which must be in the log; 0 if the hash is unknown."""
         return self._hash.at(index - self.first_index)
 
     # --- changing ---------------------------------------------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        """Append an entry. Raises `DiskFullError`, with nothing changed, while the disk is full."""
+        """Append an entry. While the disk is full, raises `DiskFullError` and changes nothing."""
         writer = self.writer
         if writer.disk_full:
-            raise DiskFullError("no room left for the log")
+            raise DiskFullError("no space left for the log")
         assert (writer.next_index or idx) == idx, f"entry {idx} cannot follow entry {self.last_index}"
         assert term <= writer.term, (
             f"entry {idx} has term {term}, which is after the current term {writer.term}"
@@ -136,24 +141,27 @@ class Journal(pysyncobj.journal.Journal):
         self._hash.cut(0)
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
-        """Remove the entry at place `entryFrom` and all after it."""
+        """Truncate the log from the list offset `entryFrom` onwards."""
         if entryFrom < len(self._log):
             self.writer.record_cut(index_of(self._log[entryFrom]))
             del self._log[entryFrom:]
             self._hash.cut(entryFrom)
 
     def deleteEntriesTo(self, entryTo: int) -> None:
-        """Remove the entries before place `entryTo`, all of them committed. On disk, only complete segments go."""
+        """Discard the entries before the list offset `entryTo`, which must be committed.
+
+        On disk, only whole segments are deleted.
+        """
         del self._log[:entryTo]
         self._hash.drop(entryTo)
         if self._log:
             self.writer.remove_segments(self.first_index)
 
     def compact_to(self, index: int, keep_tail_bytes: int = 0) -> None:
-        """Remove entries that a snapshot up to `index` covers.
+        """Discard entries that a snapshot up to `index` covers.
 
-        Removes the oldest segments whose entries all have a lower index, as long as `keep_tail_bytes` of journal
-        remain for nodes that are behind. The entry at `index` stays.
+        Deletes the oldest segments that contain only lower indexes, as long as `keep_tail_bytes` of the
+        journal remain for lagging followers. The entry at `index` is always kept.
         """
         self.writer.remove_segments(index, keep_tail_bytes)
         first = self.writer.first_stored_index
@@ -162,10 +170,10 @@ class Journal(pysyncobj.journal.Journal):
             del self._log[: first - self.first_index]
 
     def reset_to(self, index: int, term: int) -> None:
-        """Begin the log at (index, term), the end of a snapshot that is safe on disk.
+        """Make the log start at (index, term), the last entry of a durable snapshot.
 
-        When the log holds that very entry, everything after it stays, because it may have been acknowledged. Otherwise
-        the log becomes that one entry, with an empty command.
+        If the log contains that entry, everything after it is kept, because it may have been acknowledged.
+        Otherwise the log is replaced with that single entry, with an empty command.
         """
         if self.term_at(index) == term:
             self.deleteEntriesTo(index - self.first_index)
@@ -175,8 +183,10 @@ class Journal(pysyncobj.journal.Journal):
         self._hash.cut(0)
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Store a hint: up to which entry a restarted node may apply without asking others. Written with the next
-        batch."""
+        """Store the commit hint, up to which a restarted node may apply entries before it hears from a leader.
+
+        The hint is written with the next batch.
+        """
         self.writer.commit_hint = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
@@ -195,22 +205,22 @@ class Journal(pysyncobj.journal.Journal):
 
     @property
     def last_position(self) -> int:
-        """The position of the last change. Positions count records over the life of the journal."""
+        """The position of the latest record. Positions increase over the whole life of the journal."""
         return self.writer.last_position
 
     @property
     def synced_position(self) -> int:
-        """Every change up to this position is on the disk."""
+        """The position up to which every record is durable."""
         return self.writer.synced_position
 
     @property
     def synced_index(self) -> int:
-        """The highest index up to which the present log is on the disk; 0 for none."""
+        """The highest index up to which the current log is durable; 0 if no entry is."""
         return min(self.writer.synced_index, self.last_index)
 
     @property
     def size_bytes(self) -> int:
-        """The size of all segments, with what is not written yet."""
+        """The total size of all segments, including buffered records."""
         return self.writer.size_bytes
 
     @property
@@ -218,13 +228,13 @@ class Journal(pysyncobj.journal.Journal):
         return self.writer.disk_full
 
     def flush(self) -> None:
-        """Make all changes durable: at once, or in one batch after the batch that is being written."""
+        """Start writing all buffered changes, now or after the batch in progress. Does not block."""
         self.writer.flush()
 
     def when_synced(self, position: int, callback: Callable[[], None]) -> None:
-        """Call `callback` once `synced_position >= position`: at once, or later on the event loop. Does not flush.
+        """Call `callback` once `synced_position >= position`, immediately if that is already true.
 
-        Never calls it when the journal fails or is closed first.
+        Does not flush. The callback is never called if the journal fails or is closed first.
         """
         self.writer.when_synced(position, callback)
 
@@ -232,7 +242,7 @@ class Journal(pysyncobj.journal.Journal):
         self.writer.retry_or_seal()
 
     def close(self) -> None:
-        """Write and sync what is left, on the sync thread, and close. `Syncer.close` waits for it."""
+        """Write the remaining records and close the file, on the sync thread. `Syncer.close` waits for this."""
         self.writer.close()
 
     def _destroy(self) -> None:

@@ -1,26 +1,25 @@
-"""The bytes of a journal: segments, their records, and the head file. No I/O.
+"""The on-disk format of the journal, a segmented write-ahead log. This module does no I/O.
 
-`journal_writer.py` encodes with this module, and `journal_recovery.py` decodes.
+A journal consists of numbered segments, starting with `journal-000000000001.log`, and of `journal.head`,
+which names the last segment. A segment is a header, stored as a checked block, followed by records:
 
-A journal is a row of segments, `journal-000000000001.log` and on, and `journal.head`, which names the last segment. A
-segment is a header (a checked block, see `checked_block.py`) and records:
+    u32 CRC-32 | u32 payload length | u8 kind | payload
 
-    u32 CRC-32 | u32 length of what follows the kind | u8 kind | ...
-
-    ENTRY   u64 index, u64 term, command      the log's next entry
-    TERM    u64 term, u8 voted, name          the node's term and vote from here on
-    CUT     u64 index                         the entries from `index` on left the log; 0: all of them
-    RESET   u64 index, u64 term               the log is this one entry, with an empty command
+    ENTRY   u64 index, u64 term, command      appends a log entry
+    TERM    u64 term, u8 voted, node id       sets the current term and vote
+    CUT     u64 index                         truncates the log from `index` onwards; 0 clears it
+    RESET   u64 index, u64 term               replaces the log with this entry, with an empty command
     MARK    8 bytes salt, u64 position, u64 commit hint
 
-The checksum of each record seeds the checksum of the next, across segments too. So a record that is lost, doubled or
-in the wrong place is noticed like a damaged one. Records are counted from 1 over the life of the journal; a record's
-number is its *position*.
+Checksums are chained, also across segments: each record's CRC seeds the next. A missing, duplicated or
+reordered record is therefore detected like a corrupt one. Records other than marks are numbered from 1 over
+the life of the journal, and a record's number is its *position*.
 
-A mark begins every batch, and a batch is written only after the previous one was synced. So a mark with position `n`
-proves that all records before `n` were on the disk: if one of them is invalid, it is damaged, not the tail of a torn
-write. Marks can be found in damaged data by their salt, eight random bytes from the segment's header, which no command
-can contain except by chance. The checksum of a mark is seeded with 0.
+Marks distinguish corruption from a torn write. Every batch starts with a mark, and is written only after the
+previous batch was synced. A mark with position `n` thus proves that all records before `n` were durable, so
+an invalid record before it is corruption. Marks can be found in corrupt data by their salt: eight random
+bytes from the segment header, which a command can contain only by chance. A mark is outside the checksum
+chain, and its CRC is seeded with 0.
 """
 
 from __future__ import annotations
@@ -50,8 +49,8 @@ ENTRY, TERM, CUT, RESET, MARK = 1, 2, 3, 4, 5
 CRC = struct.Struct("<I")
 FRAME = struct.Struct("<IIB")
 LENGTH_KIND = struct.Struct("<IB")
-ENTRY_REST = struct.Struct("<IBQQ")  # all of an entry but checksum and command
-_ENTRY_HEAD = struct.Struct("<IIBQQ")  # all of an entry but the command
+ENTRY_REST = struct.Struct("<IBQQ")  # An entry record without its checksum and command.
+_ENTRY_HEAD = struct.Struct("<IIBQQ")  # An entry record without its command.
 ENTRY_PAYLOAD = struct.Struct("<QQ")
 _TERM_PAYLOAD = struct.Struct("<QB")
 _CUT_PAYLOAD = struct.Struct("<Q")
@@ -66,19 +65,23 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class SegmentHeader(msgspec.Struct, frozen=True, array_like=True):
+    """The journal's state at the start of a segment, so that recovery does not need the earlier segments."""
+
     number: int
     node_id: str
     cluster_id: str
     salt: bytes
-    position: int  # of the last record before this segment
-    chain: int  # the checksum that seeds the segment's first record
-    next_index: int  # of the first entry this segment may hold; 0: any
+    position: int  # The position of the last record before this segment.
+    chain: int  # The checksum that seeds this segment's first record.
+    next_index: int  # The index that the next entry must have; 0 if any is allowed.
     term: int
     voted_for: str | None
     commit_hint: int
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
+    """The contents of the head file, which lets recovery detect that the newest segments are missing."""
+
     node_id: str
     cluster_id: str
     last_segment: int
@@ -86,19 +89,19 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class IndexRange:
-    """The indexes of consecutive entries, first and last included. Both are 0 when there are no entries."""
+    """An inclusive range of log indexes. Both bounds are 0 if the range is empty."""
 
     first: int = 0
     last: int = 0
 
     def extend(self, first: int, last: int) -> None:
-        """Append the entries from `first` to `last`; nothing when `first` is 0."""
+        """Append the indexes from `first` to `last`. Does nothing if `first` is 0."""
         if first:
             self.first = self.first or first
             self.last = last
 
     def cut(self, index: int) -> None:
-        """Remove the entries from `index` on."""
+        """Remove the indexes from `index` onwards."""
         if self.last >= index:
             self.last = index - 1
             if self.last < self.first:
@@ -107,7 +110,7 @@ class IndexRange:
 
 @dataclass(slots=True)
 class Segment:
-    """One segment of an open journal, and the entries of the present log that are stored in it."""
+    """One segment of an open journal, and the range of current log entries that it stores."""
 
     number: int
     size_bytes: int
@@ -119,7 +122,7 @@ def segment_name(number: int) -> str:
 
 
 def segment_number(name: str) -> int | None:
-    """Return the number in a segment's name; None for any other file."""
+    """Return the number in a segment's file name, or None for any other file."""
     digits = name.removeprefix(_SEGMENT_PREFIX).removesuffix(_SEGMENT_SUFFIX)
     if len(digits) == _SEGMENT_DIGITS and digits.isdecimal() and name == segment_name(int(digits)):
         return int(digits)
@@ -147,7 +150,7 @@ def encode_head(head: Head) -> bytes:
 def decode_head(data: bytes) -> Head:
     body, end = decode_block(HEAD_MAGIC, FORMAT, data)
     if end != len(data):
-        raise BlockInvalidError("something follows its end")
+        raise BlockInvalidError("it has trailing data")
     try:
         return msgspec.msgpack.decode(body, type=Head)
     except msgspec.DecodeError as error:
@@ -155,6 +158,7 @@ def decode_head(data: bytes) -> Head:
 
 
 def _record(kind: int, payload: bytes, seed: int) -> tuple[bytes, int]:
+    """Return an encoded record and its checksum. `seed` is the checksum of the previous record."""
     rest = LENGTH_KIND.pack(len(payload), kind) + payload
     crc = crc32(rest, seed)
     return CRC.pack(crc) + rest, crc
@@ -174,13 +178,13 @@ def encode_reset(index: int, term: int, seed: int) -> tuple[bytes, int]:
 
 
 def encode_mark(salt: bytes, position: int, commit_hint: int) -> bytes:
-    """`position`: of the batch's first record."""
+    """Encode the mark that starts a batch. `position` is the position of the batch's first record."""
     record, _ = _record(MARK, _MARK_PAYLOAD.pack(salt, position, commit_hint), 0)
     return record
 
 
 def highest_mark(data: bytes, start: int, salt: bytes) -> int:
-    """Return the highest position in any complete mark from offset `start` on; 0 when there is no mark."""
+    """Return the highest position in any valid mark at or after the byte offset `start`; 0 if there is none."""
     highest = 0
     at = data.find(salt, start)
     while at >= 0:
@@ -213,11 +217,11 @@ class Replay:
     voted_for: str | None = None
     commit_hint: int = 0
     position: int = 0
-    checksum: int = 0  # of the last record; seeds the next one
-    next_index: int = 0  # 0: any
+    checksum: int = 0  # The last record's checksum, which seeds the next.
+    next_index: int = 0  # The index that the next entry must have; 0 if any is allowed.
 
     def read(self, data: bytes, start: int, salt: bytes, segments: list[Segment]) -> None:
-        """Replay the last of `segments`. Its bytes are `data`, and its records begin at `start`.
+        """Replay the last of `segments`, whose contents are `data` and whose records start at the offset `start`.
 
         Raises `RecordInvalidError` at the first invalid record, after replaying everything before it.
         """
@@ -228,7 +232,11 @@ class Replay:
                 offset = self._read_other(data, offset, salt, segments)
 
     def _read_entries(self, data: bytes, offset: int, segment: Segment) -> int:
-        """Replay consecutive entries. Return the offset of the first record that is no valid entry."""
+        """Replay consecutive entry records, and return the offset of the first record that is not a valid entry.
+
+        This is the hot loop of recovery, so sizes are inlined: a frame has 9 bytes (4 of them the CRC), the
+        index and term have 16, and the command starts 21 bytes after the CRC.
+        """
         end, log, checksum, current = len(data), self.log, self.checksum, self.term
         at: int = offset
         append, unpack, head_bytes = log.append, _ENTRY_HEAD.unpack_from, _ENTRY_HEAD.size
@@ -250,20 +258,20 @@ class Replay:
         return at
 
     def _read_other(self, data: bytes, offset: int, salt: bytes, segments: list[Segment]) -> int:
-        """Replay one record that is no valid entry. Return the offset of the next record."""
+        """Replay one record that `_read_entries` did not accept, and return the offset of the next record."""
         payload = offset + FRAME.size
         if payload > len(data):
-            raise RecordInvalidError(offset, "the record is cut short")
+            raise RecordInvalidError(offset, "the record is truncated")
         crc, length, kind = FRAME.unpack_from(data, offset)
         following: int = payload + length
         if following > len(data):
-            raise RecordInvalidError(offset, "the record is cut short")
+            raise RecordInvalidError(offset, "the record is truncated")
         if crc32(data[offset + CRC.size : following], 0 if kind == MARK else self.checksum) != crc:
             raise RecordInvalidError(offset, "the checksum of the record does not match")
         if kind == MARK and length == _MARK_PAYLOAD.size:
             record_salt, position, commit_hint = _MARK_PAYLOAD.unpack_from(data, payload)
             if record_salt != salt or position != self.position + 1:
-                raise RecordInvalidError(offset, "the record belongs to another place")
+                raise RecordInvalidError(offset, "a mark has the wrong salt or position")
             self.commit_hint = max(self.commit_hint, commit_hint)
             return following
         if kind == TERM and length >= _TERM_PAYLOAD.size:
@@ -282,7 +290,7 @@ class Replay:
             segments[-1].entries.extend(index, index)
             self.next_index = index + 1
         elif kind == ENTRY:
-            raise RecordInvalidError(offset, "an entry does not belong here")
+            raise RecordInvalidError(offset, "an entry has an unexpected index or term")
         else:
             raise RecordInvalidError(offset, f"there is no record of kind {kind} and length {length}")
         self.checksum = crc

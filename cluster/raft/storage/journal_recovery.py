@@ -1,10 +1,10 @@
-"""Creating a journal, and reading one back after a stop or a crash.
+"""Creation and crash recovery of the journal's files.
 
-Recovery drops two things, in which nothing was ever acknowledged: a torn tail, which a power failure leaves of the last
-batch, and a segment whose creation was interrupted. It refuses to start, with a `ConsensusStartError`, for damage
-anywhere else, a missing segment, the journal of another node, and a foreign or newer format.
+Recovery discards two things that cannot contain acknowledged data: a torn write in the last batch, and a
+segment whose creation was interrupted. It raises `ConsensusStartError` for any other corruption, a missing
+segment, another node's journal, or an unknown or newer format.
 
-`journal.py` calls `create` and `recover`; `journal_writer.py` calls `create_segment` for each further segment.
+`Journal` calls `create` and `recover`. `JournalWriter` calls `create_segment` to roll over to a new segment.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from cluster.raft.storage.checked_block import (
     BlockForeignError,
     BlockInvalidError,
     BlockNewerError,
-    refuse,
-    refuse_disk,
-    refuse_newer,
+    disk_error,
+    newer_format_error,
+    startup_error,
 )
 from cluster.raft.storage.journal_format import (
     HEAD_NAME,
@@ -46,17 +46,17 @@ class RecoveredJournal:
     replay: Replay
     segments: list[Segment]
     salt: bytes
-    file: File  # the last segment, open for appending
-    dropped_bytes: int = 0
+    file: File  # The last segment, open for appending.
+    dropped_bytes: int = 0  # The length of the torn tail that was truncated.
 
 
-def holds_journal(names: list[str]) -> bool:
-    """Whether these file names show that a node has used a journal in their folder."""
+def contains_journal(names: list[str]) -> bool:
+    """Whether a folder with these file names contains a journal that a node has used."""
     return any(name == HEAD_NAME or (segment_number(name) or 0) > 1 for name in names)
 
 
 def write_head(disk: Disk, identity: Identity, last_segment: int) -> None:
-    """Replace the head file. Returns when it is on the disk."""
+    """Atomically replace the head file. Blocks until the change is durable."""
     with closing(disk.open_append(HEAD_TEMPORARY)) as file:
         file.truncate(0)
         file.append(encode_head(Head(identity.node_id, identity.cluster_id, last_segment)))
@@ -66,9 +66,9 @@ def write_head(disk: Disk, identity: Identity, last_segment: int) -> None:
 
 
 def create_segment(disk: Disk, header: SegmentHeader, batch: bytes | bytearray) -> File:
-    """Write a new segment that begins with `batch`, and name it in the head. Returns when both are on the disk.
+    """Write a new segment that starts with `batch`, and point the head file at it. Blocks until both are durable.
 
-    May be called again after a `DiskFullError`.
+    Safe to retry after a `DiskFullError`.
     """
     file = disk.open_append(segment_name(header.number))
     try:
@@ -85,32 +85,32 @@ def create_segment(disk: Disk, header: SegmentHeader, batch: bytes | bytearray) 
 
 
 def create(disk: Disk, identity: Identity, salt: bytes) -> RecoveredJournal:
-    """Create an empty journal. Raises `ConsensusStartError` when the folder holds one already."""
+    """Create an empty journal. Raises `ConsensusStartError` if the folder already contains one."""
     names = disk.list()
-    if holds_journal(names):
-        raise refuse(
-            "This folder already holds a journal",
+    if contains_journal(names):
+        raise startup_error(
+            "This folder already contains a journal",
             HEAD_NAME,
-            todo="Start the node on it, or choose another folder.",
+            hint="Start the node with this journal, or choose another folder.",
         )
     replay = Replay([])
     header = SegmentHeader(1, identity.node_id, identity.cluster_id, salt, 0, 0, 0, 0, None, 0)
     try:
         file = create_segment(disk, header, b"")
     except OSError as error:
-        raise refuse_disk(error) from error
+        raise disk_error(error) from error
     return RecoveredJournal(replay, [Segment(1, file.size())], salt, file)
 
 
 def recover(disk: Disk, identity: Identity, replay: Replay | None = None) -> RecoveredJournal:
-    """Read a journal back, and sync it: nothing that is returned is only in the kernel's memory.
+    """Replay the journal and sync it, so that everything returned is durable and not just in the page cache.
 
-    When the journal is damaged, `replay` has everything before the damage.
+    Raises `ConsensusStartError`. A `replay` passed by the caller then holds everything before the corruption.
     """
     try:
         return _recover(disk, identity, replay or Replay([]))
     except OSError as error:
-        raise refuse_disk(error) from error
+        raise disk_error(error) from error
 
 
 def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal:
@@ -136,8 +136,9 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
                 header.next_index,
             )
         elif (header.position, header.chain) != (replay.position, replay.checksum):
-            raise refuse(
-                "The journal is damaged: a segment does not continue the one before", segment_name(number)
+            raise startup_error(
+                "The journal is damaged: a segment does not follow from the previous one",
+                segment_name(number),
             )
         replay.term, replay.voted_for = header.term, header.voted_for
         replay.commit_hint = max(replay.commit_hint, header.commit_hint)
@@ -147,7 +148,7 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
         except RecordInvalidError as error:
             synced = highest_mark(data, error.offset + 1, salt)
             if number != numbers[-1] or synced > replay.position + 1:
-                raise refuse(
+                raise startup_error(
                     f"The journal is damaged: {error.reason}, and newer records follow it",
                     f"{segment_name(number)}, byte {error.offset} of {len(data)}",
                 ) from error
@@ -173,47 +174,47 @@ def _read_all(disk: Disk, name: str) -> bytes:
 def _read_head(disk: Disk, names: list[str], numbers: list[int]) -> Head:
     if HEAD_NAME not in names:
         if numbers:
-            raise refuse(f"The journal is incomplete: {HEAD_NAME} is missing", HEAD_NAME)
-        raise refuse(
+            raise startup_error(f"The journal is incomplete: {HEAD_NAME} is missing", HEAD_NAME)
+        raise startup_error(
             "There is no journal in the data folder, but this node has already taken part in its cluster",
             HEAD_NAME,
         )
     try:
         return decode_head(_read_all(disk, HEAD_NAME))
     except BlockNewerError as error:
-        raise refuse_newer("The journal", HEAD_NAME, error) from error
+        raise newer_format_error("The journal", HEAD_NAME, error) from error
     except BlockInvalidError as error:
-        raise refuse(f"The journal's head is damaged: {error}", HEAD_NAME) from error
+        raise startup_error(f"The journal's head is damaged: {error}", HEAD_NAME) from error
 
 
 def _check_identity(name: str, node_id: str, cluster_id: str, identity: Identity) -> None:
     if (node_id, cluster_id) != (identity.node_id, identity.cluster_id):
-        raise refuse(
+        raise startup_error(
             f"The journal belongs to node {node_id!r} of cluster {cluster_id!r}, "
             f"and this is node {identity.node_id!r} of cluster {identity.cluster_id!r}",
             name,
-            todo="Give each node the data folder that is its own. Nothing has been changed.",
+            hint="Start each node with its own data folder. Nothing was changed.",
         )
 
 
 def _check_numbers(numbers: list[int], last: int) -> None:
     if not numbers:
-        raise refuse("The journal is incomplete: all of its segments are missing", segment_name(last))
+        raise startup_error("The journal is incomplete: all of its segments are missing", segment_name(last))
     for number, following in itertools.pairwise(numbers):
         if following != number + 1:
-            raise refuse("The journal is incomplete: a segment is missing", segment_name(number + 1))
+            raise startup_error("The journal is incomplete: a segment is missing", segment_name(number + 1))
     if numbers[-1] < last:
-        raise refuse("The journal is incomplete: a segment is missing", segment_name(numbers[-1] + 1))
+        raise startup_error("The journal is incomplete: a segment is missing", segment_name(numbers[-1] + 1))
     if numbers[-1] > last + 1:
-        raise refuse("The journal is incomplete: its head is older than its segments", HEAD_NAME)
+        raise startup_error("The journal is incomplete: its head is older than its segments", HEAD_NAME)
 
 
 def _has_header(disk: Disk, number: int) -> bool:
-    """Whether the segment has a complete header. Asked for a segment that the head does not name yet."""
+    """Whether a segment has a complete header. Used for a segment that the head file does not name yet."""
     try:
         decode_header(_read_all(disk, segment_name(number)))
     except BlockNewerError as error:
-        raise refuse_newer("The journal", segment_name(number), error) from error
+        raise newer_format_error("The journal", segment_name(number), error) from error
     except BlockInvalidError:
         return False
     return True
@@ -224,12 +225,14 @@ def _read_header(data: bytes, number: int, identity: Identity) -> tuple[SegmentH
     try:
         header, start = decode_header(data)
     except BlockNewerError as error:
-        raise refuse_newer("The journal", name, error) from error
+        raise newer_format_error("The journal", name, error) from error
     except BlockForeignError as error:
-        raise refuse(f"The journal holds a file that is not part of it: {error}", name) from error
+        raise startup_error(f"A journal segment has an unknown format: {error}", name) from error
     except BlockInvalidError as error:
-        raise refuse(f"The journal is damaged: a segment's header is invalid: {error}", name) from error
+        raise startup_error(
+            f"The journal is damaged: a segment's header is invalid: {error}", name
+        ) from error
     if header.number != number:
-        raise refuse(f"The journal is damaged: the file contains segment {header.number}", name)
+        raise startup_error(f"The journal is damaged: the file contains segment {header.number}", name)
     _check_identity(name, header.node_id, header.cluster_id, identity)
     return header, start

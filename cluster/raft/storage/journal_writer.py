@@ -1,15 +1,13 @@
-"""The writer of a journal: records on their way to the disk, in batches.
+"""The write side of the journal: a write-ahead log with group commit.
 
-`Journal` (`journal.py`) passes every change to it. A change is encoded at once into a buffer, and counted: the count is
-the change's position. `flush` hands the buffer, as one batch, to the sync thread, which writes it, syncs it and reports
-back. Then `synced_position` reaches the batch's last position, and the callbacks that wait for it run. While one batch
-is written, the next one gathers (group commit). The event loop never touches the disk.
+`Journal` passes every change to `JournalWriter`, which encodes it into a buffer and assigns it the next
+position. `flush` hands the buffer to the sync thread as one batch. When the batch has been written and
+synced, `synced_position` advances and the waiting callbacks run. The next batch accumulates in the meantime,
+and the event loop never touches the disk.
 
-When the disk is full, the batch stays in memory and is tried again every second; meanwhile `disk_full` is true. A sync
-that fails ends the node: `on_fatal` is called once, and `synced_position` never moves again, because after a failed
-sync the content of the disk is unknown.
-
-`journal_format.py` defines the bytes, `journal_recovery.py` reads them back.
+If the disk is full, `disk_full` is set, and the batch stays in memory and is retried every second. A failed
+fsync is fatal, because the contents of the disk are unknown afterwards: `on_fatal` is called once, and
+`synced_position` never advances again.
 """
 
 from __future__ import annotations
@@ -46,30 +44,32 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 
 
 class SyncFailedError(OSError):
-    """A sync failed. Its data may be lost, even if a later sync succeeds."""
+    """An fsync failed. The data may be lost, even if a later fsync succeeds."""
 
 
 @dataclass(slots=True, eq=False)
 class _Batch:
-    """The records that the sync thread writes and syncs in one go."""
+    """The records that the sync thread writes with one fsync."""
 
     data: bytearray
     last_position: int
-    last_index: int  # lowered when the log is cut below it before the batch is synced
+    last_index: int  # Lowered if the log is truncated below this index before the batch is synced.
     segment_number: int
-    file: File  # the segment to append to; the new segment once `header` is written
-    header: SegmentHeader | None  # set when the batch begins a new segment
-    on_disk: bool = False  # set on the sync thread, like `seconds`
-    seconds: float = 0.0  # that writing and syncing took
+    file: File  # The segment to append to. Replaced with the new segment once `header` is written.
+    header: SegmentHeader | None  # Set if the batch starts a new segment.
+    on_disk: bool = False  # Set by the sync thread.
+    seconds: float = 0.0  # The duration of the write and fsync. Set by the sync thread.
 
 
 class _Removable(NamedTuple):
-    position: int  # that must be synced first
+    """A segment file that is scheduled for deletion."""
+
+    position: int  # The file may be deleted once this position is durable.
     segment_name: str
 
 
 class JournalWriter:
-    """The durable side of one journal. Every public method is called on the event loop's thread."""
+    """Makes the changes to one `Journal` durable. Call all public methods on the event loop's thread."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class JournalWriter:
         self._on_fatal = on_fatal
         self._on_disk_full = on_disk_full
         self.on_written: Callable[[float], None] | None = None
-        """Called after each batch with the seconds that writing and syncing it took."""
+        """Called after each batch with the duration of its write and fsync, in seconds."""
 
         replay = recovered.replay
         self.next_index = replay.next_index
@@ -103,7 +103,7 @@ class JournalWriter:
         self.synced_index = self._last_index
         self.disk_full = False
 
-        self._checksum = replay.checksum  # of the last record; seeds the next one
+        self._checksum = replay.checksum  # The last record's checksum, which seeds the next.
         self._segments = recovered.segments
         self._salt = recovered.salt
         self._file = recovered.file
@@ -111,12 +111,13 @@ class JournalWriter:
         self._buffer = bytearray()
         self._buffer_entries = IndexRange()
         self._buffer_start = self._state()
-        self._batch: _Batch | None = None  # being written, or waiting for room
+        # The batch that is being written, or is waiting for disk space.
+        self._batch: _Batch | None = None
         self._is_writing = False
-        self._is_sealed = False  # whether a mark follows the last record
-        self._last_cut = 0  # position of the last record that removed entries
+        self._is_sealed = False  # Whether a mark follows the last record.
+        self._last_truncation = 0  # The position of the last record that truncated the log.
         self._removable: deque[_Removable] = deque()
-        # Heap of (position, number, callback).
+        # A min-heap of (position, tie-breaker, callback).
         self._callbacks: list[tuple[int, int, Callable[[], None]]] = []
         self._callback_numbers = itertools.count()
         self._has_failed = False
@@ -125,7 +126,7 @@ class JournalWriter:
     # --- records ----------------------------------------------------------------------------------------------
 
     def record_entry(self, command: bytes, index: int, term: int) -> None:
-        # Encoded here, not in `journal_format.py`: this is the one hot path of the journal.
+        # The encoding is inlined because this is the journal's hot path.
         rest = ENTRY_REST.pack(len(command) + ENTRY_PAYLOAD.size, ENTRY, index, term)
         self._checksum = checksum = crc32(command, crc32(rest, self._checksum))
         buffer = self._buffer
@@ -144,13 +145,15 @@ class JournalWriter:
         self._record(encode_term(term, voted_for, self._checksum))
 
     def record_cut(self, index: int) -> None:
-        """Record that the log ends before `index`; with 0, that it is empty and the next entry may have any index."""
+        """Record a truncation from `index` onwards. With 0, the log is cleared and may continue at any index."""
         self._record(encode_cut(index, self._checksum))
         self._remove_entries(index)
         self.next_index = index
 
     def record_reset(self, index: int, term: int) -> None:
-        """Record that the log is the one entry (index, term). Removes the older segments once that is synced."""
+        """Record that the log is now the single entry (index, term), and delete older segments once that is
+        durable.
+        """
         self._record(encode_reset(index, term, self._checksum))
         self._remove_entries(0)
         self.next_index = index + 1
@@ -163,8 +166,8 @@ class JournalWriter:
         self.last_position += 1
 
     def _remove_entries(self, index: int) -> None:
-        """Note that the log no longer has the entries from `index` on, so none of them counts as synced."""
-        self._last_cut = self.last_position
+        """Drop the entries from `index` onwards from the bookkeeping, so that they no longer count as synced."""
+        self._last_truncation = self.last_position
         below = max(index - 1, 0)
         for segment in self._segments:
             segment.entries.cut(index)
@@ -190,9 +193,10 @@ class JournalWriter:
             heapq.heappush(self._callbacks, (position, next(self._callback_numbers), callback))
 
     def retry_or_seal(self) -> None:
-        """Retry a batch that found the disk full, or write a mark after the last synced record. Called every second.
+        """Retry a batch that hit a full disk, flush the buffer, or seal an idle journal. Called every second.
 
-        With the mark, damage to that record is never taken for a torn tail.
+        Sealing writes a mark after the last record, so that corruption of that record cannot be mistaken for
+        a torn write.
         """
         if self._has_failed or self._is_closed:
             return
@@ -220,7 +224,8 @@ class JournalWriter:
                 self._write(last)
                 file = last.file
             elif pending is not None and pending.on_disk and rest:
-                # Without a mark of its own it counts as part of the batch before, which is on the disk.
+                # These records have no mark of their own, so recovery treats them as part of the previous
+                # batch, which is already durable.
                 file.append(rest)
                 file.sync()
             file.close()
@@ -228,13 +233,13 @@ class JournalWriter:
         self._syncer.submit(finish, lambda _outcome: None)
 
     def _state(self) -> tuple[int, int, int, int, str | None]:
-        """The state after the last record, in the order of `SegmentHeader`."""
+        """Return the state after the last record, in the field order of `SegmentHeader`."""
         return self.last_position, self._checksum, self.next_index, self.term, self.voted_for
 
     def _next_batch(self) -> _Batch:
-        """Take the buffer as a batch, in a new segment when the last one is large enough."""
+        """Turn the buffer into a batch, rolling over to a new segment if the current segment is full."""
         position, *_ = self._buffer_start
-        # Only what is on the disk and still in the log: the hint must hold even if this batch is torn.
+        # Limit the hint to durable entries, because it must stay valid even if this batch is torn.
         commit_hint = min(self.commit_hint, self.synced_index)
         header = None
         segment = self._segments[-1]
@@ -315,8 +320,8 @@ class JournalWriter:
         self._has_failed = True
         self._callbacks.clear()
         self._on_fatal(
-            f"The disk failed while the journal was written ({segment_name(self._segments[-1].number)}: "
-            f"{error.strerror or error}). What was acknowledged is safe; this node cannot acknowledge anything more."
+            f"The disk failed while writing the journal ({segment_name(self._segments[-1].number)}: "
+            f"{error.strerror or error}). Acknowledged writes are safe, but this node cannot continue."
         )
 
     # --- segments ---------------------------------------------------------------------------------------------
@@ -327,14 +332,14 @@ class JournalWriter:
 
     @property
     def first_stored_index(self) -> int:
-        """The lowest index in any segment; 0 when none holds an entry."""
+        """The lowest index in any segment; 0 if no segment contains an entry."""
         return next((segment.entries.first for segment in self._segments if segment.entries.first), 0)
 
     def remove_segments(self, index: int, keep_tail_bytes: int = 0) -> None:
-        """Remove the oldest segments whose entries all come before `index`, while `keep_tail_bytes` remain.
+        """Delete the oldest segments that contain only entries before `index`, keeping at least `keep_tail_bytes`.
 
-        Waits until the records that emptied the segments are synced. The last segment on the disk stays. Works on a
-        full disk too, where it makes room.
+        The files are deleted only after the latest truncation record is durable. The last segment on disk is
+        always kept. This also works on a full disk, where it frees space.
         """
         remaining = sum(segment.size_bytes for segment in self._segments)
         count = 0
@@ -349,9 +354,9 @@ class JournalWriter:
             count += 1
         if not count:
             return
-        # In a queue, oldest first: after a crash the remaining segments must still be consecutive.
+        # Delete oldest first, so that the remaining segments are still consecutive after a crash.
         for segment in self._segments[:count]:
-            self._removable.append(_Removable(self._last_cut, segment_name(segment.number)))
+            self._removable.append(_Removable(self._last_truncation, segment_name(segment.number)))
         del self._segments[:count]
         self._remove_files()
 
@@ -378,5 +383,6 @@ def _sync(file: File) -> None:
     try:
         file.sync()
     except OSError as error:
-        # Even ENOSPC: delayed allocation may find the disk full only now, and what was in the cache is lost.
+        # Even ENOSPC is fatal here. With delayed allocation, fsync may be the first call to find the disk
+        # full, and the cached data is then lost.
         raise SyncFailedError(error.errno, error.strerror or str(error)) from error

@@ -1,11 +1,11 @@
-"""The running hash of a log: 8 bytes that tell whether two logs are equal up to an entry.
+"""A 64-bit hash chain over the log, which shows whether two logs are identical up to an entry.
 
-Raft compares logs by index and term, and that is enough as long as no node forgets anything. A node that was put back from an
-old copy can have other entries with the same index and term. The leader sends the hash with its entries (`AppendEntries`),
-and the follower compares it with its own.
+Raft compares logs by index and term, which is sufficient as long as no node loses data. A node restored from
+an old backup can hold different entries with the same index and term. To detect this, the leader sends its
+hash in `AppendEntries`, and the follower compares it with its own.
 
-The hash begins anew every `WINDOW` entries. So a node whose log begins in the middle, behind a snapshot, soon knows it
-without having stored it. A hash that is not known is 0, and compares with nothing.
+The chain restarts every `WINDOW` entries, so the hash is never persisted: a node whose log starts after a
+snapshot can compute it from the next window onwards. The value 0 means unknown, and is never compared.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ _HEAD: Final = Struct("<QQ")
 
 
 class RunningHash:
-    """The hashes of the first entries of `log`, computed when they are needed. `Journal` reports changes of the list."""
+    """Lazily computed hashes for a prefix of `log`. The owner must call `cut` or `drop` when it removes entries."""
 
     def __init__(self, log: list[tuple[bytes, int, int]]) -> None:
         self._log = log
         self._hashes = array("Q")
 
-    def at(self, place: int) -> int:
-        """Return the hash up to the entry at this place of the list; 0 if it is not known."""
+    def at(self, offset: int) -> int:
+        """Return the hash up to the entry at this list offset; 0 if it is unknown."""
         hashes = self._hashes
-        for command, index, term in self._log[len(hashes) : place + 1]:
+        for command, index, term in self._log[len(hashes) : offset + 1]:
             if index == 1:
-                value = _BEGIN  # each node writes it by itself, with the members that it knows
+                value = _BEGIN  # Each node writes entry 1 itself, so its contents may differ.
             elif not command:
-                value = 0  # stands for a snapshot
+                value = 0  # An empty command is the placeholder for a snapshot.
             else:
                 before = _BEGIN if index % WINDOW == 0 else hashes[-1] if hashes else 0
                 head = _HEAD.pack(before, term)
                 value = int.from_bytes(blake2b(head + command, digest_size=8).digest()) if before else 0
             hashes.append(value)
-        return hashes[place]
+        return hashes[offset]
 
-    def cut(self, place: int) -> None:
-        """The entries from `place` on have left the log."""
-        del self._hashes[place:]
+    def cut(self, offset: int) -> None:
+        """Forget the hashes from `offset` onwards, after the log was truncated."""
+        del self._hashes[offset:]
 
     def drop(self, count: int) -> None:
-        """The first `count` entries have left the log."""
+        """Forget the first `count` hashes, after the log was compacted."""
         del self._hashes[:count]

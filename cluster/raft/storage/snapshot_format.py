@@ -1,14 +1,14 @@
-"""The bytes of a snapshot's file, and reading them back. `snapshot_store.py` writes the file.
+"""The on-disk format of a snapshot, and a reader that verifies its checksums.
 
-A snapshot is one file, `snapshot-<index>-<term>.snap`:
+`SnapshotStore` writes each snapshot as one file, `snapshot-<index>-<term>.snap`:
 
-    header   checked block: cluster, index, term, configuration
-    payload  the state's encoding
-    footer   checked block: payload's length, digest, a CRC-32 for each 64 KiB of it
+    header   checked block: cluster id, index, term, configuration
+    payload  the serialized state machine
+    footer   checked block: payload length, digest, one CRC-32 per 64 KiB of payload
     u32      length of the footer
 
-The digest is a SHA-256 over index, term, configuration and payload. Snapshots with the same digest are equal, so a
-follower can continue to receive a snapshot from a new leader.
+The digest is a SHA-256 of the index, term, configuration and payload. Snapshots with the same digest are
+identical, so a follower can resume a transfer from a new leader.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from cluster.raft.disk import Disk, File
 from cluster.raft.storage.checked_block import (
     BODY_BYTES_MAX,
     PREFIX_BYTES,
-    WHAT_TO_DO,
+    RECOVERY_HINT,
     BlockInvalidError,
     BlockNewerError,
     decode_block,
     encode_block,
-    refuse,
-    refuse_newer,
+    newer_format_error,
+    startup_error,
 )
 
 FORMAT = 1
@@ -44,11 +44,11 @@ _LENGTH = struct.Struct("<I")
 
 
 class SnapshotDamagedError(ConsensusStartError, ValueError):
-    """The snapshot on the disk is damaged. The node must stop, because it may have lost its state."""
+    """The snapshot on disk is corrupt. The node must stop, because it may have lost its state."""
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """The description of a snapshot. `size_bytes` is the size of its payload."""
+    """A snapshot's metadata: its last included index and term, encoded configuration, payload size and digest."""
 
     index: int
     term: int
@@ -70,11 +70,11 @@ class Header(msgspec.Struct, frozen=True, array_like=True):
 class _Footer(msgspec.Struct, frozen=True, array_like=True):
     size_bytes: int
     digest: bytes
-    checksums: bytes  # u32 for each CHECKED_BYTES of payload
+    checksums: bytes  # One u32 per CHECKED_BYTES of payload.
 
 
 class Sums:
-    """The digest and the checksums of a payload, computed part by part."""
+    """Incrementally computes the digest and the per-block checksums of a payload."""
 
     def __init__(self, header: Header) -> None:
         self._digest = hashlib.sha256(msgspec.msgpack.encode((header.index, header.term, header.config)))
@@ -134,7 +134,7 @@ class Stored:
         self._checksums = checksums
 
     def read(self, offset: int, length: int) -> bytes:
-        """Return a part of the payload, shorter at its end. Raises `SnapshotDamagedError`."""
+        """Return a verified range of the payload, clipped at its end. Raises `SnapshotDamagedError`."""
         size = self.meta.size_bytes
         end = min(offset + length, size)
         if offset >= end:
@@ -148,12 +148,16 @@ class Stored:
             if crc32(view[at - first : at - first + CHECKED_BYTES]) != expected or len(data) != last - first:
                 raise SnapshotDamagedError(
                     f"The snapshot is damaged: its checksum does not match ({self.name}, byte {self._start + at}). "
-                    f"{WHAT_TO_DO}"
+                    f"{RECOVERY_HINT}"
                 )
         return data if (first, last) == (offset, end) else data[offset - first : end - first]
 
 
 def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
+    """Open a snapshot and validate its header and footer. The payload is verified later, as it is read.
+
+    Raises `ConsensusStartError` or `OSError`.
+    """
     file = disk.open_read(name)
     try:
         size = file.size()
@@ -161,10 +165,10 @@ def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
         body, start = decode_block(HEADER_MAGIC, FORMAT, prefix)
         header = msgspec.msgpack.decode(body, type=Header)
         if size < start + _LENGTH.size:
-            raise BlockInvalidError("it is cut short")
+            raise BlockInvalidError("it is truncated")
         (length,) = _LENGTH.unpack(file.read_at(size - _LENGTH.size, _LENGTH.size))
         if not 0 < length <= size - _LENGTH.size - start:
-            raise BlockInvalidError("its end is not where it should be")
+            raise BlockInvalidError("its footer length is invalid")
         footer_at = size - _LENGTH.size - length
         block = file.read_at(footer_at, length)
         body, end = decode_block(FOOTER_MAGIC, FORMAT, block)
@@ -178,24 +182,24 @@ def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
             raise BlockInvalidError("its length does not match")
     except BlockNewerError as error:
         file.close()
-        raise refuse_newer("The snapshot", name, error) from error
+        raise newer_format_error("The snapshot", name, error) from error
     except (BlockInvalidError, msgspec.DecodeError) as error:
         file.close()
-        raise SnapshotDamagedError(f"The snapshot is damaged: {error} ({name}). {WHAT_TO_DO}") from error
+        raise SnapshotDamagedError(f"The snapshot is damaged: {error} ({name}). {RECOVERY_HINT}") from error
     except OSError:
         file.close()
         raise
     if header.cluster_id != cluster_id:
         file.close()
-        raise refuse(
+        raise startup_error(
             f"The snapshot belongs to cluster {header.cluster_id!r}, and this node to cluster {cluster_id!r}",
             name,
-            todo="Give each node the data folder that is its own. Nothing has been changed.",
+            hint="Start each node with its own data folder. Nothing was changed.",
         )
     if name != snapshot_name(header.index, header.term):
         file.close()
         raise SnapshotDamagedError(
-            f"The snapshot is damaged: it was written as another ({name}). {WHAT_TO_DO}"
+            f"The snapshot is damaged: its header does not match its file name ({name}). {RECOVERY_HINT}"
         )
     meta = SnapshotMeta(header.index, header.term, header.config, footer.size_bytes, footer.digest)
     return Stored(name, meta, file, start, footer.checksums)

@@ -1,13 +1,12 @@
-"""The snapshots in a node's data folder.
+"""Atomic storage of snapshots in a node's data folder.
 
-A snapshot is written to a temporary file, `.tmp` for this node's own and `.part` for one from the leader. When it is
-complete, checked and synced, the file gets its final name, and older snapshots are removed. Temporary files that a
-stop or crash left behind are removed at the next start.
+A snapshot is first written to a temporary file: `.tmp` for a local snapshot, `.part` for one received from
+the leader. Once complete, verified and synced, the file is renamed and older snapshots are deleted. Temporary
+files left by a shutdown or crash are deleted at the next start.
 
-The sync thread writes a snapshot in pieces of 256 KiB, and syncs each of them. It gets one piece at a time, so that a
-batch of the journal never waits for more than one.
-
-`snapshot_format.py` defines the bytes. `raft/snapshots/` decides when to write, send and install a snapshot.
+The sync thread writes and syncs a snapshot in pieces, by default of 256 KiB. Each file submits one piece at a
+time, so a large snapshot does not delay the journal's writes for long. `SnapshotCreation`, `SnapshotSending`
+and `SnapshotInstallation` decide when snapshots are written and read.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from collections.abc import Callable
 
 from cluster.raft.disk import Disk, DiskFullError, File
 from cluster.raft.runtime import Runtime
-from cluster.raft.storage.checked_block import WHAT_TO_DO, refuse_disk
+from cluster.raft.storage.checked_block import RECOVERY_HINT, disk_error
 from cluster.raft.storage.snapshot_format import (
     RECEIVING,
     WRITING,
@@ -38,9 +37,9 @@ PENDING_BYTES_MAX = 64 * 1024 * 1024
 
 
 class _Output:
-    """A temporary file that the sync thread writes piece by piece.
+    """A temporary snapshot file that the sync thread writes one piece at a time.
 
-    Only the sync thread uses `_error`, `_file`, `_sums` and `_start`. The event loop learns of errors through `failed`.
+    The sync thread owns `_error`, `_file`, `_sums` and `_start`. The event loop sees errors through `failed`.
     """
 
     def __init__(self, store: SnapshotStore, name: str, header: Header) -> None:
@@ -50,10 +49,10 @@ class _Output:
         self._piece_bytes = store.piece_bytes
         self.failed: OSError | None = None
         self.closed = False
-        self.taken_bytes = 0
-        self.pending_bytes = 0
-        self._gathered = bytearray()
-        self._works: deque[tuple[Callable[[], None], Callable[[OSError | None], None]]] = deque()
+        self.taken_bytes = 0  # The payload bytes accepted so far.
+        self.pending_bytes = 0  # The accepted bytes that are not on disk yet.
+        self._buffer = bytearray()
+        self._operations: deque[tuple[Callable[[], None], Callable[[OSError | None], None]]] = deque()
         self._busy = False
         self._error: OSError | None = None
         self._file: File | None = None
@@ -64,23 +63,24 @@ class _Output:
     def take(self, data: bytes) -> None:
         self.taken_bytes += len(data)
         self.pending_bytes += len(data)
-        self._gathered += data
-        if len(self._gathered) >= self._piece_bytes:
+        self._buffer += data
+        if len(self._buffer) >= self._piece_bytes:
             self._flush()
 
     def _flush(self) -> None:
-        """Write the gathered data in pieces of equal size. Only the last piece of the file may be shorter."""
-        gathered, self._gathered = self._gathered, bytearray()
-        view = memoryview(gathered)
-        for at in range(0, len(gathered), self._piece_bytes):
+        """Submit the buffered data in pieces of equal size. Only the last piece of the file may be shorter."""
+        buffered, self._buffer = self._buffer, bytearray()
+        view = memoryview(buffered)
+        for at in range(0, len(buffered), self._piece_bytes):
             piece = view[at : at + self._piece_bytes]
             if len(piece) < self._piece_bytes and not self.closed:
-                self._gathered += piece
+                self._buffer += piece
                 return
             data = bytes(piece)
             self._submit(lambda data=data: self._append(data), len(data))  # type: ignore[misc]
 
     def finish(self, digest: bytes | None, callback: Callable[[OSError | ValueError | None], None]) -> None:
+        """Verify the payload against `digest`, if given, and make this file the latest snapshot."""
         self.closed = True
         self._flush()
         stored: list[Stored] = []
@@ -90,22 +90,22 @@ class _Output:
                 stored.append(self._complete(digest))
 
         def done(outcome: OSError | None) -> None:
-            wrong = outcome if outcome is not None else self.failed
-            if wrong is None:
+            failure = outcome if outcome is not None else self.failed
+            if failure is None:
                 self.store._adopt(stored[0])
                 callback(None)
                 return
             self._discard()
-            other = isinstance(wrong, _OtherBytesError)
-            callback(ValueError("the bytes received are not the snapshot's") if other else wrong)
+            other = isinstance(failure, _DigestMismatchError)
+            callback(ValueError("the received snapshot does not match its digest") if other else failure)
 
         self._queue(work, done)
 
     def abort(self) -> None:
         if not self.closed:
             self.closed = True
-            self._gathered.clear()
-            self._works.clear()
+            self._buffer.clear()
+            self._operations.clear()
             self._discard()
 
     def _submit(self, work: Callable[[], None], size: int) -> None:
@@ -125,18 +125,18 @@ class _Output:
         self._queue(guarded, done)
 
     def _queue(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
-        self._works.append((work, done))
+        self._operations.append((work, done))
         if not self._busy:
             self._next()
 
     def _next(self) -> None:
-        work, done = self._works.popleft()
+        work, done = self._operations.popleft()
         self._busy = True
 
         def reported(outcome: OSError | None) -> None:
             self._busy = False
             done(outcome)
-            if self._works and not self._busy:
+            if self._operations and not self._busy:
                 self._next()
 
         self.store.syncer.submit(work, reported)
@@ -161,13 +161,13 @@ class _Output:
         assert file is not None
         found = self._sums.digest()
         if digest is not None and found != digest:
-            raise _OtherBytesError
+            raise _DigestMismatchError
         file.append(self._sums.encode_footer())
         file.sync()
         name = snapshot_name(header.index, header.term)
         disk.rename(self.name, name)
         disk.sync_folder()
-        # The new snapshot is on the disk, so the older ones are not needed any more.
+        # The new snapshot is durable, so older snapshots are no longer needed.
         older = [other for other in disk.list() if is_snapshot(other) and other < name]
         for other in older:
             disk.remove(other)
@@ -189,7 +189,7 @@ class _Output:
             self._file.close()
 
 
-class _OtherBytesError(OSError):
+class _DigestMismatchError(OSError):
     """The received payload does not match the digest."""
 
 
@@ -201,19 +201,19 @@ class SnapshotWriter:
 
     @property
     def pending_bytes(self) -> int:
-        """The size of the data that is not on the disk yet. Wait when it becomes large."""
+        """The number of bytes not yet on disk. The caller should pause while this is large."""
         return self._output.pending_bytes
 
     def feed(self, data: bytes) -> None:
-        """Add the next bytes. Raises `DiskFullError` if an earlier write found no room; then call `abort`."""
+        """Append payload bytes. Raises `DiskFullError` if an earlier write hit a full disk; call `abort` then."""
         if isinstance(self._output.failed, DiskFullError):
             raise self._output.failed
         self._output.take(data)
 
     def finish(self, callback: Callable[[OSError | None], None]) -> None:
-        """Complete the snapshot, so that it is the `latest`. Then call `callback` with None or the error.
+        """Complete the snapshot and make it the latest, then call `callback` with None or the error.
 
-        After a `DiskFullError` the temporary file is removed. After any other error the node must stop.
+        After a `DiskFullError`, the temporary file is deleted. After any other error, the node must stop.
         """
 
         def finished(outcome: OSError | ValueError | None) -> None:
@@ -239,10 +239,11 @@ class SnapshotReceiver:
         return self._output.taken_bytes
 
     def feed(self, offset: int, data: bytes) -> bool:
-        """Add the bytes at `offset`. Returns False, and adds nothing, if they are not the next ones or too many, or if
-        the disk is too slow at the moment.
+        """Append the payload bytes at `offset`, and return whether they were accepted.
 
-        Raises `DiskFullError` if an earlier write found no room; then call `abort` and start over.
+        The bytes are ignored if they are out of order, if they exceed the announced size, or if the disk is
+        too far behind. Raises `DiskFullError` if an earlier write hit a full disk; call `abort` and start
+        over.
         """
         output = self._output
         if isinstance(output.failed, DiskFullError):
@@ -255,10 +256,10 @@ class SnapshotReceiver:
         return True
 
     def finish(self, callback: Callable[[OSError | ValueError | None], None]) -> None:
-        """Check and complete the snapshot, so that it is the `latest`. Then call `callback` with None or the error.
+        """Verify the snapshot and make it the latest, then call `callback` with None or the error.
 
-        After a `ValueError`, which means that the bytes do not match the digest, start over. For other errors see
-        `SnapshotWriter.finish`.
+        A `ValueError` means that the payload does not match the digest, and the transfer must start over. For
+        other errors, see `SnapshotWriter.finish`.
         """
         self._output.finish(self.meta.digest, callback)
 
@@ -267,7 +268,7 @@ class SnapshotReceiver:
 
 
 class SnapshotStore:
-    """The snapshots in one data folder. Every method is called on the event loop's thread."""
+    """The snapshots in one data folder. Call all methods on the event loop's thread."""
 
     def __init__(self, disk: Disk, runtime: Runtime, cluster_id: str, piece_bytes: int) -> None:
         self.disk = disk
@@ -283,19 +284,19 @@ class SnapshotStore:
     def open(
         cls, disk: Disk, runtime: Runtime, *, cluster_id: str, piece_bytes: int = PIECE_BYTES
     ) -> SnapshotStore:
-        """Open the latest snapshot, and remove older and incomplete ones. Blocks.
+        """Open the latest snapshot, and delete older and incomplete snapshots. Blocks.
 
-        Raises `ConsensusStartError` if the snapshot is damaged, of another cluster, or of a newer format. Damage in
-        the payload is found when it is read.
+        Raises `ConsensusStartError` if the snapshot is corrupt, belongs to another cluster or has a newer
+        format. Corruption in the payload is detected only when the payload is read.
         """
         try:
             names = disk.list()
-            whole = sorted(name for name in names if is_snapshot(name))
-            latest = open_stored(disk, whole[-1], cluster_id) if whole else None
-            for name in whole[:-1] + [name for name in names if is_unfinished(name)]:
+            complete = sorted(name for name in names if is_snapshot(name))
+            latest = open_stored(disk, complete[-1], cluster_id) if complete else None
+            for name in complete[:-1] + [name for name in names if is_unfinished(name)]:
                 disk.remove(name)
         except OSError as error:
-            raise refuse_disk(error) from error
+            raise disk_error(error) from error
         store = cls(disk, runtime, cluster_id, piece_bytes)
         store._latest = latest
         return store
@@ -304,7 +305,7 @@ class SnapshotStore:
         return self._latest.meta if self._latest is not None else None
 
     def read(self, offset: int, length: int) -> bytes:
-        """Return a part of the latest snapshot's payload, shorter or empty at its end.
+        """Return a range of the latest snapshot's payload, clipped at its end.
 
         Raises `SnapshotDamagedError`, which is both a `ConsensusStartError` and a `ValueError`.
         """
@@ -313,11 +314,11 @@ class SnapshotStore:
             return self._latest.read(offset, length)
         except OSError as error:
             raise SnapshotDamagedError(
-                f"The snapshot cannot be read: {error.strerror or error} ({self._latest.name}). {WHAT_TO_DO}"
+                f"The snapshot cannot be read: {error.strerror or error} ({self._latest.name}). {RECOVERY_HINT}"
             ) from error
 
     def writer(self, index: int, term: int, config: bytes) -> SnapshotWriter:
-        """Begin a snapshot of this node's state up to the entry (index, term). Cancels an unfinished one."""
+        """Start a local snapshot up to the entry (index, term), aborting any unfinished local snapshot."""
         if self._writer is not None:
             self._writer.abort()
         header = Header(self.cluster_id, index, term, config)
@@ -325,36 +326,36 @@ class SnapshotStore:
         return SnapshotWriter(self._writer)
 
     def receive(self, meta: SnapshotMeta) -> SnapshotReceiver:
-        """Begin to receive a snapshot from the leader. Cancels an unfinished one."""
-        self.give_up_receiving()
+        """Start receiving a snapshot from the leader, aborting any unfinished transfer."""
+        self.abort_receiving()
         header = Header(self.cluster_id, meta.index, meta.term, meta.config)
         self._receiver = _Output(self, self._temporary(meta.index, meta.term, RECEIVING), header)
         return SnapshotReceiver(self._receiver, meta)
 
-    def give_up_receiving(self) -> None:
-        """Remove the incomplete snapshot. If `finish` was called, the snapshot is still completed."""
+    def abort_receiving(self) -> None:
+        """Delete the partially received snapshot. Has no effect on a snapshot whose `finish` was already called."""
         if self._receiver is not None:
             self._receiver.abort()
             self._receiver = None
 
     def close(self) -> None:
-        """Cancel unfinished snapshots, and close the files. `Syncer.close` waits for that."""
+        """Abort unfinished snapshots and close the files, on the sync thread. `Syncer.close` waits for this."""
         if self._writer is not None:
             self._writer.abort()
-        self.give_up_receiving()
+        self.abort_receiving()
         if self._latest is not None:
             self.syncer.submit(self._latest.file.close, lambda _outcome: None)
             self._latest = None
 
     def _temporary(self, index: int, term: int, suffix: str) -> str:
-        # Each file has its own number: a cancelled one may be removed only after its successor was created.
+        # Names must be unique, because an aborted file may be deleted after its successor was created.
         self._count += 1
         return temporary_name(index, term, self._count, suffix)
 
     def _adopt(self, stored: Stored) -> None:
         latest = self._latest
         if latest is not None and latest.meta.index > stored.meta.index:
-            # While this snapshot was written, a newer one was installed. The next start or snapshot removes this file.
+            # A newer snapshot was installed in the meantime. The next start or snapshot deletes this file.
             self.syncer.submit(stored.file.close, lambda _outcome: None)
             return
         self._latest = stored

@@ -1,1 +1,1 @@
-"""Connections between nodes, and the bytes on them."""
+"""The network transport between Raft nodes: length-prefixed msgpack over TCP with mutual TLS."""

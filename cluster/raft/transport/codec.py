@@ -1,10 +1,10 @@
-"""The bytes on a connection between nodes: frames, each with one message or greeting.
+"""The wire format between nodes: length-prefixed frames, each holding one message or greeting.
 
-`connection.py` encodes and decodes with this module. A frame is the length of its body (u32, big endian) and the body,
-which is msgpack. A length above the limit is refused before the body arrives. msgspec decodes the body into one of the
-known types, or raises an error. PySyncObj uses pickle instead, with which a message could execute code.
+A frame is a big-endian u32 length followed by a msgpack body. An oversized length is rejected before the body
+is buffered. The body is decoded only into known types, unlike PySyncObj's pickled messages, which can execute
+code.
 
-`cluster/raft/messages.py` defines the messages; this module defines the greeting that opens a connection.
+This module also defines the greeting, the application-level handshake that opens each `Connection`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,15 @@ _LENGTH = struct.Struct(">I")
 
 
 class FrameError(Exception):
-    """The bytes are no valid frame, or the greeting was refused."""
+    """A frame is invalid, or the greeting failed."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
-    """The first frame of the dialling node.
+    """The first frame, sent by the dialling node.
 
-    `connection` is the number of this connection. `held` are the numbers of its other connections to the dialled node,
-    which closes all connections that are not among them.
+    `dialled` is the id of the node that the sender expects to reach, and `connection` is a random id for this
+    connection. `held` lists the ids of the sender's other connections to the receiver. The receiver closes
+    any other connection to the sender as stale.
     """
 
     protocol: int
@@ -42,19 +43,19 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=101):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=102):
-    """The dialled node accepts the connection. Now both nodes send messages."""
+    """Accepts a connection. From then on, both nodes may send messages."""
 
     protocol: int
     node_id: str
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag=103):
-    """The dialled node refuses the connection, and closes it. The reason goes to the log of the dialling node."""
+class Reject(msgspec.Struct, frozen=True, array_like=True, tag=103):
+    """Rejects a connection before closing it. The dialling node logs the reason."""
 
     reason: str
 
 
-Greeting = Hello | Welcome | Refused
+Greeting = Hello | Welcome | Reject
 
 _encoder = msgspec.msgpack.Encoder()
 _messages: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
@@ -62,7 +63,7 @@ _greetings: msgspec.msgpack.Decoder[Greeting] = msgspec.msgpack.Decoder(Greeting
 
 
 def encode(message: Message | Greeting) -> bytearray:
-    """Return the frame. The senders keep their messages below the limit."""
+    """Encode a message as a frame. The caller must keep the message within `FRAME_BYTES_MAX`."""
     frame = bytearray(_LENGTH.size)
     _encoder.encode_into(message, frame, _LENGTH.size)
     length = len(frame) - _LENGTH.size
@@ -86,7 +87,7 @@ def decode_greeting(body: bytes | memoryview) -> Greeting:
 
 
 class FrameReader:
-    """Splits a stream into the bodies of frames. Keeps one incomplete frame at most."""
+    """Splits a byte stream into frame bodies, buffering at most one incomplete frame."""
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
@@ -94,12 +95,12 @@ class FrameReader:
         self._needed = _LENGTH.size
 
     def feed(self, data: bytes) -> list[memoryview]:
-        """Return the bodies that are complete now. Raises `FrameError` for a length outside the limits."""
+        """Return the frame bodies that `data` completes. Raises `FrameError` for a zero or oversized length."""
         if self._buffer:
             self._buffer += data
             if len(self._buffer) < self._needed:
                 return []
-            # The views below stay valid: this buffer is never changed again.
+            # The returned views stay valid, because this buffer is replaced below and never modified again.
             view = memoryview(self._buffer)
         else:
             view = memoryview(data)

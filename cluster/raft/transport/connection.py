@@ -1,7 +1,8 @@
-"""A connection between two nodes: TLS handshake, greeting, and then messages in both directions.
+"""A single connection between two nodes, as an asyncio protocol, and helpers for its socket.
 
-The node that dialled sends `Hello`; the other answers `Welcome` or `Refused`. Messages are queued, and written together
-once in each iteration of the event loop. `transport.py` opens and closes the connections, `codec.py` defines the bytes.
+After the TLS handshake, the dialling node sends `Hello`, and the other node accepts or rejects it. Messages
+then flow in both directions. Outgoing messages are queued, and are written together once per event loop
+iteration. `Transport` creates and owns the connections.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from cluster.raft.transport.codec import (
     FrameError,
     FrameReader,
     Hello,
-    Refused,
+    Reject,
     Welcome,
     decode_greeting,
     decode_message,
@@ -40,35 +41,35 @@ _WRITE_BYTES = 256 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportLimits:
-    queue_bytes_max: int = 64 * 1024 * 1024
-    pending_max: int = 64  # incoming connections whose greeting is not complete
+    queue_bytes_max: int = 64 * 1024 * 1024  # A connection is closed if its send queue exceeds this size.
+    # The maximum number of incoming connections that have not completed the greeting.
+    pending_max: int = 64
     handshake_seconds: float = 3.0
     greeting_seconds: float = 2.0
     connect_seconds: float = 0.7
     backoff_seconds_min: float = 0.05
     backoff_seconds_max: float = 0.5
-    silence_seconds: float = 2.0  # the connection ends if the other host confirms no data for this time
+    silence_seconds: float = 2.0  # The TCP timeout for unacknowledged data and keepalive probes.
     close_seconds: float = 0.5
 
 
 class ConnectionOwner(Protocol):
-    """What a connection calls on its transport."""
+    """The interface through which a `Connection` calls its `Transport`."""
 
     limits: TransportLimits
 
     def check_dialled(self, node: NodeInfo, fingerprint: str) -> None:
-        """Raises `FrameError` if the key is not that of the dialled node."""
+        """Raise `FrameError` if `fingerprint` does not match the key of the dialled node."""
 
     def hello(self, node: NodeInfo) -> Hello: ...
 
     def welcome(self) -> Welcome: ...
 
-    def reason_to_refuse(self, hello: Hello, fingerprint: str) -> str | None:
-        """Return None if the other node is the one that it claims to be, and may connect."""
+    def reason_to_reject(self, hello: Hello, fingerprint: str) -> str | None:
+        """Return why an incoming connection must be rejected, or None if the node is authenticated and authorized."""
 
     def established(self, connection: Connection, held: list[int] | None) -> None:
-        """The greeting is complete. `held` are the numbers of the dialling node's other connections; None if this node
-        dialled."""
+        """Called when the greeting is complete. `held` is `Hello.held`, or None if this node dialled."""
 
     def ended(self, connection: Connection, reason: str) -> None: ...
 
@@ -76,17 +77,19 @@ class ConnectionOwner(Protocol):
 
 
 class Connection(asyncio.Protocol):
+    """One TCP or TLS connection. `dialled` is the expected remote node, or None for an incoming connection."""
+
     def __init__(self, owner: ConnectionOwner, dialled: NodeInfo | None) -> None:
         self.owner = owner
         self.dialled = dialled
-        self.node_id: str | None = None  # set when the greeting is complete
-        self.number = 0  # a random number that the dialling node chose
+        self.node_id: str | None = None  # The remote node's id, set when the greeting is complete.
+        self.number = 0  # A random connection id, chosen by the dialling node.
         self.fingerprint = ""
         loop = asyncio.get_running_loop()
         self.greeted: asyncio.Future[None] = loop.create_future()
-        """Done when the greeting is complete; fails with it."""
+        """Resolves when the greeting is complete, or fails with `FrameError`."""
         self.closed: asyncio.Future[None] = loop.create_future()
-        """Done when the socket is closed."""
+        """Resolves when the socket is closed."""
         self._loop = loop
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(GREETING_BYTES_MAX if dialled is None else FRAME_BYTES_MAX)
@@ -96,7 +99,7 @@ class Connection(asyncio.Protocol):
         self._is_scheduled = False
         self._has_ended = False
 
-    # -- calls of asyncio
+    # -- `asyncio.Protocol`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -141,7 +144,7 @@ class Connection(asyncio.Protocol):
         if not self.closed.done():
             self.closed.set_result(None)
 
-    # -- calls of the transport
+    # -- called by `Transport`
 
     def send(self, frame: bytearray) -> None:
         self._queue.append(frame)
@@ -153,7 +156,7 @@ class Connection(asyncio.Protocol):
             self._loop.call_soon(self._flush)
 
     def end(self, reason: str, *, send_queued: bool = False) -> None:
-        """Close the connection, and tell the transport. With `send_queued`, send the queued messages first."""
+        """Close the connection and notify the owner. With `send_queued`, write the queued messages first."""
         if self._has_ended:
             return
         self._has_ended = True
@@ -168,11 +171,11 @@ class Connection(asyncio.Protocol):
         self._queue.clear()
         if not self.greeted.done():
             self.greeted.set_exception(FrameError(reason))
-            self.greeted.exception()  # avoids a warning if no task waits for it
+            self.greeted.exception()  # Avoids asyncio's warning about an unretrieved exception.
         self.owner.ended(self, reason)
 
     def abort(self) -> None:
-        """Close the socket at once, also if `end` is still sending."""
+        """Close the socket immediately, even if `end` is still flushing queued messages."""
         self.end("aborted")
         if self._transport is not None:
             abort(self._transport)
@@ -182,16 +185,16 @@ class Connection(asyncio.Protocol):
     def _greeting(self, body: memoryview) -> None:
         greeting = decode_greeting(body)
         if self.dialled is not None:
-            if isinstance(greeting, Refused):
-                raise FrameError(f"refused: {greeting.reason[:200]}")
+            if isinstance(greeting, Reject):
+                raise FrameError(f"rejected: {greeting.reason[:200]}")
             if not isinstance(greeting, Welcome) or greeting.node_id != self.dialled.node_id:
-                raise FrameError("the greeting was not answered")
+                raise FrameError("unexpected response to the greeting")
             self._established(greeting.node_id, None)
             return
         if not isinstance(greeting, Hello):
             raise FrameError("the greeting is missing")
-        if reason := self.owner.reason_to_refuse(greeting, self.fingerprint):
-            self._write_now(Refused(reason))
+        if reason := self.owner.reason_to_reject(greeting, self.fingerprint):
+            self._write_now(Reject(reason))
             self.end(reason, send_queued=True)
             return
         self._write_now(self.owner.welcome())
@@ -205,7 +208,7 @@ class Connection(asyncio.Protocol):
             self.greeted.set_result(None)
         self.owner.established(self, held)
 
-    def _write_now(self, greeting: Hello | Welcome | Refused) -> None:
+    def _write_now(self, greeting: Hello | Welcome | Reject) -> None:
         assert self._transport is not None
         self._transport.write(encode(greeting))
 
@@ -227,7 +230,7 @@ class Connection(asyncio.Protocol):
 
 
 async def connect(loop: asyncio.AbstractEventLoop, host: str, port: int) -> socket.socket:
-    """Connect to the first address of the host that answers."""
+    """Try the host's addresses in order, and return the first socket that connects. Raises `OSError`."""
     failure: OSError = OSError(errno.EADDRNOTAVAIL, "the name has no address")
     found: Sequence[tuple[Any, ...]]
     try:
@@ -254,18 +257,18 @@ async def connect(loop: asyncio.AbstractEventLoop, host: str, port: int) -> sock
 
 
 def prepare(descriptor: socket.socket, limits: TransportLimits) -> None:
-    """Send small packets at once, and detect a host that is gone, also while there is nothing to send."""
+    """Disable Nagle's algorithm, and enable TCP keepalives so that a dead host is detected even when idle."""
     descriptor.setblocking(False)
     descriptor.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     descriptor.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
         ("TCP_USER_TIMEOUT", int(limits.silence_seconds * 1000)),
         ("TCP_KEEPIDLE", 1),
-        ("TCP_KEEPALIVE", 1),  # what macOS calls TCP_KEEPIDLE
+        ("TCP_KEEPALIVE", 1),  # The macOS name for TCP_KEEPIDLE.
         ("TCP_KEEPINTVL", 1),
         ("TCP_KEEPCNT", max(1, round(limits.silence_seconds))),
     ):
-        option = getattr(socket, name, None)  # some systems lack it
+        option = getattr(socket, name, None)  # Not every platform has every option.
         if option is not None:
             descriptor.setsockopt(socket.IPPROTO_TCP, option, value)
 

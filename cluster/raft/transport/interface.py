@@ -1,7 +1,7 @@
-"""The interface between a Raft node and its connections to the other nodes.
+"""The interfaces between the Raft core and its network transport.
 
-`Transport` (`transport.py`) implements `Connections` on sockets; the simulation (`chaos_tests/simulation/network.py`)
-implements it in memory. `RaftCore` (`cluster/raft/core.py`) implements `ConnectionEvents`.
+`Transport` implements `Connections` with sockets, and the simulation implements it in memory. `RaftCore`
+implements `ConnectionEvents`.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ class Connections(Protocol):
         """Queue a message; return False if there is no connection. Messages arrive in order, at most once."""
 
     def dial(self, node: NodeInfo) -> None:
-        """Keep a connection to this node from now on."""
+        """Connect to this node, and reconnect whenever the connection is lost."""
 
     def hang_up(self, node_id: str) -> None:
         """Close the connection to this node, and stop dialling it."""
 
 
 class ConnectionEvents(Protocol):
-    """What the connections report to their node, and ask it."""
+    """The callbacks through which the transport reports events and authorizes nodes."""
 
     def on_connected(self, node_id: str) -> None: ...
 
@@ -35,4 +35,4 @@ class ConnectionEvents(Protocol):
     def on_message(self, node_id: str, message: Message) -> None: ...
 
     def authorize(self, fingerprint: str) -> str | None:
-        """Return the id of the node that has the certificate with this key; None if no node may connect with it."""
+        """Return the id of the node with this key fingerprint, or None if no such node may connect."""

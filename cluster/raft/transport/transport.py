@@ -1,17 +1,17 @@
-"""The connections of one node to the others: listening, dialling, and authentication.
+"""The TCP and mutual TLS implementation of `Connections`: listening, dialling and authentication.
 
-`RaftNode` (`cluster/raft/node.py`) opens it, and `RaftCore` sends through it. It implements `Connections` on TCP and
-TLS. `connection.py` owns a single connection, `codec.py` the bytes.
+`RaftNode` opens and closes the transport, and `RaftCore` sends messages through it.
 
-- Connecting: a node dials every node that it was told to (`dial`) while it has no connection to it. One connection
-  carries messages in both directions. If two nodes dial each other at once, both connections stay, and each node sends
-  on its first. After a break the node dials again at once, then after 50 to 500 ms.
-- Authentication: the other node needs a certificate of the cluster's CA, whose key belongs to a member
-  (`ConnectionEvents.authorize`) and, when dialling, to the dialled node. Without TLS (`--insecure`) the greeting is believed.
-- Protection: an incoming connection is *pending* until its greeting is complete. Time, size and number of pending
-  connections are limited (`cluster/api/network/acceptor.py`).
-- Delivery: messages arrive in order, at most once. If the other node reads too slowly, the connection is closed. The
-  senders then repeat what is still needed.
+* Connecting: a node redials every node passed to `dial` whenever it has no connection to that node, with
+  exponential backoff and jitter. A connection carries messages in both directions. If two nodes dial each
+  other simultaneously, both connections stay open, and each node sends on its first.
+* Authentication: the remote node needs a certificate from the cluster's CA. `ConnectionEvents.authorize` must
+  accept the key of an incoming connection, and the key of an outgoing connection must match the dialled node.
+  Without TLS (`--insecure`), the node id in the greeting is trusted.
+* Resource limits: an incoming connection is pending until its greeting is complete. The number, lifetime and
+  frame size of pending connections are limited.
+* Delivery: messages arrive in order, at most once. A connection whose reader is too slow is closed, and Raft
+  then retransmits whatever is still needed.
 """
 
 from __future__ import annotations
@@ -36,21 +36,21 @@ log = logging.getLogger("cluster.raft.transport")
 
 
 class _RemoteNode:
-    """Another node, and the connections to it. Messages are sent on the first."""
+    """A remote node and the open connections to it. Messages are sent on the first connection."""
 
     def __init__(self, node_id: str) -> None:
         self.node_id = node_id
-        self.info: NodeInfo | None = None
+        self.info: NodeInfo | None = None  # None unless this node is supposed to dial the remote node.
         self.connections: list[Connection] = []
-        self.disconnected = asyncio.Event()  # set while there is no connection
+        self.disconnected = asyncio.Event()  # Set while there is no connection.
         self.disconnected.set()
-        self.retry_now = asyncio.Event()  # ends the pause before the next attempt
+        self.retry_now = asyncio.Event()  # Set to cut the current backoff short.
         self.task: asyncio.Task[None] | None = None
-        self.last_failure: str | None = None
+        self.last_failure: str | None = None  # Remembered so that a repeated failure is logged only once.
 
 
 class Transport:
-    """All connections of one node. Created, opened and closed on the same event loop."""
+    """All of one node's connections. Create, open and close it on the same event loop."""
 
     def __init__(
         self,
@@ -64,7 +64,9 @@ class Transport:
         client_tls: ssl.SSLContext | None,
         limits: TransportLimits | None = None,
     ) -> None:
-        """`listen_port` 0 chooses a free port, then found in `port`. Without both TLS contexts, TLS is not used."""
+        """With `listen_port` 0, `open` picks a free port and stores it in `port`. Pass both TLS contexts or
+        neither.
+        """
         assert (server_tls is None) == (client_tls is None)
         self.node_id = node_id
         self.cluster_id = cluster_id
@@ -80,10 +82,10 @@ class Transport:
         self.acceptor = Acceptor(self._receive, pending_max=self.limits.pending_max, log=log)
         self._opened = False
 
-    # --- calls of the node --------------------------------------------------------------------------------------
+    # --- public interface ---------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Listen, and begin to dial. Raises `AddressTakenError` if the node cannot listen on its address."""
+        """Start listening and dialling. Raises `AddressTakenError` if the node cannot listen on its address."""
         try:
             family = socket.AF_INET6 if ":" in self._listen_host else socket.AF_INET
             self._listener = socket.create_server(
@@ -103,7 +105,7 @@ class Transport:
             self._begin_dialling(remote)
 
     async def close(self) -> None:
-        """Close all connections. Queued messages are still sent if that takes less than `close_seconds`."""
+        """Close all connections, allowing up to `close_seconds` to flush queued messages."""
         self._opened = False
         tasks = [remote.task for remote in self._remote_nodes.values() if remote.task is not None]
         for task in tasks:
@@ -113,7 +115,7 @@ class Transport:
             connection for remote in self._remote_nodes.values() for connection in remote.connections
         ]
         for connection in connections:
-            connection.end("this node stops", send_queued=True)
+            connection.end("this node is stopping", send_queued=True)
         if connections:
             await asyncio.wait(
                 [connection.closed for connection in connections], timeout=self.limits.close_seconds
@@ -138,7 +140,7 @@ class Transport:
         return remote is not None and bool(remote.connections)
 
     def dial(self, node: NodeInfo) -> None:
-        """Keep a connection to this node from now on. Called again when its address has changed."""
+        """Connect to this node and keep reconnecting. Call this again if the node's address changes."""
         remote = self._remote_node(node.node_id)
         remote.info = node
         remote.retry_now.set()
@@ -146,7 +148,7 @@ class Transport:
             self._begin_dialling(remote)
 
     def hang_up(self, node_id: str) -> None:
-        """Close the connections to this node, and stop dialling it. The node can still dial if it is authorized."""
+        """Close the connections to this node and stop dialling it. The node can still connect if it is authorized."""
         remote = self._remote_nodes.get(node_id)
         if remote is None:
             return
@@ -157,7 +159,7 @@ class Transport:
         if not remote.connections:
             del self._remote_nodes[node_id]
         for connection in remote.connections:
-            # Not now: closing calls `on_disconnected` on the node, which is still busy with this call.
+            # Defer the close, because it calls `on_disconnected` and the caller is not reentrant.
             asyncio.get_running_loop().call_soon(
                 partial(connection.end, "this node hung up", send_queued=True)
             )
@@ -183,7 +185,7 @@ class Transport:
         if self._client_tls is not None and fingerprint != node.key_fingerprint:
             raise FrameError(f"the node at this address does not have the key of node {node.node_id}")
 
-    def reason_to_refuse(self, hello: Hello, fingerprint: str) -> str | None:
+    def reason_to_reject(self, hello: Hello, fingerprint: str) -> str | None:
         if hello.protocol != PROTOCOL:
             return f"node {self.node_id} speaks protocol {PROTOCOL}, not {hello.protocol}"
         if hello.cluster_id != self.cluster_id:
@@ -206,7 +208,7 @@ class Transport:
             log.info("connection up: %s", remote.node_id)
             self._events.on_connected(remote.node_id)
         for other in stale:
-            other.end("the node connected anew")
+            other.end("the node reconnected")
 
     def deliver(self, node_id: str, message: Message) -> None:
         self._events.on_message(node_id, message)
@@ -275,7 +277,7 @@ class Transport:
                 server_hostname="" if self._client_tls is not None else None,
                 **self._tls_options(self._client_tls),
             )
-            descriptor = None  # the connection closes it from now on
+            descriptor = None  # The connection now owns the socket.
             async with asyncio.timeout(limits.greeting_seconds):
                 await asyncio.shield(connection.greeted)
         except BaseException as error:
@@ -307,15 +309,15 @@ class Transport:
                 opened,
                 **self._tls_options(self._server_tls),
             )
-            descriptor = None  # the connection closes it from now on
+            descriptor = None  # The connection now owns the socket.
             async with asyncio.timeout(limits.greeting_seconds):
                 await asyncio.shield(connection.greeted)
         except (OSError, TimeoutError, FrameError) as error:
-            log.debug("incoming connection refused: %s, %s", address, str(error) or type(error).__name__)
+            log.debug("incoming connection rejected: %s, %s", address, str(error) or type(error).__name__)
             if connection.node_id is None:
                 connection.end("no greeting in time")
         except asyncio.CancelledError:
-            if connection.node_id is None:  # not if the greeting was completed just before
+            if connection.node_id is None:  # Keep the connection if its greeting has just completed.
                 connection.end("too many pending connections")
             raise
         finally:
