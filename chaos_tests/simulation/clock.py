@@ -1,6 +1,7 @@
-"""Virtual time: one queue of events for the whole simulated world, and each process's view of it.
+"""Virtual time for the discrete-event simulation: one global event queue, and each process's view of it.
 
-Owned here: order. Events of equal time run in the order they were scheduled, so that a seed fixes everything.
+Events with the same timestamp run in the order in which they were scheduled, so a seed determines the whole
+run.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from cluster.raft.disk import Syncer
 
 
 class Event:
+    """A scheduled callback that can be cancelled."""
+
     __slots__ = ("callback", "cancelled")
 
     def __init__(self, callback: Callable[[], None]) -> None:
@@ -24,6 +27,8 @@ class Event:
 
 
 class Clock:
+    """The global event queue. `now` is in virtual seconds, and `steps` counts the events that have run."""
+
     def __init__(self) -> None:
         self.now = 0.0
         self.steps = 0
@@ -50,20 +55,24 @@ class Clock:
 
 
 class ProcessRuntime:
-    """`Runtime` for one simulated process. When the process dies its calls die with it; while it is paused they
-    wait. Its clock starts anywhere, as monotonic clocks do, and a call takes a little time, so that loops which
-    look at the clock end."""
+    """The `Runtime` of one simulated process.
+
+    Callbacks are dropped once the process has died, and are deferred while it is paused. Like a real
+    monotonic clock, `now` starts at an arbitrary value. Each call to `now` advances it slightly, so that
+    time-sliced loops terminate.
+    """
 
     def __init__(self, clock: Clock, seed: random.Random, syncer: Syncer) -> None:
         self.random = random.Random(seed.getrandbits(64))
         self.syncer = syncer
         self.alive = True
         self.paused = False
-        self.around: Callable[[Callable[[], None]], None] = lambda callback: callback()
+        # Wraps every callback, to catch crashes and check invariants.
+        self.wrapper: Callable[[Callable[[], None]], None] = lambda callback: callback()
         self._clock = clock
         self._offset = self.random.uniform(10, 10_000)
         self._spent = 0.0
-        self._held: list[Event] = []
+        self._held: list[Event] = []  # Events deferred by a pause.
 
     def now(self) -> float:
         self._spent += 2e-6
@@ -89,7 +98,7 @@ class ProcessRuntime:
         if self.paused:
             self._held.append(event)
             return
-        self.around(event.callback)
+        self.wrapper(event.callback)
 
     def resume(self) -> None:
         self.paused = False

@@ -1,7 +1,11 @@
-"""The corrections of PySyncObj that a simulated run has: all of them, or all but one.
+"""Mutation tests for the simulation: each entry of `WITHOUT` disables one correction of a PySyncObj defect.
 
-Owned here: the list of the corrections, and how each can be left out. Faults 7, 17 and 18 are not in the list: they are
-about sockets and encodings, which the simulation replaces. `tests/cluster/raft/` tests them.
+A simulated run must fail without any one correction, which shows that the checks can detect that defect. The
+number in each name is the defect's number in the manual's page on Raft. Defects 7, 17 and 18 concern sockets
+and encodings, which the simulation replaces, so unit tests cover them instead.
+
+Most mutations patch the source text of a Raft method. Each pattern must occur exactly once in its method,
+including the docstring and comments, so editing these methods may require updating the pattern.
 """
 
 from __future__ import annotations
@@ -33,9 +37,7 @@ from cluster.raft.storage.journal import Journal
 
 
 class _ClearsThenAdds(Journal):
-    """Fault 3: the journal is compacted as PySyncObj does it, cleared and written again. A process that ends in between
-    finds only a part of it.
-    """
+    """Defect 3: compaction clears the log and rewrites it, so a crash in between loses entries."""
 
     def compact_to(self, index: int, keep_tail_bytes: int = 0) -> None:
         super().compact_to(index, keep_tail_bytes)
@@ -57,14 +59,14 @@ def _clears_then_adds(disk: Disk, *arguments: Any, **options: Any) -> Journal:
 
 
 def _forgets_its_vote(*arguments: Any, **options: Any) -> Journal:
-    """Fault 11: term and vote are lost."""
+    """Defect 11: a restart loses the term and the vote."""
     journal = Journal.open(*arguments, **options)
     journal.writer.term, journal.writer.voted_for = (journal[-1][2] if len(journal) else 0), None
     return journal
 
 
-def _fears_a_torn_tail(*arguments: Any, **options: Any) -> Journal:
-    """Fault 10: the tracker refuses to start after a torn write."""
+def _rejects_torn_tail(*arguments: Any, **options: Any) -> Journal:
+    """Defect 10: a torn write prevents the node from starting."""
     journal = Journal.open(*arguments, **options)
     if journal.dropped_bytes:
         raise ConsensusStartError("the journal's tail is torn")
@@ -73,42 +75,44 @@ def _fears_a_torn_tail(*arguments: Any, **options: Any) -> Journal:
 
 @dataclass(frozen=True, slots=True)
 class Corrections:
+    """The variant of the code that a run uses. By default, all corrections are enabled."""
+
     open_journal: Callable[..., Journal] = Journal.open
-    remembers_requests: bool = True  # 14
-    refuses_by_value: bool = True  # 12
-    think_seconds: float = 0.03
-    wrong: tuple[
-        tuple[type | ModuleType, str, str, str], ...
-    ] = ()  # class, method, a piece of its source, what stands there instead
+    deduplicates_requests: bool = True  # Defect 14: retried requests are deduplicated.
+    rejects_by_value: bool = True  # Defect 12: a rejected command returns a result instead of raising.
+    think_seconds: float = 0.03  # The clients' mean pause between operations.
+    # Source patches as (class or module, function name, original text, replacement).
+    patches: tuple[tuple[type | ModuleType, str, str, str], ...] = ()
 
     def put_wrong(self) -> list[tuple[type | ModuleType, str, Any]]:
-        """Replace parts of the product's code, as `wrong` says; returns the original methods."""
-        before = []
-        for owner, name, right, wrong in self.wrong:
+        """Recompile the functions named in `patches`. Return (owner, name, previous function) for each patch."""
+        originals = []
+        for owner, name, pattern, replacement in self.patches:
             method = vars(owner)[name]
             source = getattr(method, "source", None) or textwrap.dedent(inspect.getsource(method))
-            assert source.count(right) == 1, f"{owner.__name__}.{name} does not hold {right!r} once"
-            source = source.replace(right, wrong)
-            made: dict[str, Any] = {}
-            exec(f"from __future__ import annotations\n{source}", method.__globals__, made)
-            made[name].source = source
-            setattr(owner, name, made[name])
-            before.append((owner, name, method))
-        return before
+            assert source.count(pattern) == 1, f"{owner.__name__}.{name} must contain {pattern!r} once"
+            source = source.replace(pattern, replacement)
+            namespace: dict[str, Any] = {}
+            exec(f"from __future__ import annotations\n{source}", method.__globals__, namespace)
+            namespace[name].source = source  # Lets a second patch build on this patch.
+            setattr(owner, name, namespace[name])
+            originals.append((owner, name, method))
+        return originals
 
     @contextmanager
-    def in_force(self) -> Iterator[None]:
-        before = self.put_wrong()
+    def applied(self) -> Iterator[None]:
+        """Apply the patches for the duration of the `with` block."""
+        originals = self.put_wrong()
         try:
             yield
         finally:
-            for owner, name, method in reversed(before):
+            for owner, name, method in reversed(originals):
                 setattr(owner, name, method)
 
 
 WITHOUT: dict[str, Corrections] = {
     "1-snapshot_never_commits": Corrections(
-        wrong=(
+        patches=(
             (
                 SnapshotInstallation,
                 "on_chunk",
@@ -119,7 +123,7 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "4-wait_for_sync": Corrections(
-        wrong=(
+        patches=(
             (
                 RaftState,
                 "when_durable",
@@ -131,7 +135,7 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "13-read_barrier": Corrections(
-        wrong=(
+        patches=(
             (
                 ReadBarriers,
                 "barrier",
@@ -141,10 +145,10 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "20-pre_vote": Corrections(
-        wrong=((Elections, "tick", "    self._pre_vote_round += 1", "    return self._stand()"),)
+        patches=((Elections, "tick", "    self._pre_vote_round += 1", "    return self._start_election()"),)
     ),
     "22-learner_first": Corrections(
-        wrong=(
+        patches=(
             (
                 MembershipChanges,
                 "add",
@@ -154,13 +158,13 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "23-keep_tail": Corrections(
-        wrong=(
+        patches=(
             (SnapshotCreation, "_on_written", "self._settings.keep_tail_bytes", "0"),
             (SnapshotCreation, "tick", "latest is None", "True"),
         )
     ),
     "2-keep_suffix_after_snapshot": Corrections(
-        wrong=(
+        patches=(
             (startup, "_fit_to_snapshot", "journal.last_index < meta.index", "journal[0][1] != meta.index"),
             (
                 startup,
@@ -171,7 +175,7 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "5-truncate_only_conflicts": Corrections(
-        wrong=(
+        patches=(
             (
                 Follower,
                 "_new_entries",
@@ -181,7 +185,7 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "6-compact_behind_snapshot_only": Corrections(
-        wrong=(
+        patches=(
             (
                 SnapshotCreation,
                 "begin",
@@ -191,25 +195,25 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "8-acks_carry_term": Corrections(
-        wrong=(
+        patches=(
             (Replication, "on_ack", "m.term > state.term", "False"),
             (Replication, "on_ack", "m.term < state.term", "False"),
             (Replication, "on_ack", "m.sent_at < progress.since", "False"),
         )
     ),
     "15-deadlines": Corrections(
-        wrong=(
+        patches=(
             (Proposals, "tick", "    for batch in", "    return\n    for batch in"),
-            (Proposals, "_refuse_expired", "    for item in", "    return\n    for item in"),
+            (Proposals, "_reject_expired", "    for item in", "    return\n    for item in"),
         )
     ),
     "16-stable_repair_hint": Corrections(
-        wrong=(
+        patches=(
             (
                 Follower,
                 "on_append_entries",
                 "self.request_from_commit(node_id, m.sent_at)",
-                "self._answer(node_id, min(m.previous_index, state.last_index + 1), m.sent_at, reset=True)",
+                "self._respond(node_id, min(m.previous_index, state.last_index + 1), m.sent_at, reset=True)",
             ),
             (
                 Replication,
@@ -220,35 +224,35 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "19-disk_full_survived": Corrections(
-        wrong=(
+        patches=(
             (
                 RaftState,
                 "set_disk_full",
                 "    self.disk_full = full",
-                "    if full:\n        raise DiskFullError('no room left')\n    self.disk_full = full",
+                "    if full:\n        raise DiskFullError('no space left')\n    self.disk_full = full",
             ),
         )
     ),
     "21-apply_before_answer": Corrections(
-        wrong=(
+        patches=(
             (
                 Raft,
                 "apply_committed",
                 "state.applied_index = index",
-                "state.host.answer_applied(); state.applied_index = index",
+                "state.host.notify_applied(); state.applied_index = index",
             ),
             (Proposals, "report_results", "suppress(Exception)", "suppress()"),
             (RaftCore, "on_message", "self.state.stopped = True", "raise"),
         )
     ),
     "22-membership_from_log": Corrections(
-        wrong=((Membership, "recover", "self._read_log(self.current_index + 1)", "pass"),)
+        patches=((Membership, "recover", "self._read_log(self.current_index + 1)", "pass"),)
     ),
     "22-one_change_at_a_time": Corrections(
-        wrong=(
+        patches=(
             (
                 MembershipChanges,
-                "_reason_to_refuse",
+                "_reason_to_reject",
                 "self._membership.current_index > state.commit_index",
                 "False",
             ),
@@ -258,11 +262,13 @@ WITHOUT: dict[str, Corrections] = {
         )
     ),
     "22-removed_is_told": Corrections(
-        wrong=((Membership, "notify_if_removed", "self.current_index <= self._state.commit_index", "False"),)
+        patches=(
+            (Membership, "notify_if_removed", "self.current_index <= self._state.commit_index", "False"),
+        )
     ),
     "3-compaction_is_one_step": Corrections(open_journal=_clears_then_adds),
-    "10-torn_tail_is_dropped": Corrections(open_journal=_fears_a_torn_tail),
+    "10-torn_tail_is_dropped": Corrections(open_journal=_rejects_torn_tail),
     "11-vote_is_kept": Corrections(open_journal=_forgets_its_vote),
-    "12-refusals_are_values": Corrections(refuses_by_value=False),
-    "14-requests_are_remembered": Corrections(remembers_requests=False),
+    "12-refusals_are_values": Corrections(rejects_by_value=False),
+    "14-requests_are_remembered": Corrections(deduplicates_requests=False),
 }

@@ -1,7 +1,8 @@
-"""A disk that keeps what was synced, and of the rest whatever the seed leaves.
+"""A simulated disk with a page cache, and a simulated sync thread.
 
-Owned here: files, names and syncs as a kernel and a drive have them, and their faults: power loss with torn tails,
-a full disk, a failed sync, rot, a folder that vanishes, a process that ends at a chosen step of its disk work.
+Synced data always survives a power loss, and the seed decides how much unsynced data does. The disk can also
+fill up, fail an fsync, flip a bit, lose its whole folder, or crash the process at a chosen step of a disk
+operation.
 """
 
 from __future__ import annotations
@@ -16,49 +17,52 @@ from chaos_tests.simulation.clock import Clock
 from cluster.raft.disk import DiskFullError
 
 
-class ProcessEnds(BaseException):
-    """Raised out of a step of disk work at which the process is to end."""
+class ProcessCrash(BaseException):
+    """Raised from a disk operation to crash the simulated process at that step."""
 
 
 @dataclass(slots=True)
-class EndAt:
-    """The step at which the process is to end: the `left`-th of its kind on a file of such a name."""
+class CrashPoint:
+    """Crash on the `remaining`-th occurrence of `step` on a file whose name has this prefix and suffix."""
 
     prefix: str
     step: str
     suffix: str = ""
-    left: int = 1
+    remaining: int = 1
 
     def reached(self, step: str, name: str) -> bool:
         if step == self.step and name.startswith(self.prefix) and name.endswith(self.suffix):
-            self.left -= 1
-        return self.left <= 0
+            self.remaining -= 1
+        return self.remaining <= 0
 
 
 @dataclass(slots=True)
 class Content:
-    """One file: what the kernel shows, and what the drive holds."""
+    """One file's contents, as the page cache shows them and as the drive stores them."""
 
-    seen: bytearray = field(default_factory=bytearray)
-    kept: bytes = b""
+    cached: bytearray = field(default_factory=bytearray)
+    durable: bytes = b""
 
     @property
     def dirty(self) -> bool:
-        return bytes(self.seen) != self.kept
+        return bytes(self.cached) != self.durable
 
 
 class SimulatedDisk:
-    def __init__(self, chance: random.Random, bites: Counter[str]) -> None:
-        self.chance = chance
-        self.bites = bites
-        self.names: dict[str, Content] = {}
-        self._kept_names: dict[str, Content] = {}
-        self._pending: list[Callable[[dict[str, Content]], None]] = []
-        self.room_bytes: int | None = None
+    """The `Disk` of one simulated node. Faults are armed by setting its attributes."""
+
+    def __init__(self, rng: random.Random, fault_counts: Counter[str]) -> None:
+        self.rng = rng
+        self.fault_counts = fault_counts
+        self.names: dict[str, Content] = {}  # The directory as the process sees it.
+        self._durable_names: dict[str, Content] = {}  # The directory as the drive stores it.
+        self._pending: list[Callable[[dict[str, Content]], None]] = []  # Unsynced directory changes.
+        self.capacity_bytes: int | None = None  # None means unlimited.
         self.fail_next_sync = False
-        self.end_at_step: int | None = None
-        self.end_at: EndAt | None = None
-        self.end_after_snapshot: int | None = None  # so many steps after one is in place
+        self.crash_at_step: int | None = None  # Crash when `steps` reaches this value.
+        self.crash_point: CrashPoint | None = None
+        # Crash this many steps after a snapshot is renamed into place.
+        self.crash_after_snapshot: int | None = None
         self.steps = 0
 
     # -- Disk
@@ -105,7 +109,7 @@ class SimulatedDisk:
     def sync_folder(self) -> None:
         self._step("sync_folder", "")
         for change in self._pending:
-            change(self._kept_names)
+            change(self._durable_names)
         self._pending.clear()
 
     def close(self) -> None: ...
@@ -113,38 +117,39 @@ class SimulatedDisk:
     # -- faults
 
     def _step(self, kind: str, name: str) -> None:
-        """A step at which the process may end; half-way effects are on the kernel's side of things."""
+        """Count one step of a disk operation, and raise `ProcessCrash` if a crash is armed for this step."""
         self.steps += 1
-        if self.end_after_snapshot is not None and kind == "renamed" and name.startswith("snapshot-"):
-            self.end_at_step, self.end_after_snapshot = self.steps + self.end_after_snapshot, None
-        counted = self.end_at_step is not None and self.steps >= self.end_at_step
-        named = self.end_at is not None and self.end_at.reached(kind, name)
+        if self.crash_after_snapshot is not None and kind == "renamed" and name.startswith("snapshot-"):
+            self.crash_at_step, self.crash_after_snapshot = self.steps + self.crash_after_snapshot, None
+        counted = self.crash_at_step is not None and self.steps >= self.crash_at_step
+        named = self.crash_point is not None and self.crash_point.reached(kind, name)
         if counted or named:
             self.disarm()
-            self.bites[f"ended_at_{kind}"] += 1
-            raise ProcessEnds
+            self.fault_counts[f"ended_at_{kind}"] += 1
+            raise ProcessCrash
 
     def disarm(self) -> None:
-        self.end_at_step = None
-        self.end_at = None
-        self.end_after_snapshot = None
+        """Cancel all armed crashes."""
+        self.crash_at_step = None
+        self.crash_point = None
+        self.crash_after_snapshot = None
 
     def parts(self) -> Sequence[str]:
-        """Snapshots received in part."""
+        """Return the names of partially received snapshots."""
         return [name for name in self.names if name.endswith(".part")]
 
     def used_bytes(self) -> int:
-        return sum(len(content.seen) for content in self.names.values())
+        return sum(len(content.cached) for content in self.names.values())
 
     def power_lost(self) -> None:
-        """Only what was synced is sure. Of the changes to names a prefix, of each file's unsynced bytes any part."""
-        count = self.chance.randint(0, len(self._pending))
+        """Simulate a power loss: keep a random prefix of the directory changes, and tear all unsynced writes."""
+        count = self.rng.randint(0, len(self._pending))
         if self._pending:
-            self.bites["names_unsynced"] += 1
+            self.fault_counts["names_unsynced"] += 1
         for change in self._pending[:count]:
-            change(self._kept_names)
+            change(self._durable_names)
         self._pending.clear()
-        self.names = dict(self._kept_names)
+        self.names = dict(self._durable_names)
         for name in sorted(self.names):
             self._tear(self.names[name])
         self.fail_next_sync = False
@@ -152,55 +157,59 @@ class SimulatedDisk:
     def _tear(self, content: Content) -> None:
         if not content.dirty:
             return
-        seen, kept = bytes(content.seen), content.kept
-        self.bites["bytes_torn"] += 1
-        if not seen.startswith(kept):  # truncated, or truncated and written again: either may have happened
-            result = bytearray(kept if self.chance.random() < 0.5 else seen)
+        cached, durable = bytes(content.cached), content.durable
+        self.fault_counts["bytes_torn"] += 1
+        if not cached.startswith(durable):  # An unsynced truncation may or may not have reached the drive.
+            result = bytearray(durable if self.rng.random() < 0.5 else cached)
         else:
-            lost = seen[len(kept) :]
-            cut = self.chance.randint(0, len(lost))
-            style = self.chance.random()
+            lost = cached[len(durable) :]
+            cut = self.rng.randint(0, len(lost))
+            style = self.rng.random()
             tail = bytearray(lost[:cut])
             if style < 0.25:
-                tail += bytes(len(lost) - cut)  # the length reached the drive, the data did not
+                tail += bytes(len(lost) - cut)  # The new length reached the drive, but the data did not.
             elif style < 0.5:
                 tail = bytearray(lost)
                 for at in range(0, len(lost), 512):
-                    if self.chance.random() < 0.5:
+                    if self.rng.random() < 0.5:
                         tail[at : at + 512] = bytes(len(tail[at : at + 512]))
-            result = bytearray(kept) + tail
-        content.seen = result
-        content.kept = bytes(result)
+            result = bytearray(durable) + tail
+        content.cached = result
+        content.durable = bytes(result)
 
     def after_failed_sync(self) -> None:
-        """The kernel shows pages that never reached the drive until they are read anew."""
+        """Tear all unsynced writes, because pages that a failed fsync left in the cache may never reach the drive."""
         for name in sorted(self.names):
             self._tear(self.names[name])
 
-    def rot(self, prefix: str, suffix: str = "") -> bool:
-        """Flip a bit in the older half of a file that the drive holds, as often as not where it begins."""
+    def flip_bit(self, prefix: str, suffix: str = "") -> bool:
+        """Flip a bit in the first half of a matching file, half of the time within its first 32 bytes.
+
+        Return False if no file matches.
+        """
         names = [
             name
             for name in sorted(self.names)
-            if name.startswith(prefix) and name.endswith(suffix) and len(self.names[name].kept) > 64
+            if name.startswith(prefix) and name.endswith(suffix) and len(self.names[name].durable) > 64
         ]
-        if prefix == "journal-" and names and len(self.names[names[-1]].kept) < 1_000:
-            # Within the last batch, a second after it was written, damage and a tear look the same (decision 201).
+        if prefix == "journal-" and names and len(self.names[names[-1]].durable) < 1_000:
+            # Until the journal is sealed, corruption in its last batch is indistinguishable from a torn
+            # write.
             names.pop()
         if not names:
             return False
-        content = self.names[self.chance.choice(names)]
-        at = self.chance.randrange(self.chance.choice([64, len(content.kept)]) // 2)
-        content.seen[at] ^= 1 << self.chance.randrange(8)
-        content.kept = bytes(content.seen)
-        self.bites["rot"] += 1
+        content = self.names[self.rng.choice(names)]
+        at = self.rng.randrange(self.rng.choice([64, len(content.durable)]) // 2)
+        content.cached[at] ^= 1 << self.rng.randrange(8)
+        content.durable = bytes(content.cached)
+        self.fault_counts["rot"] += 1
         return True
 
-    def vanish(self) -> None:
+    def delete_all(self) -> None:
         self.names.clear()
-        self._kept_names.clear()
+        self._durable_names.clear()
         self._pending.clear()
-        self.bites["folder_vanished"] += 1
+        self.fault_counts["folder_vanished"] += 1
 
 
 class SimulatedFile:
@@ -212,45 +221,45 @@ class SimulatedFile:
     def append(self, data: bytes | bytearray) -> None:
         disk = self._disk
         disk._step("append", self._name)
-        if disk.room_bytes is not None and disk.used_bytes() + len(data) > disk.room_bytes:
-            disk.bites["disk_full"] += 1
-            raise DiskFullError(errno.ENOSPC, "no room left", self._name)
-        if disk.end_at_step is not None and disk.steps + 1 >= disk.end_at_step:
-            self._content.seen += data[: disk.chance.randint(0, len(data))]
+        if disk.capacity_bytes is not None and disk.used_bytes() + len(data) > disk.capacity_bytes:
+            disk.fault_counts["disk_full"] += 1
+            raise DiskFullError(errno.ENOSPC, "no space left on device", self._name)
+        if disk.crash_at_step is not None and disk.steps + 1 >= disk.crash_at_step:
+            self._content.cached += data[: disk.rng.randint(0, len(data))]
             disk._step("half_append", self._name)
-        self._content.seen += data
+        self._content.cached += data
         disk._step("appended", self._name)
 
     def size(self) -> int:
-        return len(self._content.seen)
+        return len(self._content.cached)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        return bytes(self._content.seen[offset : offset + length])
+        return bytes(self._content.cached[offset : offset + length])
 
     def truncate(self, size: int) -> None:
         self._disk._step("truncate", self._name)
-        del self._content.seen[size:]
+        del self._content.cached[size:]
 
     def sync(self) -> None:
         disk = self._disk
         disk._step("sync", self._name)
         if disk.fail_next_sync:
             disk.fail_next_sync = False
-            disk.bites["sync_failed"] += 1
+            disk.fault_counts["sync_failed"] += 1
             raise OSError(errno.EIO, "Input/output error")
-        self._content.kept = bytes(self._content.seen)
+        self._content.durable = bytes(self._content.cached)
         disk._step("synced", self._name)
 
     def close(self) -> None: ...
 
 
 class SimulatedSyncer:
-    """The sync thread: one piece of work at a time, each taking as long as the seed says."""
+    """A simulated sync thread that runs one operation at a time, each with a random duration."""
 
-    def __init__(self, clock: Clock, chance: random.Random, ends: Callable[[], None]) -> None:
+    def __init__(self, clock: Clock, rng: random.Random, on_crash: Callable[[], None]) -> None:
         self._clock = clock
-        self._chance = chance
-        self._ends = ends
+        self._rng = rng
+        self._on_crash = on_crash
         self._queue: list[tuple[Callable[[], None], Callable[[OSError | None], None]]] = []
         self._busy = False
         self.alive = True
@@ -267,7 +276,7 @@ class SimulatedSyncer:
         self._busy = True
         work, done = self._queue.pop(0)
         slow = self._clock.now < self.slow_until
-        seconds = self._chance.uniform(0.05, 0.4) if slow else self._chance.expovariate(1 / 0.002)
+        seconds = self._rng.uniform(0.05, 0.4) if slow else self._rng.expovariate(1 / 0.002)
         self._clock.later(seconds, lambda: self._work(work, done))
 
     def _work(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
@@ -278,8 +287,8 @@ class SimulatedSyncer:
             work()
         except OSError as error:
             outcome = error
-        except ProcessEnds:
-            self._ends()
+        except ProcessCrash:
+            self._on_crash()
             return
         self._busy = False
         self.deliver(lambda: done(outcome))

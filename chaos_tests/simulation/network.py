@@ -1,7 +1,8 @@
-"""The network between simulated processes: connections that break, links that stall, delay and lose.
+"""A simulated network with partitions, latency, packet loss and connection resets.
 
-Owned here: one connection for each pair of nodes, FIFO while it lives, as TCP is. A cut loses what is under way, or
-delivers some of it late, after a new connection was made: what an old connection still had in a buffer.
+Each pair of nodes has at most one connection, which delivers messages in order, like TCP. When a connection
+breaks, most messages in flight are lost. Some arrive late instead, possibly after a new connection was
+established, as if read from the old socket's buffer.
 """
 
 from __future__ import annotations
@@ -18,22 +19,25 @@ from chaos_tests.simulation.clock import Clock
 from cluster.consensus import NodeInfo
 from cluster.raft.messages import Message
 
-UNDER_WAY_MAX = 50_000  # more on one connection is no burst but a loop that does not end
+IN_FLIGHT_MAX = 50_000  # More messages on one connection indicate an endless loop, not a burst.
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Message).decode
 
 
 class Endpoint(Protocol):
-    """A process, as the network sees it."""
+    """The network's view of a process."""
 
     node_id: str
 
-    def wants(self, node_id: str) -> bool: ...
+    def wants(self, node_id: str) -> bool:
+        """Whether this process dials the node."""
 
-    def knows(self, node_id: str) -> bool: ...
+    def knows(self, node_id: str) -> bool:
+        """Whether this process accepts connections from the node."""
 
-    def deliver(self, call: Callable[[], None]) -> None: ...
+    def deliver(self, call: Callable[[], None]) -> None:
+        """Run `call` in the process, subject to pauses and crashes."""
 
     def connected(self, node_id: str) -> None: ...
 
@@ -45,28 +49,30 @@ class Endpoint(Protocol):
 class _Connection:
     def __init__(self) -> None:
         self.alive = True
-        self.last: dict[str, float] = {}  # by sender: when its latest message arrives
-        self.under_way: dict[int, tuple[str, str, bytes]] = {}
-        self.stalled: list[tuple[str, str, bytes]] = []
+        self.last: dict[str, float] = {}  # The arrival time of each sender's latest message.
+        # (sender, receiver, data) by message number.
+        self.in_flight: dict[int, tuple[str, str, bytes]] = {}
+        self.stalled: list[tuple[str, str, bytes]] = []  # Messages blocked by a one-way partition.
 
 
 class Network:
-    def __init__(self, clock: Clock, chance: random.Random, bites: Counter[str]) -> None:
+    def __init__(self, clock: Clock, rng: random.Random, fault_counts: Counter[str]) -> None:
         self._clock = clock
-        self._chance = chance
-        self._bites = bites
-        self.endpoints: dict[str, Endpoint] = {}
-        self._connections: dict[tuple[str, str], _Connection] = {}
-        self.cut: set[tuple[str, str]] = set()  # directed: nothing passes
-        self.delay: dict[tuple[str, str], float] = {}
-        self.loss = 0.0
-        self.flooded: Callable[[str, str], None] = lambda sender, receiver: None  # must raise
+        self._rng = rng
+        self._fault_counts = fault_counts
+        self.endpoints: dict[str, Endpoint] = {}  # The running processes, by node id.
+        self._connections: dict[tuple[str, str], _Connection] = {}  # By sorted pair of node ids.
+        self.cut: set[tuple[str, str]] = set()  # Blocked (sender, receiver) directions.
+        self.delay: dict[tuple[str, str], float] = {}  # Extra latency in seconds, by (sender, receiver).
+        self.loss = 0.0  # The probability that a message must be retransmitted.
+        # Called when `IN_FLIGHT_MAX` is reached, and must raise.
+        self.flooded: Callable[[str, str], None] = lambda sender, receiver: None
         self.watch: Callable[[str, str, bytes, Message], None] = lambda sender, receiver, data, message: None
         self._count = 0
 
     def start(self, endpoint: Endpoint) -> None:
         self.endpoints[endpoint.node_id] = endpoint
-        self.look()
+        self.connect_wanted()
 
     def stop(self, node_id: str) -> None:
         self.endpoints.pop(node_id, None)
@@ -74,13 +80,13 @@ class Network:
             if node_id in pair:
                 self._break(pair, "peer_gone")
 
-    def look(self) -> None:
-        """Make the connections that are wanted and possible, each after a moment."""
+    def connect_wanted(self) -> None:
+        """Establish, after a short random delay, every missing connection that is wanted and possible."""
         nodes = sorted(self.endpoints)
-        for place, a in enumerate(nodes):
-            for b in nodes[place + 1 :]:
+        for offset, a in enumerate(nodes):
+            for b in nodes[offset + 1 :]:
                 if (a, b) not in self._connections and self._possible(a, b):
-                    self._clock.later(self._chance.uniform(0.01, 0.1), partial(self._connect, (a, b)))
+                    self._clock.later(self._rng.uniform(0.01, 0.1), partial(self._connect, (a, b)))
 
     def _possible(self, a: str, b: str) -> bool:
         if a not in self.endpoints or b not in self.endpoints or (a, b) in self.cut or (b, a) in self.cut:
@@ -99,29 +105,30 @@ class Network:
             endpoint = self.endpoints[one]
             endpoint.deliver(partial(endpoint.connected, other))
 
-    def _break(self, pair: tuple[str, str], why: str) -> None:
+    def _break(self, pair: tuple[str, str], reason: str) -> None:
         connection = self._connections.pop(pair, None)
         if connection is None:
             return
         connection.alive = False
-        self._bites[f"connection_{why}"] += 1
-        lost = [connection.under_way[number] for number in sorted(connection.under_way)] + connection.stalled
+        self._fault_counts[f"connection_{reason}"] += 1
+        lost = [connection.in_flight[number] for number in sorted(connection.in_flight)] + connection.stalled
         for sender, receiver, data in lost:
-            if why != "peer_gone" and self._chance.random() < 0.3:
-                # Read from the old connection's buffer after the new one has begun.
-                self._bites["message_after_reconnect"] += 1
+            if reason != "peer_gone" and self._rng.random() < 0.3:
+                # The message is read from the old connection's buffer, possibly after the nodes have
+                # reconnected.
+                self._fault_counts["message_after_reconnect"] += 1
                 self._clock.later(
-                    self._chance.uniform(0.0, 0.6),
-                    partial(self._hand_over, sender, receiver, data),
+                    self._rng.uniform(0.0, 0.6),
+                    partial(self._deliver, sender, receiver, data),
                 )
             else:
-                self._bites["message_lost"] += 1
+                self._fault_counts["message_lost"] += 1
         for one, other in (pair, pair[::-1]):
             endpoint = self.endpoints.get(one)
             if endpoint is not None:
-                notice = self._chance.choice([0.0, 0.01, 0.3])
+                notice = self._rng.choice([0.0, 0.01, 0.3])
                 self._clock.later(notice, partial(endpoint.deliver, partial(self._notice, endpoint, other)))
-        self._clock.later(self._chance.uniform(0.05, 0.3), self.look)
+        self._clock.later(self._rng.uniform(0.05, 0.3), self.connect_wanted)
 
     def _notice(self, endpoint: Endpoint, other: str) -> None:
         pair = (min(endpoint.node_id, other), max(endpoint.node_id, other))
@@ -144,33 +151,33 @@ class Network:
 
     def _transmit(self, connection: _Connection, sender: str, receiver: str, data: bytes) -> None:
         if (sender, receiver) in self.cut:
-            self._bites["message_stalled"] += 1
+            self._fault_counts["message_stalled"] += 1
             connection.stalled.append((sender, receiver, data))
             return
-        if self.loss and self._chance.random() < self.loss:
-            # TCP sends it again: it, and all behind it, come later.
+        if self.loss and self._rng.random() < self.loss:
+            # TCP retransmits the lost packet, which delays this message and all later messages.
             connection.last[sender] = max(connection.last.get(sender, 0.0), self._clock.now) + 0.2
-            self._bites["message_retransmitted"] += 1
-        if len(connection.under_way) >= UNDER_WAY_MAX:
+            self._fault_counts["message_retransmitted"] += 1
+        if len(connection.in_flight) >= IN_FLIGHT_MAX:
             self.flooded(sender, receiver)
-        delay = self.delay.get((sender, receiver), 0.0) + self._chance.uniform(0.0002, 0.004)
+        delay = self.delay.get((sender, receiver), 0.0) + self._rng.uniform(0.0002, 0.004)
         arrival = max(self._clock.now + delay, connection.last.get(sender, 0.0))
         connection.last[sender] = arrival
         self._count += 1
         number = self._count
-        connection.under_way[number] = (sender, receiver, data)
+        connection.in_flight[number] = (sender, receiver, data)
 
         def arrive() -> None:
-            if connection.alive and connection.under_way.pop(number, None) is not None:
+            if connection.alive and connection.in_flight.pop(number, None) is not None:
                 if (sender, receiver) in self.cut:
                     connection.stalled.append((sender, receiver, data))
-                    self._bites["message_stalled"] += 1
+                    self._fault_counts["message_stalled"] += 1
                 else:
-                    self._hand_over(sender, receiver, data)
+                    self._deliver(sender, receiver, data)
 
         self._clock.at(arrival, arrive)
 
-    def _hand_over(self, sender: str, receiver: str, data: bytes) -> None:
+    def _deliver(self, sender: str, receiver: str, data: bytes) -> None:
         endpoint = self.endpoints.get(receiver)
         if endpoint is not None and sender in self.endpoints:
             message = _decode(data)
@@ -184,10 +191,11 @@ class Network:
         self._break((min(a, b), max(a, b)), "cut")
 
     def cut_one_way(self, a: str, b: str) -> None:
-        """Nothing from `a` reaches `b`; the connection stands, as TCP's does for a while."""
+        """Block messages from `a` to `b`. The connection stays open, as a TCP connection would for a while."""
         self.cut.add((a, b))
 
     def heal(self) -> None:
+        """Remove all network faults. Each stalled connection is either reset or delivers its messages late."""
         healed, self.cut = sorted(self.cut), set()
         self.delay.clear()
         self.loss = 0.0
@@ -196,18 +204,18 @@ class Network:
             connection = self._connections.get(pair)
             if connection is None:
                 continue
-            if self._chance.random() < 0.5:
+            if self._rng.random() < 0.5:
                 self._break(pair, "reset")
             else:
                 stalled, connection.stalled = connection.stalled, []
-                self._bites["message_late"] += len(stalled)
+                self._fault_counts["message_late"] += len(stalled)
                 for sender, receiver, data in stalled:
                     self._transmit(connection, sender, receiver, data)
-        self.look()
+        self.connect_wanted()
 
 
 class SimulatedConnections:
-    """`Connections` of one process."""
+    """The `Connections` of one simulated process."""
 
     def __init__(self, network: Network, node_id: str) -> None:
         self._network = network
@@ -219,7 +227,7 @@ class SimulatedConnections:
 
     def dial(self, node: NodeInfo) -> None:
         self.wanted.add(node.node_id)
-        self._network.look()
+        self._network.connect_wanted()
 
     def hang_up(self, node_id: str) -> None:
         self.wanted.discard(node_id)

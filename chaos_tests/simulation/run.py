@@ -1,9 +1,9 @@
-"""Simulated runs: one run from beginning to end, many runs on several processes, and the command line.
+"""Run deterministic simulations of a Raft cluster under faults.
 
-    python -m chaos_tests.simulation --seeds 1000      # seeds 0 to 999
-    python -m chaos_tests.simulation --seed 13         # one seed again
+    python -m chaos_tests.simulation --seeds 1000      # run seeds 0 to 999
+    python -m chaos_tests.simulation --seed 13         # replay one seed
 
-A seed determines everything that happens in its run.
+The seed determines everything that happens in a run.
 """
 
 from __future__ import annotations
@@ -26,31 +26,33 @@ SETTLE_SECONDS = 20.0
 
 
 def kind_of(seed: int) -> str:
+    """Return the name of the scenario that a seed runs."""
     return scenarios.KINDS[seed % len(scenarios.KINDS)]
 
 
 def run(seed: int, seconds: float, corrections: Corrections | None = None) -> Result:
-    """Run one simulated cluster: faults for `seconds` of virtual time, then none, until all nodes agree."""
+    """Simulate one cluster: inject faults for `seconds` of virtual time, then check that it converges."""
     corrections = corrections or Corrections()
-    with corrections.in_force():
+    with corrections.applied():
         return _run_world(seed, seconds, corrections)
 
 
 def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
     kind = kind_of(seed)
-    chance = random.Random(seed)
-    size = 5 if chance.random() < (0.6 if kind == "members" else 0.3) else 3
+    rng = random.Random(seed)
+    five_node_probability = 0.6 if kind == "members" else 0.3
+    size = 5 if rng.random() < five_node_probability else 3
     world = World(seed, kind, corrections, size, scenarios.tuning(kind))
     try:
-        scenarios.begin(world, kind, chance.choice(scenarios.PACES.get(kind, (0.15, 0.4, 1.0))))
+        scenarios.begin(world, kind, rng.choice(scenarios.PACES.get(kind, (0.15, 0.4, 1.0))))
         while world.clock.now < seconds:
             world.clock.run_until(world.clock.now + 0.5)
             world.clients.check()
-        scenarios.clear_up(world)
+        scenarios.stop_faults(world)
         healed = world.clock.now
         while world.clock.now < healed + SETTLE_SECONDS and not final_checks.agreed(world):
             world.clock.run_until(world.clock.now + 0.25)
-            world.network.look()  # the real transport redials a node that has refused it
+            world.network.connect_wanted()  # The real transport also redials after a rejected connection.
             world.clients.check()
         final_checks.check(world)
     except ViolationError:
@@ -59,7 +61,7 @@ def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
 
 
 def first_failure(name: str, seeds: Iterable[int], seconds: float) -> Result | None:
-    """The first of `seeds` that fails without the correction `name`; None when none does."""
+    """Return the result of the first seed that fails without the correction `name`, or None."""
     for seed in seeds:
         result = run(seed, seconds, WITHOUT[name])
         if result.violations:
@@ -73,6 +75,7 @@ def _run(arguments: tuple[int, float, str]) -> Result:
 
 
 def run_many(seeds: Iterable[int], seconds: float, processes: int = 2, without: str = "") -> Iterator[Result]:
+    """Run the seeds in a process pool, and yield their results in order. `without` is a key of `WITHOUT`."""
     jobs = [(seed, seconds, without) for seed in seeds]
     if processes == 1:
         yield from map(_run, jobs)
@@ -85,9 +88,9 @@ def run_many(seeds: Iterable[int], seconds: float, processes: int = 2, without: 
 
 
 def summarise(results: list[Result], wall_seconds: float, seconds: float) -> str:
-    bites: Counter[str] = Counter()
+    fault_counts: Counter[str] = Counter()
     for result in results:
-        bites.update(result.bites)
+        fault_counts.update(result.fault_counts)
     failed = [result for result in results if result.violations]
     hours = sum(result.virtual_seconds for result in results) / 3600
     lines = [
@@ -95,28 +98,26 @@ def summarise(results: list[Result], wall_seconds: float, seconds: float) -> str
         f"writes acknowledged {sum(result.acknowledged for result in results)}   "
         f"reads confirmed {sum(result.reads for result in results)}   "
         f"terms led {sum(result.terms for result in results)}",
-        "what bit: " + ", ".join(f"{kind} {count}" for kind, count in sorted(bites.items())),
+        "faults: " + ", ".join(f"{kind} {count}" for kind, count in sorted(fault_counts.items())),
         f"violations {len(failed)}",
     ]
     for result in failed:
         lines.append(f"  seed {result.seed} ({result.scenario}): {result.violations[0][:1500]}")
         lines.append(
-            f'    again: make campaign NAME=simulation ARGS="--seed {result.seed} --seconds {seconds:g}"'
+            f'    replay: make campaign NAME=simulation ARGS="--seed {result.seed} --seconds {seconds:g}"'
         )
     return "\n".join(lines)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seeds", type=int, default=60, help="how many seeds, from --first on")
+    parser.add_argument("--seeds", type=int, default=60, help="number of seeds, starting at --first")
     parser.add_argument("--first", type=int, default=0)
-    parser.add_argument("--seed", type=int, help="this seed alone")
+    parser.add_argument("--seed", type=int, help="run only this seed")
     parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds of faults per seed")
     parser.add_argument("--processes", type=int, default=2)
-    parser.add_argument(
-        "--minutes", type=float, default=float("inf"), help="begin no further seed after so long"
-    )
-    parser.add_argument("--without", default="", choices=["", *WITHOUT], help="take one correction away")
+    parser.add_argument("--minutes", type=float, default=float("inf"), help="stop after this many minutes")
+    parser.add_argument("--without", default="", choices=["", *WITHOUT], help="disable one correction")
     options = parser.parse_args()
     seeds = (
         [options.seed] if options.seed is not None else range(options.first, options.first + options.seeds)

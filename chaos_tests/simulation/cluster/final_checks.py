@@ -1,4 +1,4 @@
-"""The checks after the faults have ended: all members agree, and no acknowledged write is lost."""
+"""The checks that run after fault injection has stopped: the cluster converges, and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _members(world: World) -> list[Process]:
 
 
 def agreed(world: World) -> bool:
-    """Whether all members follow one leader with equal states, and no client and no change of the members waits."""
+    """Whether all voters follow one leader and have equal states, with no call or membership change pending."""
     leader, members = world.leader(), _members(world)
     if (
         leader is None
@@ -31,27 +31,27 @@ def agreed(world: World) -> bool:
         return False
     states: set[object] = set()
     for process in members:
-        if process.core is None or process.replica is None:
+        if process.core is None or process.state_machine is None:
             return False
         if process.core.state.leader_id != leader.node_id or process.disk.parts():
             return False
         states.add(
             (
                 process.core.state.applied_index,
-                process.replica.state.revision,
-                process.replica.digest(),
+                process.state_machine.state.revision,
+                process.state_machine.digest(),
             )
         )
-    here = {process.node_id for process in members}
-    if any(process.up and process.node_id not in here for process in world.processes.values()):
-        return False  # a removed node still runs
+    member_ids = {process.node_id for process in members}
+    if any(process.up and process.node_id not in member_ids for process in world.processes.values()):
+        return False  # A removed node is still running.
     return len(states) == 1 and not world.clients.calls
 
 
 def check(world: World) -> None:
-    """Report a violation unless the nodes agree and hold every acknowledged write."""
+    """Report a violation unless the cluster has converged and contains every acknowledged write."""
     leader = world.leader()
-    if leader is None or leader.replica is None or not agreed(world):
+    if leader is None or leader.state_machine is None or not agreed(world):
         parts = []
         for process in world.processes.values():
             if process.core is not None:
@@ -63,7 +63,7 @@ def check(world: World) -> None:
                     f"parts {process.disk.parts()}"
                 )
             else:
-                parts.append(f"{process.node_id}: down {process.refused or process.ended or ''}")
+                parts.append(f"{process.node_id}: down {process.start_error or process.ended or ''}")
         calls = [
             (call.kind, call.process.node_id if call.process else "", call.attempts)
             for call in world.clients.calls
@@ -73,7 +73,7 @@ def check(world: World) -> None:
             "; ".join(parts) + f" planned changes {world.planned_changes} calls {calls}",
         )
         return
-    latest = leader.replica.state.revision
+    latest = leader.state_machine.state.revision
     for command, revision in world.clients.acknowledged.items():
         if revision > latest or world.contents.get(revision) != command:
             world.violation("an acknowledged write is lost", f"revision {revision} of {latest}")

@@ -1,7 +1,7 @@
-"""One simulated node: its data folder, and the process that runs on it.
+"""One simulated node: a persistent disk, and the process that runs the real `RaftCore` on it.
 
-Owned here: starting the real node code on a simulated clock, disk and network, and the checks at the start. The world
-and the faults decide when a process starts, is killed or loses power.
+`Process` also checks that a restart loses no synced entry and no membership change. `World` and the faults
+decide when a process starts, is killed or loses power.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Protocol
 
 from chaos_tests.simulation.clock import Clock, Event, ProcessRuntime
 from chaos_tests.simulation.corrections import Corrections
-from chaos_tests.simulation.disk import ProcessEnds, SimulatedDisk, SimulatedSyncer
+from chaos_tests.simulation.disk import ProcessCrash, SimulatedDisk, SimulatedSyncer
 from chaos_tests.simulation.network import Network, SimulatedConnections
-from chaos_tests.simulation.replica import SimulatedReplica
 from chaos_tests.simulation.result import ViolationError
+from chaos_tests.simulation.state_machine import SimulatedStateMachine
 from cluster.consensus import ConsensusStartError, NodeInfo
 from cluster.raft.core import RaftCore
 from cluster.raft.entries import CONFIGURATION
@@ -27,20 +27,20 @@ from cluster.raft.transport.interface import ConnectionEvents
 
 
 class CallerGoneError(Exception):
-    """Raised by a caller's callback, as a cancelled future does."""
+    """Raised from a client's callback, to simulate a cancelled future."""
 
 
-class Surroundings(Protocol):
-    """The part of the world that a process uses."""
+class WorldView(Protocol):
+    """The part of `World` that a process uses."""
 
-    chance: random.Random
+    rng: random.Random
     clock: Clock
     network: Network
-    bites: Counter[str]
+    fault_counts: Counter[str]
     corrections: Corrections
 
     def settings(self, process: Process) -> RaftSettings: ...
-    def new_replica(self, process: Process) -> SimulatedReplica: ...
+    def new_state_machine(self, process: Process) -> SimulatedStateMachine: ...
     def log(self, *what: object) -> None: ...
     def violation(self, kind: str, detail: str) -> None: ...
     def check(self, process: Process) -> None: ...
@@ -50,32 +50,35 @@ class Surroundings(Protocol):
 
 
 class Process:
-    def __init__(self, world: Surroundings, node_id: str, founders: tuple[NodeInfo, ...]) -> None:
+    """A node across all of its restarts. `core`, `runtime`, `syncer` and `connections` are None while it is down."""
+
+    def __init__(self, world: WorldView, node_id: str, founders: tuple[NodeInfo, ...]) -> None:
         self.world = world
         self.node_id = node_id
         self.founders = founders
-        self.disk = SimulatedDisk(random.Random(world.chance.getrandbits(64)), world.bites)
+        self.disk = SimulatedDisk(random.Random(world.rng.getrandbits(64)), world.fault_counts)
         self.runtime: ProcessRuntime | None = None
         self.syncer: SimulatedSyncer | None = None
         self.core: RaftCore | None = None
-        self.replica: SimulatedReplica | None = None
+        self.state_machine: SimulatedStateMachine | None = None
         self.connections: SimulatedConnections | None = None
         self.started_once = False
-        self.damaged = False
-        self.safe_index = 0  # what it held when the process ended
-        self.refused: str | None = None  # why it would not start
-        self.ended: str | None = None  # why it ended itself
-        self.checked_commit = 0
-        self.estranged_seconds = 0
-        self.checked_change = (0, 0)  # (term, index) of the latest change it made as leader
+        self.damaged = False  # Whether a fault has corrupted or deleted this node's data.
+        self.safe_index = 0  # The durable index when the process last stopped.
+        self.start_error: str | None = None  # Why the node could not start.
+        self.ended: str | None = None  # Why the node stopped itself.
+        self.checked_commit = 0  # The commit index up to which `World.check` has compared entries.
+        self.orphaned_seconds = 0  # How long the node has known none of the current members.
+        # (term, index) of the latest checked change that this node made as leader.
+        self.checked_change = (0, 0)
 
     @property
     def up(self) -> bool:
         return self.core is not None
 
     @property
-    def held_index(self) -> int:
-        """The last index of which everything is on the disk, in the log or in a snapshot."""
+    def durable_index(self) -> int:
+        """The highest index up to which everything is on disk, in the log or in a snapshot."""
         if self.core is None:
             return self.safe_index
         meta = self.core.store.latest()
@@ -83,18 +86,19 @@ class Process:
 
     @property
     def awake(self) -> bool:
+        """Whether the process is running and not paused."""
         return self.core is not None and self.runtime is not None and not self.runtime.paused
 
     def start(self) -> None:
         world = self.world
         syncer = SimulatedSyncer(
-            world.clock, random.Random(world.chance.getrandbits(64)), lambda: world.kill(self)
+            world.clock, random.Random(world.rng.getrandbits(64)), lambda: world.kill(self)
         )
-        runtime = ProcessRuntime(world.clock, world.chance, syncer)
+        runtime = ProcessRuntime(world.clock, world.rng, syncer)
         syncer.deliver = runtime.call_soon
-        runtime.around = self._around
-        replica = world.new_replica(self)
-        self.runtime, self.syncer, self.replica = runtime, syncer, replica
+        runtime.wrapper = self._run_callback
+        state_machine = world.new_state_machine(self)
+        self.runtime, self.syncer, self.state_machine = runtime, syncer, state_machine
         settings = world.settings(self)
         self.checked_commit = 0
         self.ended = None
@@ -104,27 +108,27 @@ class Process:
                 self.disk,
                 runtime,
                 self._make_connections,
-                replica,
+                state_machine,
                 world.corrections.open_journal,
             )
             self.started_once = True
             self.core.on_fatal(self._fatal)
             self.core.begin()
         except ConsensusStartError as error:
-            self._gone()
+            self._tear_down()
             if isinstance(error.__cause__, OSError):
-                # The disk failed, or had no room, while it was read: nothing is known to be wrong with what it holds.
-                world.bites["start_failed_by_disk"] += 1
+                # The disk failed or was full during startup. The data may be intact, so try again.
+                world.fault_counts["start_failed_by_disk"] += 1
                 world.clock.later(1.0, lambda: world.restart(self))
             else:
-                world.bites["refused_to_start"] += 1
-                self.refused = str(error)
+                world.fault_counts["refused_to_start"] += 1
+                self.start_error = str(error)
                 if not self.damaged:
-                    world.violation("refused to start without damage", f"{self.node_id}: {error}")
+                    world.violation("failed to start with an intact disk", f"{self.node_id}: {error}")
             world.log("refused", self.node_id)
             return
-        except ProcessEnds:
-            self._gone()
+        except ProcessCrash:
+            self._tear_down()
             world.log("ended at start", self.node_id)
             return
         world.network.start(self)
@@ -144,7 +148,7 @@ class Process:
         self.connections = SimulatedConnections(self.world.network, self.node_id)
         return self.connections
 
-    def _gone(self) -> None:
+    def _tear_down(self) -> None:
         if self.runtime is not None:
             self.runtime.alive = False
         if self.syncer is not None:
@@ -152,10 +156,10 @@ class Process:
         self.core = self.runtime = self.syncer = self.connections = None
 
     def stop(self) -> None:
-        """End the process as `kill -9` does. The kernel keeps what was written."""
+        """Stop the process like `kill -9`. Unsynced writes survive in the page cache."""
         if self.core is not None:
-            self.safe_index = self.held_index
-        self._gone()
+            self.safe_index = self.durable_index
+        self._tear_down()
         self.disk.disarm()
         self.world.network.stop(self.node_id)
 
@@ -163,15 +167,16 @@ class Process:
         self.ended = reason
         self.world.node_ended(self, reason)
 
-    def _around(self, callback: Callable[[], None]) -> None:
+    def _run_callback(self, callback: Callable[[], None]) -> None:
+        """Run one callback of the process, handle a crash in it, and then check the invariants."""
         world = self.world
         try:
             callback()
         except CallerGoneError:
-            pass  # the loop logs it and goes on
+            pass  # A real event loop would log the exception and continue.
         except ViolationError:
             raise
-        except ProcessEnds:
+        except ProcessCrash:
             world.kill(self)
             return
         except Exception:

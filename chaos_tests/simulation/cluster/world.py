@@ -1,7 +1,9 @@
-"""A whole cluster in one process and in virtual time: the real node code over simulated clock, network and disks.
+"""A deterministic simulation of a whole cluster: real Raft code on a simulated clock, network and disks.
 
-Owned here: starting and ending the simulated processes, the operator who changes the members, and the checks after every
-step. `process.py` has one node, `clients.py` the clients, `final_checks.py` the checks after the faults.
+`World` starts and stops the simulated processes, plays the operator who changes the membership, and checks
+Raft's safety properties after every step. All randomness derives from the seed, so a failure can be replayed.
+Adding, removing or reordering a random draw changes what every seed does, including the seeds that tests rely
+on.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ from chaos_tests.simulation.cluster.clients import DEADLINE_SECONDS, Clients
 from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.corrections import Corrections
 from chaos_tests.simulation.network import Network
-from chaos_tests.simulation.replica import SimulatedReplica
 from chaos_tests.simulation.result import Result, ViolationError
+from chaos_tests.simulation.state_machine import SimulatedStateMachine
 from cluster.consensus import NodeInfo
 from cluster.raft.core import RaftCore
 from cluster.raft.messages import Message
@@ -35,47 +37,49 @@ def node_info(node_id: str) -> NodeInfo:
 
 
 class World:
+    """The state of one simulated run. `tuning` overrides fields of `RaftSettings`."""
+
     def __init__(
         self, seed: int, scenario: str, corrections: Corrections, size: int, tuning: dict[str, Any]
     ) -> None:
         self.result = Result(seed, scenario)
-        self.chance = random.Random(seed * 7919 + crc32(scenario.encode()))
+        self.rng = random.Random(seed * 7919 + crc32(scenario.encode()))
         self.corrections = corrections
         self.clock = Clock()
-        self.bites: Counter[str] = self.result.bites
-        self.network = Network(self.clock, random.Random(self.chance.getrandbits(64)), self.bites)
+        self.fault_counts: Counter[str] = self.result.fault_counts
+        self.network = Network(self.clock, random.Random(self.rng.getrandbits(64)), self.fault_counts)
         self.network.flooded = lambda sender, receiver: self.violation(
-            "a node sends without end", f"{sender} to {receiver}"
+            "unbounded message loop", f"{sender} to {receiver}"
         )
         self.network.watch = self._watch
         self.tuning = tuning
         self.processes: dict[str, Process] = {}
-        self.leaders: dict[int, str] = {}
+        self.leaders: dict[int, str] = {}  # The leader of each term.
+        # (term, CRC of the command) for each committed index.
         self.entries: dict[int, tuple[int, int]] = {}
-        self.chains: dict[int, int] = {}
-        self.contents: dict[int, bytes] = {}
+        self.chains: dict[int, int] = {}  # The state machine's hash chain at each revision.
+        self.contents: dict[int, bytes] = {}  # The command that produced each revision.
         self.clients = Clients(self)
         self.faults_over = False
-        self.steady_term: int | None = None  # while set, leadership must not change
-        self.no_snapshot_needed = False
-        self.watching: dict[
-            str, Callable[[str, str, Message], None]
-        ] = {}  # by the fault that waits for a message
+        self.steady_term: int | None = None  # While set, a leader in any other term is a violation.
+        self.no_snapshot_needed = False  # While set, sending a snapshot is a violation.
+        # Callbacks that see every delivered message, by the name of the fault that registered them.
+        self.watching: dict[str, Callable[[str, str, Message], None]] = {}
         self._trace = hashlib.blake2b(digest_size=16)
         self._node_count = size
-        self.planned_changes: list[tuple[str, str]] = []
-        self.lost_nodes: set[str] = set()
-        self.damaged_node = ""
+        self.planned_changes: list[tuple[str, str]] = []  # The operator's queue of (action, node id).
+        self.lost_nodes: set[str] = set()  # Nodes that cannot start and are being replaced.
+        self.damaged_node = ""  # The id of the one node whose disk is currently damaged, or "".
         founders = tuple(node_info(f"n{number}") for number in range(1, size + 1))
         for info in founders:
             self.processes[info.node_id] = Process(self, info.node_id, founders)
         for process in list(self.processes.values()):
             process.start()
         self.clock.later(0.3, self._operate)
-        self.clock.later(1.0, self._look_after)
+        self.clock.later(1.0, self._replace_orphans)
         self.clients.begin()
 
-    # -- what the run is made of
+    # -- services for processes and clients
 
     def settings(self, process: Process) -> RaftSettings:
         return RaftSettings(
@@ -86,20 +90,21 @@ class World:
             **self.tuning,
         )
 
-    def new_replica(self, process: Process) -> SimulatedReplica:
+    def new_state_machine(self, process: Process) -> SimulatedStateMachine:
         def applied(revision: int, chain: int, command: bytes) -> None:
             if self.chains.setdefault(revision, chain) != chain:
-                self.violation("replicas differ", f"{process.node_id} at revision {revision}")
+                self.violation("state machines differ", f"{process.node_id} at revision {revision}")
             self.contents.setdefault(revision, command)
 
-        return SimulatedReplica(
+        return SimulatedStateMachine(
             applied,
             lambda request: self.violation("request applied twice", f"{process.node_id}: {request}"),
-            remembers=self.corrections.remembers_requests,
-            refuses_by_value=self.corrections.refuses_by_value,
+            deduplicates=self.corrections.deduplicates_requests,
+            rejects_by_value=self.corrections.rejects_by_value,
         )
 
     def log(self, *what: object) -> None:
+        """Add an event to the trace digest, which shows whether two runs were identical."""
         self._trace.update(repr((round(self.clock.now, 6), *what)).encode())
 
     def _watch(self, sender: str, receiver: str, data: bytes, message: Message) -> None:
@@ -108,16 +113,17 @@ class World:
             arrived(sender, receiver, message)
 
     def violation(self, kind: str, detail: str) -> None:
+        """Record a violation, and end the run by raising `ViolationError`."""
         self.result.violations.append(f"{kind} at {self.clock.now:.3f} s: {detail}")
         self.log("violation", kind)
         raise ViolationError(kind)
 
-    # -- lives
+    # -- process lifecycle
 
     def kill(self, process: Process) -> None:
         if process.up:
             self.log("kill", process.node_id)
-            self.bites["killed"] += 1
+            self.fault_counts["killed"] += 1
             self.clients.forget(process)
             process.stop()
 
@@ -125,25 +131,25 @@ class World:
         if process.up:
             self.kill(process)
         self.log("power", process.node_id)
-        self.bites["power_lost"] += 1
+        self.fault_counts["power_lost"] += 1
         process.disk.power_lost()
 
     def node_ended(self, process: Process, reason: str) -> None:
-        """Handle a node that ended itself. A fault starts it again later."""
+        """Handle a node that stopped itself. Only a removal or a disk failure is a valid reason."""
         self.log("ended", process.node_id, reason)
         core = process.core
         if core is not None and core.membership.is_removed:
-            self.bites["removed_node_told"] += 1
+            self.fault_counts["removed_node_told"] += 1
         elif "disk failed" in reason.lower():
-            self.bites["ended_by_failed_sync"] += 1
+            self.fault_counts["ended_by_failed_sync"] += 1
             process.disk.after_failed_sync()
         else:
-            self.violation("node ended itself", f"{process.node_id}: {reason}")
+            self.violation("node stopped unexpectedly", f"{process.node_id}: {reason}")
         self.clients.forget(process)
         process.stop()
 
     def restart(self, process: Process) -> None:
-        if not process.up and process.refused is None and process.node_id in self.processes:
+        if not process.up and process.start_error is None and process.node_id in self.processes:
             if process.ended is not None and "removed" in process.ended:
                 return
             process.start()
@@ -153,7 +159,7 @@ class World:
         if runtime is None or runtime.paused:
             return
         self.log("pause", process.node_id)
-        self.bites["paused"] += 1
+        self.fault_counts["paused"] += 1
         runtime.paused = True
 
         def resume() -> None:
@@ -164,17 +170,17 @@ class World:
 
     # -- the operator
 
-    def plan_change(self, verb: str, node_id: str) -> None:
-        self.planned_changes.append((verb, node_id))
+    def plan_change(self, action: str, node_id: str) -> None:
+        self.planned_changes.append((action, node_id))
 
     def new_node(self) -> str:
         self._node_count += 1
         return f"n{self._node_count}"
 
     def _operate(self) -> None:
-        """Carry out one planned change at a time, repeated until it is done. Replace a node that refuses to start."""
+        """Execute the planned changes one at a time, with retries. Plan to replace any node that cannot start."""
         for process in list(self.processes.values()):
-            if process.refused is not None and process.node_id not in self.lost_nodes:
+            if process.start_error is not None and process.node_id not in self.lost_nodes:
                 self.lost_nodes.add(process.node_id)
                 self.planned_changes[:0] = [("remove", process.node_id), ("add", self.new_node())]
         if not self.planned_changes:
@@ -183,71 +189,79 @@ class World:
                 self.damaged_node = ""
             self.clock.later(0.3, self._operate)
             return
-        verb, node_id = self.planned_changes[0]
+        action, node_id = self.planned_changes[0]
         up = [process for process in self.processes.values() if process.awake]
         if not up:
             self.clock.later(0.3, self._operate)
             return
-        process = self.chance.choice(up)
+        process = self.rng.choice(up)
         core, runtime = process.core, process.runtime
         assert core is not None and runtime is not None
         argument = node_id.encode()
-        if verb == "add":
+        if action == "add":
             argument = msgspec.msgpack.encode(node_info(node_id))
             if node_id not in self.processes:
                 self.processes[node_id] = Process(self, node_id, tuple(core.membership.current.voters))
                 self.processes[node_id].start()
-        answered = [False]
+        is_finished = [False]
 
         def ended(outcome: str, message: str) -> None:
-            if answered[0]:
+            if is_finished[0]:
                 return
-            answered[0] = True
-            self.log("operator", verb, node_id, outcome)
-            gone = verb == "remove" and (outcome == "done" or "There is no node" in message)
-            hopeless = verb == "transfer" or "was removed" in message
-            if outcome == "done" or gone or hopeless:
-                self.bites[f"operator_{verb}"] += outcome == "done"
-                if self.planned_changes and self.planned_changes[0] == (verb, node_id):
+            is_finished[0] = True
+            self.log("operator", action, node_id, outcome)
+            is_removed = action == "remove" and (outcome == "done" or "There is no node" in message)
+            is_final = action == "transfer" or "was removed" in message
+            if outcome == "done" or is_removed or is_final:
+                self.fault_counts[f"operator_{action}"] += outcome == "done"
+                if self.planned_changes and self.planned_changes[0] == (action, node_id):
                     self.planned_changes.pop(0)
-                if gone and node_id in self.lost_nodes:
+                if is_removed and node_id in self.lost_nodes:
                     self.lost_nodes.discard(node_id)
                     self.processes.pop(node_id, None)
-            elif verb == "remove" and "cannot remove itself" in message:
+            elif action == "remove" and "cannot remove itself" in message:
                 self.planned_changes.insert(0, ("transfer", ""))
-            self.clock.later(self.chance.uniform(0.05, 0.5), self._operate)
+            self.clock.later(self.rng.uniform(0.05, 0.5), self._operate)
 
-        due = runtime.now() + DEADLINE_SECONDS
-        process.deliver(lambda: core.control(verb, argument, due, ended))
+        deadline = runtime.now() + DEADLINE_SECONDS
+        process.deliver(lambda: core.control(action, argument, deadline, ended))
         self.clock.later(DEADLINE_SECONDS + 2.0, lambda: ended("unknown", ""))
 
-    def _look_after(self) -> None:
-        """Replace a node that knows none of the present members. All members that it knew were removed while it was away,
-        so it accepts no connection and cannot catch up (`docs/operating/trackers.md`)."""
-        self.clock.later(1.0, self._look_after)
+    def _replace_orphans(self) -> None:
+        """Replace any node that knows none of the current members.
+
+        Every member that such a node knew was removed while it was offline, so it accepts no connection and
+        cannot catch up. A real operator has to replace the node too.
+        """
+        self.clock.later(1.0, self._replace_orphans)
         leader = self.leader()
         if leader is None or leader.core is None or not leader.core.state.is_acting_leader:
             return
         current = leader.core.membership.current
         members = {node.node_id for node in (*current.voters, *current.learners)}
         for process in list(self.processes.values()):
-            if not process.awake or any(process.knows(one) for one in members if one != process.node_id):
-                process.estranged_seconds = 0
+            if not process.awake or any(
+                process.knows(member_id) for member_id in members if member_id != process.node_id
+            ):
+                process.orphaned_seconds = 0
                 continue
-            process.estranged_seconds += 1
-            if process.estranged_seconds < 5:
+            process.orphaned_seconds += 1
+            if process.orphaned_seconds < 5:
                 continue
             self.log("estranged", process.node_id)
-            self.bites["estranged"] += 1
+            self.fault_counts["estranged"] += 1
             self.kill(process)
             if process.node_id in current.voter_ids():
-                process.refused = "it knows no member of today"  # removed, and another one added
+                process.start_error = (
+                    "it knows none of the current members"  # Makes the operator replace the node.
+                )
             else:
-                del self.processes[process.node_id]  # invited anew, if it is still to come in
+                del self.processes[process.node_id]  # If the node is still to be added, it starts afresh.
 
-    # -- checks at every step
+    # -- invariants
 
     def check(self, process: Process) -> None:
+        """Check Election Safety and State Machine Safety (Raft paper, figure 3), and the scenario's own invariants."""
         core = process.core
         if core is None:
             return
@@ -276,15 +290,16 @@ class World:
         if state.is_leader:
             self._check_new_voters(process, core)
         if len(process.disk.parts()) > 2:
-            self.violation("parts of snapshots gather", f"{process.node_id}: {process.disk.parts()}")
+            self.violation("partial snapshots accumulate", f"{process.node_id}: {process.disk.parts()}")
         if self.no_snapshot_needed and core.snapshot_sending.sent:
             self.violation("snapshot for a short absence", f"{process.node_id} sent one")
 
     def _check_new_voters(self, process: Process, core: RaftCore) -> None:
-        """Check that a new voter has on its disk what was committed when the leader made it a voter, but for the allowed lag.
+        """Check that a newly promoted voter has everything that was committed on disk, within the allowed lag.
 
-        The check compares with the configuration before the change in the same log. A change that only another log held
-        says nothing, and neither does a configuration that came with a snapshot."""
+        A voter is new if it is missing from the previous configuration in the same log. Changes that exist
+        only in another node's log, and configurations that came from a snapshot, are ignored.
+        """
         state, index = core.state, core.membership.current_index
         change = (state.term, index)
         if (
@@ -301,16 +316,17 @@ class World:
             if (
                 new is not None
                 and not new.damaged
-                and new.held_index + self.tuning["learner_lag_entries"] < committed
+                and new.durable_index + self.tuning["learner_lag_entries"] < committed
             ):
                 self.violation(
                     "a voter counts before it has caught up",
-                    f"{node_id} has {new.held_index} of {committed}, by {process.node_id} in term {state.term}",
+                    f"{node_id} has {new.durable_index} of {committed}, by {process.node_id} in term {state.term}",
                 )
 
-    # -- the end
+    # -- queries and results
 
     def leader(self) -> Process | None:
+        """Return the running, unpaused leader with the highest term, or None."""
         leading = [
             (process.core.state.term, process.node_id)
             for process in self.processes.values()

@@ -1,4 +1,4 @@
-"""Faults of the simulated network: cut, slow, lossy and reset links."""
+"""Network faults: partitions, latency, packet loss and connection resets."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ def cut_pair(world: World) -> None:
 
 def cut_one_way(world: World) -> None:
     world.network.cut_one_way(*any_pair(world))
-    world.bites["cut_one_way"] += 1
+    world.fault_counts["cut_one_way"] += 1
     _heal_later(world)
 
 
 def isolate(world: World) -> None:
-    """Cut one node off from all others, in most cases the leader."""
+    """Partition one node, usually the leader, from all other nodes."""
     leader = world.leader()
-    process = leader if leader is not None and world.chance.random() < 0.7 else any_process(world)
+    process = leader if leader is not None and world.rng.random() < 0.7 else any_process(world)
     if process is None:
         return
-    world.bites["isolated"] += 1
-    one_way = world.chance.random() < 0.2
+    world.fault_counts["isolated"] += 1
+    one_way = world.rng.random() < 0.2
     for other in sorted(world.processes):
         if other != process.node_id:
             if one_way:
@@ -35,19 +35,19 @@ def isolate(world: World) -> None:
 
 
 def _heal_later(world: World, seconds_max: float = 4.0) -> None:
-    world.clock.later(world.chance.uniform(0.1, seconds_max), world.network.heal)
+    world.clock.later(world.rng.uniform(0.1, seconds_max), world.network.heal)
 
 
 def slow_links(world: World) -> None:
     for _ in range(3):
-        world.network.delay[any_pair(world)] = world.chance.choice([0.03, 0.15, 0.3])
-    world.bites["slow_link"] += 1
-    world.clock.later(world.chance.uniform(0.5, 4.0), world.network.delay.clear)
+        world.network.delay[any_pair(world)] = world.rng.choice([0.03, 0.15, 0.3])
+    world.fault_counts["slow_link"] += 1
+    world.clock.later(world.rng.uniform(0.5, 4.0), world.network.delay.clear)
 
 
 def lossy(world: World) -> None:
-    world.network.loss = world.chance.uniform(0.01, 0.2)
-    world.clock.later(world.chance.uniform(0.5, 3.0), lambda: setattr(world.network, "loss", 0.0))
+    world.network.loss = world.rng.uniform(0.01, 0.2)
+    world.clock.later(world.rng.uniform(0.5, 3.0), lambda: setattr(world.network, "loss", 0.0))
 
 
 def reset_connection(world: World) -> None:

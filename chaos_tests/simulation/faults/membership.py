@@ -1,4 +1,4 @@
-"""Faults around changes of the membership and of the leader."""
+"""Faults that involve membership changes and leadership transfers."""
 
 from __future__ import annotations
 
@@ -8,23 +8,27 @@ from cluster.raft.messages import Message, TimeoutNow
 
 
 def change_members(world: World) -> None:
+    """Have the operator add or remove a node, keeping the number of voters roughly between three and six."""
     if world.planned_changes or world.lost_nodes:
         return
     leader = world.leader()
     if leader is None or leader.core is None:
         return
     voters = [node.node_id for node in leader.core.membership.current.voters]
-    if len(voters) <= 3 or (len(voters) < 6 and world.chance.random() < 0.5):
+    if len(voters) <= 3 or (len(voters) < 6 and world.rng.random() < 0.5):
         world.plan_change("add", world.new_node())
     else:
-        world.plan_change("remove", world.chance.choice(voters))
-    if world.chance.random() < 0.3:
-        # Two at once: the second must wait for the first, whichever leader it meets.
+        world.plan_change("remove", world.rng.choice(voters))
+    if world.rng.random() < 0.3:
+        # Queue a second change, which must wait for the first even if the leader changes.
         world.plan_change("add", world.new_node())
 
 
 def two_changes_at_once(world: World) -> None:
-    """Ask the leader for two changes at the same moment, and split the nodes so that each half could accept one."""
+    """Request two removals at once, then partition the cluster so that each side could form a majority.
+
+    That split brain is possible only if the leader accepts both changes.
+    """
     leader = world.leader()
     if (
         leader is None
@@ -39,25 +43,25 @@ def two_changes_at_once(world: World) -> None:
     ]
     if len(voters) < 4 or not leader.core.state.is_acting_leader:
         return
-    core, due = leader.core, leader.runtime.now() + 3.0
-    world.bites["two_changes_asked"] += 1
-    gone = world.chance.sample(voters, 2)
-    friend = world.chance.choice([node_id for node_id in voters if node_id not in gone])
+    core, deadline = leader.core, leader.runtime.now() + 3.0
+    world.fault_counts["two_changes_asked"] += 1
+    removed = world.rng.sample(voters, 2)
+    ally = world.rng.choice([node_id for node_id in voters if node_id not in removed])
 
     def ask() -> None:
-        for node_id in gone:
-            core.control("remove", node_id.encode(), due, lambda *_: None)
+        for node_id in removed:
+            core.control("remove", node_id.encode(), deadline, lambda *_: None)
 
     leader.deliver(ask)
     for other in sorted(world.processes):
-        if other not in (leader.node_id, friend):
+        if other not in (leader.node_id, ally):
             world.network.cut_both(leader.node_id, other)
-            world.network.cut_both(friend, other)
-    world.clock.later(world.chance.uniform(2.0, 5.0), world.network.heal)
+            world.network.cut_both(ally, other)
+    world.clock.later(world.rng.uniform(2.0, 5.0), world.network.heal)
 
 
 def change_then_restart(world: World) -> None:
-    """Cut the power of the leader and of one follower, which alone have a change of the members in their logs."""
+    """Request a removal, then cut the power of the leader and one follower while the change is replicating."""
     leader = world.leader()
     if (
         leader is None
@@ -72,41 +76,47 @@ def change_then_restart(world: World) -> None:
     ]
     if len(voters) not in (3, 4) or not leader.core.state.is_acting_leader:
         return
-    core, due = leader.core, leader.runtime.now() + 3.0
-    world.bites["change_then_restart"] += 1
-    gone, friend = world.chance.sample(voters, 2)
-    leader.deliver(lambda: core.control("remove", gone.encode(), due, lambda *_: None))
-    down = [world.processes[node_id] for node_id in (leader.node_id, friend) if node_id in world.processes]
+    core, deadline = leader.core, leader.runtime.now() + 3.0
+    world.fault_counts["change_then_restart"] += 1
+    removed, ally = world.rng.sample(voters, 2)
+    leader.deliver(lambda: core.control("remove", removed.encode(), deadline, lambda *_: None))
+    down = [world.processes[node_id] for node_id in (leader.node_id, ally) if node_id in world.processes]
 
     def lose() -> None:
         for process in down:
             world.lose_power(process)
             restart_later(world, process)
 
-    world.clock.later(world.chance.uniform(0.002, 0.05), lose)
+    world.clock.later(world.rng.uniform(0.002, 0.05), lose)
 
 
 def transfer(world: World) -> None:
     process = any_process(world)
     if process is not None and process.core is not None and process.runtime is not None:
-        core, due = process.core, process.runtime.now() + 2.0
-        world.bites["transfer_asked"] += 1
-        process.deliver(lambda: core.control("transfer", b"", due, lambda outcome, _: _count(world, outcome)))
+        core, deadline = process.core, process.runtime.now() + 2.0
+        world.fault_counts["transfer_asked"] += 1
+        process.deliver(
+            lambda: core.control("transfer", b"", deadline, lambda outcome, _: _count(world, outcome))
+        )
 
 
-def transfer_then_cut(world: World, at_the_word: float = 0.5) -> None:
-    """Cut off the node that is to become the leader, either soon after the request, or (with the chance `at_the_word`)
-    when it receives the leader's message. It comes back with a higher term.
+def transfer_then_cut(world: World, on_timeout_now: float = 0.5) -> None:
+    """Transfer leadership to a node, and partition that node so that it may return with a higher term.
+
+    With probability `on_timeout_now`, the partition starts when the node receives TimeoutNow. Otherwise it
+    starts shortly after the request.
     """
     leader, follower = world.leader(), any_follower(world)
     if leader is None or leader.core is None or leader.runtime is None or follower is None:
         return
     world.watching.pop("handover", None)
-    core, due = leader.core, leader.runtime.now() + 2.0
+    core, deadline = leader.core, leader.runtime.now() + 2.0
     leader.deliver(
-        lambda: core.control("transfer", follower.encode(), due, lambda outcome, _: _count(world, outcome))
+        lambda: core.control(
+            "transfer", follower.encode(), deadline, lambda outcome, _: _count(world, outcome)
+        )
     )
-    world.bites["transfer_cut"] += 1
+    world.fault_counts["transfer_cut"] += 1
 
     def cut() -> None:
         for other in sorted(world.processes):
@@ -116,15 +126,15 @@ def transfer_then_cut(world: World, at_the_word: float = 0.5) -> None:
     def arrived(sender: str, receiver: str, message: Message) -> None:
         if isinstance(message, TimeoutNow) and receiver == follower:
             del world.watching["handover"]
-            world.bites["cut_at_handover"] += 1
+            world.fault_counts["cut_at_handover"] += 1
             world.clock.later(0.0, cut)
 
-    if world.chance.random() < at_the_word:
+    if world.rng.random() < on_timeout_now:
         world.watching["handover"] = arrived
     else:
-        world.clock.later(world.chance.uniform(0.001, 0.01), cut)
-    world.clock.later(world.chance.uniform(2.0, 3.5), world.network.heal)
+        world.clock.later(world.rng.uniform(0.001, 0.01), cut)
+    world.clock.later(world.rng.uniform(2.0, 3.5), world.network.heal)
 
 
 def _count(world: World, outcome: str) -> None:
-    world.bites[f"transfer_{outcome}"] += 1
+    world.fault_counts[f"transfer_{outcome}"] += 1

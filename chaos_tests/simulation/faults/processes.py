@@ -1,4 +1,4 @@
-"""Faults of simulated processes: killed, paused, and without power."""
+"""Process faults: kills, pauses and power losses."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from cluster.raft.messages import Message, Vote
 
 
 def kill(world: World) -> None:
-    process = world.leader() if world.chance.random() < 0.4 else any_process(world)
+    process = world.leader() if world.rng.random() < 0.4 else any_process(world)
     if process is not None:
         world.kill(process)
         restart_later(world, process)
 
 
 def power(world: World) -> None:
-    process = world.leader() if world.chance.random() < 0.4 else any_process(world)
+    process = world.leader() if world.rng.random() < 0.4 else any_process(world)
     if process is not None:
         world.lose_power(process)
         restart_later(world, process)
 
 
 def power_everywhere(world: World) -> None:
-    world.bites["power_lost_everywhere"] += 1
+    world.fault_counts["power_lost_everywhere"] += 1
     for process in list(world.processes.values()):
         if process.up:
             world.lose_power(process)
@@ -30,13 +30,16 @@ def power_everywhere(world: World) -> None:
 
 
 def pause(world: World) -> None:
-    process = world.leader() if world.chance.random() < 0.5 else any_process(world)
+    process = world.leader() if world.rng.random() < 0.5 else any_process(world)
     if process is not None:
-        world.pause(process, world.chance.choice([0.05, 0.3, 1.0, 2.5, 4.0]))
+        world.pause(process, world.rng.choice([0.05, 0.3, 1.0, 2.5, 4.0]))
 
 
 def kill_after_vote(world: World) -> None:
-    """Cut the power of a node right after its vote arrives, and cut the candidate off. The node must remember its vote."""
+    """Cut a voter's power just after its vote arrives, and partition the candidate.
+
+    The voter must remember its vote, or it could elect a second leader in the same term.
+    """
     leader = world.leader()
     if leader is None or "vote" in world.watching:
         return
@@ -48,13 +51,13 @@ def kill_after_vote(world: World) -> None:
         process = world.processes.get(voter)
         if process is None or not process.up:
             return
-        world.bites["power_lost_after_vote"] += 1
+        world.fault_counts["power_lost_after_vote"] += 1
         for other in sorted(world.processes):
             if other != candidate:
                 world.network.cut_one_way(candidate, other)
         world.clock.later(0.0, lambda: world.lose_power(process))
         world.clock.later(0.05, lambda: world.restart(process))
-        world.clock.later(world.chance.uniform(2.5, 3.5), world.network.heal)
+        world.clock.later(world.rng.uniform(2.5, 3.5), world.network.heal)
 
     world.watching["vote"] = voted
     world.kill(leader)

@@ -1,7 +1,8 @@
-"""The replicated application of the simulation: small, strict, and easy to compare.
+"""The state machine that the simulation replicates: a small key-value store that is easy to compare.
 
-Owned here: puts with request ids, bumps without, refusals; a chain over everything applied, so that two replicas at
-one revision either agree on the whole past or show it.
+A `put` has a request id and is deduplicated. A `bump` has none and is not idempotent, so applying it twice is
+visible. A `refuse` command is always rejected. A hash chain covers every applied command, so two state
+machines with the same revision and chain have the same history.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from zlib import crc32
 import msgspec
 
 Command: TypeAlias = tuple[str, str, str, str]
-"""(kind, request id or "", key, value); kinds: put, bump, refuse."""
+"""(kind, request id or "", key, value), where the kind is `put`, `bump` or `refuse`."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[str, str, str, str]).decode
@@ -23,7 +24,7 @@ class _State(msgspec.Struct, array_like=True):
     revision: int = 0
     chain: int = 0
     values: dict[str, str] = {}
-    outcomes: dict[str, int] = {}
+    outcomes: dict[str, int] = {}  # The resulting revision, by request id.
 
 
 _decode_state = msgspec.msgpack.Decoder(_State).decode
@@ -33,22 +34,25 @@ def encode_command(command: Command) -> bytes:
     return _encode(command)
 
 
-class SimulatedReplica:
-    """`remembers` and `refuses_by_value` are the application's share of the corrections (14 and 12)."""
+class SimulatedStateMachine:
+    """A `ReplicatedStateMachine` that calls `applied(revision, chain, command)` for every change.
+
+    Turning off `deduplicates` or `rejects_by_value` reintroduces PySyncObj's defect 14 or 12.
+    """
 
     def __init__(
         self,
         applied: Callable[[int, int, bytes], None],
         applied_twice: Callable[[str], None],
         *,
-        remembers: bool = True,
-        refuses_by_value: bool = True,
+        deduplicates: bool = True,
+        rejects_by_value: bool = True,
     ) -> None:
         self.state = _State(0, 0, {}, {})
         self._applied = applied
         self._applied_twice = applied_twice
-        self._remembers = remembers
-        self._refuses_by_value = refuses_by_value
+        self._deduplicates = deduplicates
+        self._rejects_by_value = rejects_by_value
 
     log_level = log_level_max = 1
     internal_errors = (0, 0)
@@ -63,11 +67,11 @@ class SimulatedReplica:
         except msgspec.DecodeError:
             return "unreadable"
         if kind == "refuse":
-            if not self._refuses_by_value:
+            if not self._rejects_by_value:
                 raise KeyError(key)
             return "refused"
         if request and request in state.outcomes:
-            if self._remembers:
+            if self._deduplicates:
                 return state.outcomes[request]
             self._applied_twice(request)
         state.revision += 1
@@ -86,7 +90,7 @@ class SimulatedReplica:
         return _Loader(self)
 
     def digest(self) -> bytes:
-        """Of the whole state, not only of the chain: what a snapshot brought counts too."""
+        """Return a checksum of the whole state. Unlike the chain, it also covers data loaded from a snapshot."""
         return crc32(_encode(self.state)).to_bytes(4, "little")
 
 
@@ -100,21 +104,24 @@ class _Frozen:
 
 
 class _Loader:
-    def __init__(self, replica: SimulatedReplica) -> None:
-        self._replica = replica
+    """A `StateLoader` that pretends to need two calls of `work` for each chunk."""
+
+    def __init__(self, state_machine: SimulatedStateMachine) -> None:
+        self._state_machine = state_machine
         self._data = bytearray()
-        self._undone = 0
+        self._steps_left = 0
 
     def feed(self, data: bytes) -> None:
         self._data += data
-        self._undone = 2
+        self._steps_left = 2
 
     def work(self) -> bool:
-        self._undone -= self._undone > 0
-        return self._undone > 0
+        if self._steps_left > 0:
+            self._steps_left -= 1
+        return self._steps_left > 0
 
     def finish(self) -> None:
         try:
-            self._replica.state = _decode_state(bytes(self._data))
+            self._state_machine.state = _decode_state(bytes(self._data))
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from error
