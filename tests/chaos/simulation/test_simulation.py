@@ -1,4 +1,4 @@
-"""The simulation in the test run: sixty seeds hold, each correction is needed, stock PySyncObj fails, a seed fixes all."""
+"""The simulation passes for sixty seeds, fails without any one correction, and is deterministic."""
 
 import os
 import subprocess
@@ -12,15 +12,15 @@ import chaos_tests
 from chaos_tests.simulation import scenarios
 from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import WITHOUT, Corrections
-from chaos_tests.simulation.network import UNDER_WAY_MAX
+from chaos_tests.simulation.network import IN_FLIGHT_MAX
 from chaos_tests.simulation.result import Result, ViolationError
 from chaos_tests.simulation.run import kind_of, run, run_many, summarise
 from cluster.raft.messages import Ack
 
 SECONDS = 8.0
 
-# For each correction a seed at which its absence shows. Only where to look first: all sixty count.
-FIRST_LOOK = {
+# For each correction, a seed that is known to fail without it. The other seeds are tried as a fallback.
+KNOWN_FAILING_SEEDS = {
     "2-keep_suffix_after_snapshot": 0,
     "5-truncate_only_conflicts": 15,
     "6-compact_behind_snapshot_only": 1,
@@ -45,8 +45,8 @@ FIRST_LOOK = {
     "23-keep_tail": 7,
 }
 
-# A fault that no longer bites is no fault: each of these must have, somewhere in the sixty seeds.
-MUST_BITE = (
+# Each of these must occur in at least one of the sixty seeds, to show that the fault is still effective.
+REQUIRED_FAULTS = (
     "bytes_torn",
     "caller_gone",
     "connection_cut",
@@ -85,31 +85,29 @@ MUST_BITE = (
 
 @pytest.mark.timeout(400)
 @pytest.mark.slow
-def test_sixty_seeds_hold_and_every_fault_bites() -> None:
-    failed, bites, acknowledged = [], dict.fromkeys(MUST_BITE, 0), 0
+def test_sixty_seeds_pass_and_every_fault_occurs() -> None:
+    failed, fault_counts, acknowledged = [], dict.fromkeys(REQUIRED_FAULTS, 0), 0
     for result in run_many(range(60), SECONDS):
         acknowledged += result.acknowledged
-        for kind in MUST_BITE:
-            bites[kind] += result.bites[kind]
+        for kind in REQUIRED_FAULTS:
+            fault_counts[kind] += result.fault_counts[kind]
         if result.violations:
             failed.append(f"--seed {result.seed} --seconds {SECONDS:g}: {result.violations[0]}")
     assert not failed, "\n".join(failed)
     assert acknowledged > 5_000
-    assert [kind for kind, count in bites.items() if not count] == []
+    assert [kind for kind, count in fault_counts.items() if not count] == []
 
 
 @pytest.mark.parametrize("name", sorted(WITHOUT))
 @pytest.mark.slow
-def test_without_one_correction_a_run_fails(name: str) -> None:
-    first = FIRST_LOOK[name]
+def test_run_fails_without_one_correction(name: str) -> None:
+    first = KNOWN_FAILING_SEEDS[name]
     seeds = [first, *(seed for seed in range(60) if kind_of(seed) == kind_of(first)), *range(60)]
-    assert any(run(seed, 12.0, WITHOUT[name]).violations for seed in seeds), (
-        f"{name} is not missed by anybody"
-    )
+    assert any(run(seed, 12.0, WITHOUT[name]).violations for seed in seeds), f"no seed fails without {name}"
 
 
-def test_the_summary_says_what_was_run_what_bit_and_how_to_run_it_again() -> None:
-    well = Result(7, "storm", 3000.0, 500, 20, 3, bites=Counter(killed=3, rot=1))
+def test_summary_reports_totals_faults_and_replay_command() -> None:
+    well = Result(7, "storm", 3000.0, 500, 20, 3, fault_counts=Counter(killed=3, rot=1))
     wrong = Result(
         9, "members", 600.0, 41, 2, 1, ["two leaders in one term at 1.000 s: n1 and n2"], Counter(killed=2)
     )
@@ -121,12 +119,14 @@ def test_the_summary_says_what_was_run_what_bit_and_how_to_run_it_again() -> Non
         assert part in text
 
 
-def test_the_track_record_names_the_seeds_that_are_run_here() -> None:
+def test_readme_lists_the_known_failing_seeds() -> None:
     record = (Path(chaos_tests.__path__[0]) / "README.md").read_text()
-    assert [name for name, seed in FIRST_LOOK.items() if f"seed {seed} without `{name}`" not in record] == []
+    assert [
+        name for name, seed in KNOWN_FAILING_SEEDS.items() if f"seed {seed} without `{name}`" not in record
+    ] == []
 
 
-def test_a_seed_fixes_everything_whatever_the_hash_seed() -> None:
+def test_run_is_deterministic_for_any_hash_seed() -> None:
     digests = set()
     for hash_seed in ("1", "2"):
         for seed in ("3", "0"):
@@ -137,12 +137,12 @@ def test_a_seed_fixes_everything_whatever_the_hash_seed() -> None:
     assert len(digests) == 2, digests
 
 
-def test_a_node_that_sends_without_end_is_a_violation_and_not_the_end_of_the_memory() -> None:
+def test_unbounded_message_loop_is_reported_as_a_violation() -> None:
     world = World(0, "storm", Corrections(), 3, scenarios.tuning("storm"))
     world.clock.run_until(2.0)
     one, other = sorted(world.network.endpoints)[:2]
     with pytest.raises(ViolationError):
-        for _ in range(10 * UNDER_WAY_MAX):
+        for _ in range(10 * IN_FLIGHT_MAX):
             assert world.network.send(one, other, Ack(1, 1, False, False, 0.0))
-    assert world.result.violations[0].startswith("a node sends without end")
+    assert world.result.violations[0].startswith("unbounded message loop")
     world.finish()

@@ -1,4 +1,4 @@
-"""The check "no voter counts before it has caught up": silent about a change that was lost, loud about a real one."""
+"""The check that a new voter has caught up: it ignores lost changes, and detects premature promotions."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ TOO_SOON = "a voter counts before it has caught up"
 def run_until(world: World, seconds: float, condition: Callable[[], bool]) -> None:
     deadline = world.clock.now + seconds
     while not condition():
-        assert world.clock.now < deadline, "the simulated nodes did not get there in time"
+        assert world.clock.now < deadline, "the simulation timed out"
         world.clock.run_until(world.clock.now + 0.05)
 
 
@@ -30,9 +30,12 @@ def acting_leader(world: World) -> Process | None:
     )
 
 
-def test_a_removal_that_was_lost_does_not_make_the_node_new_again() -> None:
-    """Seed 390 at 60 s: the log of a leader that lost power held a removal and nobody else's did; later the next
-    leader began from a snapshot, while that node, a voter all along, was far behind."""
+def test_lost_removal_does_not_make_a_voter_look_new() -> None:
+    """Regression test for seed 390 at 60 s.
+
+    Only a leader that then lost power had the removal in its log. The next leader restarted from a snapshot,
+    while the node, which had always been a voter, lagged far behind.
+    """
     world = World(390, "members", Corrections(), 5, scenarios.tuning("members"))
     run_until(world, 10.0, lambda: acting_leader(world) is not None)
     first = acting_leader(world)
@@ -41,8 +44,8 @@ def test_a_removal_that_was_lost_does_not_make_the_node_new_again() -> None:
     for process in world.processes.values():
         world.network.cut_both(first.node_id, process.node_id)
         world.network.cut_both(behind.node_id, process.node_id)
-    core, due = first.core, first.runtime.now() + 3.0
-    first.deliver(lambda: core.control("remove", behind.node_id.encode(), due, lambda *_: None))
+    core, deadline = first.core, first.runtime.now() + 3.0
+    first.deliver(lambda: core.control("remove", behind.node_id.encode(), deadline, lambda *_: None))
     assert core.membership.current.is_removed(behind.node_id)
     world.lose_power(first)
 
@@ -63,15 +66,15 @@ def test_a_removal_that_was_lost_does_not_make_the_node_new_again() -> None:
     assert not world.result.violations
 
 
-def test_a_newcomer_that_counts_at_once_is_seen() -> None:
+def test_skipping_the_learner_phase_is_detected() -> None:
     violations = run(2, 12.0, WITHOUT["22-learner_first"]).violations
     assert violations and violations[0].startswith(TOO_SOON)
 
 
-def test_a_learner_that_counts_on_a_wrong_word_of_what_it_has_is_seen(
+def test_promotion_based_on_a_wrong_match_index_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The leader looks where it should, and is told that every node has everything."""
+    """The leader runs its normal check, but `match_index` claims that every node has the whole log."""
     monkeypatch.setattr(RaftState, "match_index", lambda self, node_id: self.last_index)
     violations = run(3, 12.0).violations
     assert violations and violations[0].startswith(TOO_SOON)

@@ -1,4 +1,7 @@
-"""A single node with a simulated clock and disk. The test sends it messages, and reads the ones that it sends."""
+"""A test harness for one Raft node with a simulated clock and disk.
+
+The test plays the other nodes: it delivers messages with `receive`, and inspects the node's output in `sent`.
+"""
 
 import random
 from collections import Counter
@@ -6,7 +9,7 @@ from typing import Any
 
 from chaos_tests.simulation.clock import Clock, ProcessRuntime
 from chaos_tests.simulation.disk import SimulatedDisk, SimulatedSyncer
-from chaos_tests.simulation.replica import SimulatedReplica, encode_command
+from chaos_tests.simulation.state_machine import SimulatedStateMachine, encode_command
 from cluster.consensus import NodeInfo, ProposalEnd
 from cluster.raft.core import RaftCore
 from cluster.raft.entries import Configuration, encode_batches, encode_configuration
@@ -52,7 +55,9 @@ class LoneNode:
         self.syncer = SimulatedSyncer(self.clock, random.Random(2), lambda: None)
         self.runtime = ProcessRuntime(self.clock, random.Random(3), self.syncer)
         self.syncer.deliver = self.runtime.call_soon
-        self.replica = SimulatedReplica(lambda revision, *_: self.applied.append(revision), lambda _: None)
+        self.state_machine = SimulatedStateMachine(
+            lambda revision, *_: self.applied.append(revision), lambda _: None
+        )
         self.core = RaftCore(
             RaftSettings(
                 node=info(1), cluster_id="c", founders=founders, may_create=not self.started, **self.tuning
@@ -60,7 +65,7 @@ class LoneNode:
             self.disk,
             self.runtime,
             self._connections,
-            self.replica,
+            self.state_machine,
         )
         self.started = True
         self.core.on_fatal(self.fatal.append)
@@ -83,46 +88,46 @@ class LoneNode:
 
     def connect(self, node_id: str) -> None:
         self.core.on_connected(node_id)
-        self.hear(node_id, Introduction(0, encode_configuration(Configuration(()))))
+        self.receive(node_id, Introduction(0, encode_configuration(Configuration(()))))
 
     def power_cycle(self) -> None:
         self.runtime.alive = self.syncer.alive = False
         self.disk.power_lost()
         self.start()
 
-    def pass_seconds(self, seconds: float = 0.1) -> None:
+    def advance(self, seconds: float = 0.1) -> None:
         self.clock.run_until(self.clock.now + seconds)
 
-    def hear(self, node_id: str, message: Message) -> None:
+    def receive(self, node_id: str, message: Message) -> None:
         self.core.on_message(node_id, message)
 
     def append(
         self, entries: list[Entry], *, term: int = 1, previous: tuple[int, int] = (1, 0), commit: int = 1,
         sender: str = "n2",
     ) -> None:  # fmt: skip
-        self.hear(sender, AppendEntries(term, commit, previous[0], previous[1], entries, 5.0, 0.0))
+        self.receive(sender, AppendEntries(term, commit, previous[0], previous[1], entries, 5.0, 0.0))
 
     def of(self, kind: type) -> list[Any]:
         return [message for _, message in self.sent if isinstance(message, kind)]
 
     def lead(self) -> int:
-        """Win an election among however many; returns the term."""
+        """Make the node win an election, and return its term."""
         for _ in range(200):
-            self.pass_seconds(0.05)
+            self.advance(0.05)
             for node_id, message in list(self.sent):
                 if isinstance(message, RequestPreVote):
-                    self.hear(node_id, PreVote(message.term - 1, message.round, True))
+                    self.receive(node_id, PreVote(message.term - 1, message.round, True))
                 elif isinstance(message, RequestVote):
-                    self.hear(node_id, Vote(message.term))
+                    self.receive(node_id, Vote(message.term))
             self.sent = [item for item in self.sent if isinstance(item[1], AppendEntries)]
             if self.core.state.is_leader:
-                self.pass_seconds(0.05)
+                self.advance(0.05)
                 return self.core.state.term
         raise AssertionError("no majority voted")
 
     def acknowledge(self, node_id: str, index: int, term: int | None = None) -> None:
         term = self.core.state.term if term is None else term
-        self.hear(node_id, Ack(term, index + 1, True, False, self.runtime.now()))
+        self.receive(node_id, Ack(term, index + 1, True, False, self.runtime.now()))
 
     def propose(self, command: bytes, seconds: float = 2.0) -> list[ProposalEnd]:
         ends: list[ProposalEnd] = []

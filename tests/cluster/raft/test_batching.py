@@ -1,4 +1,4 @@
-"""What is shared: one entry for many proposals, one round for many reads; and what nobody waits for: the heartbeat."""
+"""Proposals share log entries, reads share probe rounds, and neither waits for a heartbeat."""
 
 import random
 
@@ -6,8 +6,8 @@ from lone_node import LoneNode
 
 from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import Corrections
-from chaos_tests.simulation.replica import encode_command
-from chaos_tests.simulation.scenarios import ROOMY
+from chaos_tests.simulation.scenarios import LARGE
+from chaos_tests.simulation.state_machine import encode_command
 from cluster.consensus import Applied, ProposalEnd
 from cluster.raft.entries import decode_batches
 from cluster.raft.messages import Probe, ProbeAck
@@ -17,73 +17,73 @@ def put(number: int) -> bytes:
     return encode_command(("put", f"r{number}", "k", "v"))
 
 
-def test_what_comes_while_a_sync_runs_shares_the_next_entry() -> None:
+def test_proposals_during_a_sync_share_the_next_entry() -> None:
     node = LoneNode()
     node.lead()
     node.acknowledge("n2", node.core.state.last_index)
-    node.pass_seconds()
+    node.advance()
     before = node.core.state.last_index
     first = node.propose(put(0))
-    node.pass_seconds(0.0)
-    assert node.core.state.last_index == before + 1, "the first does not wait for company"
-    assert node.core.state.journal.synced_index == before, "its sync is under way"
+    node.advance(0.0)
+    assert node.core.state.last_index == before + 1, "the first proposal is appended immediately"
+    assert node.core.state.journal.synced_index == before, "the sync is in progress"
     others = [node.propose(put(number)) for number in range(1, 51)]
-    node.pass_seconds(0.0)
-    assert node.core.state.last_index == before + 1, "they gather"
-    node.pass_seconds(0.1)
+    node.advance(0.0)
+    assert node.core.state.last_index == before + 1, "later proposals are queued"
+    node.advance(0.1)
     assert node.core.state.last_index == before + 2
     ((_, _, commands),) = decode_batches(node.core.state.journal[-1][0])
     assert commands == [put(number) for number in range(1, 51)]
     node.acknowledge("n2", before + 2)
-    node.pass_seconds(0.1)
+    node.advance(0.1)
     assert [type(ends[0]) for ends in (first, *others)] == [Applied] * 51
 
 
-def test_all_reads_that_wait_share_one_round_and_write_nothing() -> None:
+def test_waiting_reads_share_one_round_and_write_nothing() -> None:
     node = LoneNode()
     term = node.lead()
     for _ in range(15):
         node.acknowledge("n2", node.core.state.last_index)
-        node.pass_seconds(0.2)  # until the journal has sealed what it holds
+        node.advance(0.2)  # Wait until the journal is sealed.
     last, written, steps = node.core.state.last_index, node.core.state.journal.last_position, node.disk.steps
     node.sent.clear()
     done: list[bool] = []
     for _ in range(100):
         node.core.barrier(node.runtime.now() + 1, done.append)
-    node.pass_seconds(0.0)
+    node.advance(0.0)
     rounds = {probe.round for probe in node.of(Probe)}
     assert len(rounds) == 1
-    node.core.barrier(node.runtime.now() + 1, done.append)  # too late for this round
-    node.hear("n2", ProbeAck(term, rounds.pop(), node.of(Probe)[-1].sent_at))
+    node.core.barrier(node.runtime.now() + 1, done.append)  # Too late for this round.
+    node.receive("n2", ProbeAck(term, rounds.pop(), node.of(Probe)[-1].sent_at))
     assert done == [True] * 100
-    node.pass_seconds(0.0)
-    node.hear("n2", ProbeAck(term, node.of(Probe)[-1].round, node.of(Probe)[-1].sent_at))
+    node.advance(0.0)
+    node.receive("n2", ProbeAck(term, node.of(Probe)[-1].round, node.of(Probe)[-1].sent_at))
     assert done == [True] * 101
     assert (node.core.state.last_index, node.core.state.journal.last_position) == (last, written)
     assert node.disk.steps == steps, "nothing was written"
 
 
-def test_writes_and_reads_wait_for_no_heartbeat() -> None:
-    """Links of 0.2 to 4 ms, syncs of 2 ms on average, heartbeats every 100 ms."""
-    world = World(1, "sharing", Corrections(), 3, dict(ROOMY))
-    world.faults_over = True  # no clients but this one
-    chance = random.Random(1)
+def test_writes_and_reads_do_not_wait_for_a_heartbeat() -> None:
+    """Latency is 0.2 to 4 ms, a sync takes 2 ms on average, and heartbeats are 100 ms apart."""
+    world = World(1, "sharing", Corrections(), 3, dict(LARGE))
+    world.faults_over = True  # Stops the background clients.
+    rng = random.Random(1)
     while (leader := world.leader()) is None or leader.core is None or not leader.core.state.is_acting_leader:
         assert world.clock.now < 10.0
         world.clock.run_until(world.clock.now + 0.1)
     took: dict[str, list[float]] = {"write": [], "read": []}
     for number in range(60):
         for kind in took:
-            process = chance.choice(list(world.processes.values()))
+            process = rng.choice(list(world.processes.values()))
             core, runtime = process.core, process.runtime
             assert core is not None and runtime is not None
-            world.clock.run_until(world.clock.now + chance.uniform(0.0, 0.1))
+            world.clock.run_until(world.clock.now + rng.uniform(0.0, 0.1))
             ended: list[ProposalEnd | bool] = []
-            due = runtime.now() + 2.0
+            deadline = runtime.now() + 2.0
             if kind == "write":
-                process.deliver(lambda core=core, due=due: core.submit(put(number), due, ended.append))  # type: ignore[misc]  # noqa: B023
+                process.deliver(lambda core=core, due=deadline: core.submit(put(number), due, ended.append))  # type: ignore[misc]  # noqa: B023
             else:
-                process.deliver(lambda core=core, due=due: core.barrier(due, ended.append))  # type: ignore[misc]  # noqa: B023
+                process.deliver(lambda core=core, due=deadline: core.barrier(due, ended.append))  # type: ignore[misc]  # noqa: B023
             began = world.clock.now
             while not ended:
                 assert world.clock.now < began + 2.0

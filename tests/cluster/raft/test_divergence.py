@@ -1,4 +1,4 @@
-"""Simulated clusters in which commands fail with internal errors on some nodes, and the states must converge."""
+"""Simulated clusters must converge when commands fail with internal errors on some of the nodes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from chaos_tests.simulation.cluster import final_checks
 from chaos_tests.simulation.cluster.process import Process
 from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import Corrections
-from chaos_tests.simulation.replica import SimulatedReplica
+from chaos_tests.simulation.state_machine import SimulatedStateMachine
 
 Fails = Callable[[str, int], bool]
-"""Says whether the command with a revision fails on a node."""
+"""Given a node id and a revision, returns whether that command fails on that node."""
 
 
-class FaultyReplica(SimulatedReplica):
-    """A failure changes only the record of errors, so the simulation's checks of all other data still apply."""
+class FaultyStateMachine(SimulatedStateMachine):
+    """A failure changes only the error record, so the simulation's other checks still apply."""
 
     node_id: str
     fails: Fails
@@ -44,26 +44,26 @@ class FaultyWorld(World):
         self.fails = fails
         super().__init__(seed, kind, Corrections(), size, scenarios.tuning(kind))
 
-    def new_replica(self, process: Process) -> SimulatedReplica:
-        replica = super().new_replica(process)
-        replica.__class__ = FaultyReplica
-        vars(replica).update(node_id=process.node_id, fails=lambda *arguments: self.fails(*arguments))
-        return replica
+    def new_state_machine(self, process: Process) -> SimulatedStateMachine:
+        state_machine = super().new_state_machine(process)
+        state_machine.__class__ = FaultyStateMachine
+        vars(state_machine).update(node_id=process.node_id, fails=lambda *arguments: self.fails(*arguments))
+        return state_machine
 
     def run_until(self, is_done: Callable[[], bool], seconds: float = 30.0) -> None:
         deadline = self.clock.now + seconds
         while self.clock.now < deadline and not is_done():
             self.clock.run_until(self.clock.now + 0.05)
             self.clients.check()
-            self.network.look()  # the real transport redials a node that has refused it
+            self.network.connect_wanted()  # The real transport also redials after a rejected connection.
 
     def settle(self) -> set[int]:
-        """End all faults and check that the nodes agree. Return the numbers of errors that they have recorded."""
-        scenarios.clear_up(self)
+        """Stop all faults and check that the nodes converge. Return the set of their error counts."""
+        scenarios.stop_faults(self)
         self.run_until(lambda: final_checks.agreed(self) and not self.has_diverged_node())
         final_checks.check(self)
         assert not self.has_diverged_node()
-        return {process.replica.internal_errors[0] for process in self.processes.values() if process.up}
+        return {process.state_machine.internal_errors[0] for process in self.processes.values() if process.up}
 
     def has_diverged_node(self) -> bool:
         return any(process.core.state.is_diverged for process in self.processes.values() if process.up)
@@ -80,7 +80,7 @@ def fail_once(size: int, choose: Callable[[str, list[str]], list[str]], *, stopp
     failing, failing_revision = choose(leader, followers), max(world.chains) + 3
     world.fails = lambda node_id, revision: node_id in failing and revision == failing_revision
     world.run_until(lambda: False, 5.0)
-    running = [process.replica.internal_errors for process in world.processes.values() if process.up]
+    running = [process.state_machine.internal_errors for process in world.processes.values() if process.up]
     assert max(world.chains) > failing_revision + 10 and len(set(running)) == 1
     return world.settle()
 
@@ -111,11 +111,11 @@ def test_success_wins_a_tie(choose: Any) -> None:
 )
 @pytest.mark.slow
 def test_random_internal_errors_under_faults(seed: int) -> None:
-    """Some commands fail on every node, and others at random, so also when a restarted node replays them."""
-    chance = random.Random(seed)
+    """Some commands fail on every node. Others fail at random, including when a restarted node replays them."""
+    rng = random.Random(seed)
     kind = list(scenarios.FAULTS)[seed % len(scenarios.FAULTS)]
     world = FaultyWorld(
-        seed, kind, chance.choice([3, 3, 5]), lambda _, revision: revision % 50 == 0 or chance.random() < 0.01
+        seed, kind, rng.choice([3, 3, 5]), lambda _, revision: revision % 50 == 0 or rng.random() < 0.01
     )
     scenarios.begin(world, kind, 1.0)
     world.run_until(lambda: False, 15.0)

@@ -1,47 +1,47 @@
-"""A follower's batch that comes again, for its connection broke: it is refused only where that is certain."""
+"""A batch that is forwarded again after a reconnect is rejected only if it can never be applied."""
 
 import pytest
 from lone_node import LoneNode
 
-from chaos_tests.simulation.replica import encode_command
+from chaos_tests.simulation.state_machine import encode_command
 from cluster.consensus import Refusal
-from cluster.raft.messages import Forward, ForwardRefused
+from cluster.raft.messages import Forward, ForwardRejected
 
 
 def forward(term: int, sequence: int = 1) -> Forward:
     return Forward(term, 77, sequence, [encode_command(("put", f"r{sequence}", "k", "v"))])
 
 
-def refused(node: LoneNode) -> list[tuple[int, str]]:
-    return [(message.sequence, message.refusal) for message in node.of(ForwardRefused)]
+def rejections(node: LoneNode) -> list[tuple[int, str]]:
+    return [(message.sequence, message.refusal) for message in node.of(ForwardRejected)]
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_what_a_former_leader_has_in_its_log_is_not_refused(restarted: bool) -> None:
+def test_former_leader_does_not_reject_a_batch_in_its_log(restarted: bool) -> None:
     node = LoneNode()
     term = node.lead()
     last = node.core.state.last_index
-    node.hear("n2", forward(term))
-    node.pass_seconds(0.05)
+    node.receive("n2", forward(term))
+    node.advance(0.05)
     assert node.core.state.last_index == last + 1
     if restarted:
         node.power_cycle()
     else:
-        node.pass_seconds(2.0)  # nobody answers: it leads no more
+        node.advance(2.0)  # No follower responds, so the leader steps down.
     assert not node.core.state.is_leader
     assert node.core.state.term == term
-    node.hear("n2", forward(term))
-    node.pass_seconds(0.05)
-    assert refused(node) == []
+    node.receive("n2", forward(term))
+    node.advance(0.05)
+    assert rejections(node) == []
     if not restarted:
-        node.hear("n2", forward(term, sequence=2))
-        assert refused(node) == [(2, Refusal.NO_LEADER)], "this one it never took"
+        node.receive("n2", forward(term, sequence=2))
+        assert rejections(node) == [(2, Refusal.NO_LEADER)], "this batch was never appended"
 
 
-def test_what_waits_at_the_leader_is_not_refused() -> None:
+def test_leader_does_not_reject_a_duplicate_of_a_queued_batch() -> None:
     node = LoneNode(queue_bytes_max=10)
     term = node.lead()
-    node.hear("n2", forward(term))
-    node.hear("n2", forward(term))
-    node.hear("n2", forward(term, sequence=2))
-    assert refused(node) == [(2, Refusal.OVERLOADED)]
+    node.receive("n2", forward(term))
+    node.receive("n2", forward(term))
+    node.receive("n2", forward(term, sequence=2))
+    assert rejections(node) == [(2, Refusal.OVERLOADED)]

@@ -1,4 +1,4 @@
-"""Whole nodes on real folders and real TLS sockets: nothing is unpickled, and a full disk is survived."""
+"""Whole nodes with real folders and TLS sockets: nothing is pickled, and disk failures are survived."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from testkit.waiting import until
 
 
 class Commands:
-    """A replica that remembers every command."""
+    """A state machine that records every command."""
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []
@@ -77,7 +77,7 @@ class Cluster:
             for port, (node_id, credentials) in zip(free_ports(3), self.credentials.items(), strict=True)
         )
         self.nodes: dict[str, RaftNode] = {}
-        self.replicas: dict[str, Commands] = {}
+        self.state_machines: dict[str, Commands] = {}
 
     async def start(self, node_id: str) -> None:
         info = next(info for info in self.infos if info.node_id == node_id)
@@ -91,10 +91,10 @@ class Cluster:
             snapshot_chunk_bytes=700,
         )
         credentials = self.credentials[node_id]
-        self.replicas[node_id] = Commands()
+        self.state_machines[node_id] = Commands()
         self.nodes[node_id] = open_node(
             settings,
-            self.replicas[node_id],
+            self.state_machines[node_id],
             data_dir=self.folder / f"{node_id}-data",
             server_tls=credentials.server(),
             client_tls=credentials.client(),
@@ -114,7 +114,7 @@ class Cluster:
         return await self.nodes[node_id].propose(command, deadline_seconds=5)
 
     async def write(self, *commands: bytes) -> None:
-        """Through any node that takes them, in order."""
+        """Apply the commands in order through the leader, retrying each until it succeeds."""
         for command in commands:
             async with asyncio.timeout(20):
                 while not isinstance(await self.propose(await self.settled(), command), Applied):
@@ -122,7 +122,7 @@ class Cluster:
 
     async def agreed(self) -> None:
         def equal() -> bool:
-            return len({self.replicas[node_id].digest() for node_id in self.nodes}) == 1
+            return len({self.state_machines[node_id].digest() for node_id in self.nodes}) == 1
 
         await until(equal, 20)
 
@@ -145,9 +145,7 @@ def no_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(pysyncobj.pickle, name, forbidden)
 
 
-async def test_proposals_restarts_and_snapshots_without_a_single_pickle(
-    no_pickle: None, three: Cluster
-) -> None:
+async def test_proposals_restarts_and_snapshots_never_use_pickle(no_pickle: None, three: Cluster) -> None:
     await three.settled()
     for node_id in three.nodes:
         end = await three.propose(node_id, b"from " + node_id.encode())
@@ -158,22 +156,22 @@ async def test_proposals_restarts_and_snapshots_without_a_single_pickle(
     await three.write(*(b"command %d" % number + b"." * 400 for number in range(200)))
     folder = three.folder / f"{leader}-data"
     await until(lambda: any(name.name.endswith(".snap") for name in folder.iterdir()))
-    await three.start(behind)  # too far behind for the log: it is sent a snapshot
+    await three.start(behind)  # The node is too far behind for the log, so it receives a snapshot.
     await three.write(b"last")
     await three.agreed()
-    assert three.replicas[behind].commands[-1] == b"last"
-    assert len(three.replicas[behind].commands) >= 204
+    assert three.state_machines[behind].commands[-1] == b"last"
+    assert len(three.state_machines[behind].commands) >= 204
     assert three.nodes[behind].core.snapshot_installation.installed >= 1
 
 
 def full_under(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    """No room for anything in that folder, until the function returned is called."""
+    """Make writes in `folder` fail with ENOSPC until the returned function is called."""
     write = os.write
 
     def failing(descriptor: int, data: memoryview) -> int:
         if Path(f"/proc/self/fd/{descriptor}").readlink().is_relative_to(folder):
             if len(data) > 10:
-                return write(descriptor, data[:10])  # some of it goes in, as on a real disk
+                return write(descriptor, data[:10])  # A partial write, as on a real disk.
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return write(descriptor, data)
 
@@ -181,34 +179,34 @@ def full_under(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[], No
     return lambda: monkeypatch.setattr(os, "write", write)
 
 
-async def test_a_leader_without_room_steps_down_says_so_and_recovers(
+async def test_leader_with_a_full_disk_steps_down_and_recovers(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     full = await three.settled()
     await three.write(*(b"before %d" % number for number in range(5)))
-    make_room = full_under(three.folder / f"{full}-data", monkeypatch)
-    await three.propose(full, b"finds no room")
+    free_space = full_under(three.folder / f"{full}-data", monkeypatch)
+    await three.propose(full, b"finds it full")
     await until(lambda: three.nodes[full].status().disk_full)
     await until(lambda: three.leader() not in (None, full), 20)
     await three.write(*(b"meanwhile %d" % number for number in range(5)))
     end = await three.propose(full, b"through the full one")
     assert isinstance(end, Applied) or (isinstance(end, Rejected) and end.refusal is Refusal.DISK_FULL)
-    make_room()
+    free_space()
     await until(lambda: not three.nodes[full].status().disk_full)
     await three.write(b"after")
     await three.agreed()
-    commands = three.replicas[full].commands
+    commands = three.state_machines[full].commands
     assert [command for command in commands if command.startswith((b"before", b"meanwhile"))] == [
         *(b"before %d" % number for number in range(5)),
         *(b"meanwhile %d" % number for number in range(5)),
     ]
-    # What it holds is on its disk: it comes back by itself with all of it.
+    # The node's state is durable, so it survives a restart.
     await three.nodes.pop(full).stop()
     await three.start(full)
     await three.agreed()
 
 
-async def test_a_failed_sync_ends_the_node_and_it_comes_back_with_all_it_promised(
+async def test_failed_sync_stops_the_node_and_loses_no_acknowledged_write(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failing = await three.settled()
@@ -233,11 +231,11 @@ async def test_a_failed_sync_ends_the_node_and_it_comes_back_with_all_it_promise
     await three.write(b"meanwhile")
     await three.start(failing)
     await three.agreed()
-    commands = three.replicas[failing].commands
+    commands = three.state_machines[failing].commands
     assert [command for command in commands if command.startswith(b"before")] == [
         b"before %d" % number for number in range(5)
     ]
     if isinstance(end, Rejected):
-        # An idle journal seals itself: that sync may have been the one to fail, before this write had begun.
+        # An idle journal seals itself, and that sync may have failed before this write started.
         assert end.refusal is Refusal.STOPPING
         assert b"its sync fails" not in commands

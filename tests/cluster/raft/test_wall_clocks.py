@@ -1,4 +1,4 @@
-"""A node finds out that its own clock is wrong, and never takes the clocks of the others for wrong."""
+"""A node detects its own clock skew by comparing its clock with the median of the cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Machine:
     ("others", "ahead"),
     [
         ([], 0),
-        ([-HOUR_MS], 0),  # two nodes cannot tell which of them is wrong
+        ([-HOUR_MS], 0),  # Two nodes cannot tell which of them is wrong.
         ([0, -HOUR_MS], 0),
         ([HOUR_MS, -HOUR_MS], 0),
         ([-HOUR_MS, -HOUR_MS], HOUR_MS),
@@ -34,11 +34,11 @@ class Machine:
         ([0, 0, HOUR_MS, HOUR_MS], 0),
     ],
 )
-def test_the_majority_of_clocks_is_right(others: list[int], ahead: int) -> None:
+def test_skew_is_measured_against_the_median(others: list[int], ahead: int) -> None:
     machine: Any = Machine(10 * HOUR_MS)
     clocks = WallClocks(machine)
     for number, other in enumerate(others):
-        clocks.heard(f"n{number}", 10 * HOUR_MS + other)
+        clocks.record(f"n{number}", 10 * HOUR_MS + other)
     machine.seconds += 100
     assert clocks.ahead_ms() == ahead
     for number in range(len(others)):
@@ -46,10 +46,10 @@ def test_the_majority_of_clocks_is_right(others: list[int], ahead: int) -> None:
     assert clocks.ahead_ms() == 0
 
 
-def test_a_node_that_has_just_heard_its_first_other_clock_doubts_its_own() -> None:
+def test_connecting_node_distrusts_its_own_clock() -> None:
     machine: Any = Machine(10 * HOUR_MS)
     clocks = WallClocks(machine)
-    clocks.heard("n2", 9 * HOUR_MS)
+    clocks.record("n2", 9 * HOUR_MS)
     assert clocks.ahead_ms() == HOUR_MS
-    clocks.heard("n3", 10 * HOUR_MS)
+    clocks.record("n3", 10 * HOUR_MS)
     assert clocks.ahead_ms() == 0

@@ -1,4 +1,4 @@
-"""One life of a process with a journal and snapshots, as `test_disk.py` starts and kills it."""
+"""The child process of the kill-point tests. It verifies its data folder, then writes a journal and snapshots."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PIECE_BYTES = 8 * 1024
 
 def run(folder: Path, output: Path, point: str, rounds: int) -> None:
     with output.open("w", buffering=1) as report:
-        asyncio.run(live(folder, point, rounds, lambda *words: print(*words, file=report)))
+        asyncio.run(run_workload(folder, point, rounds, lambda *words: print(*words, file=report)))
 
 
 def command(index: int) -> bytes:
@@ -32,8 +32,8 @@ def state(index: int) -> bytes:
     return b"%20d" % index * 2000
 
 
-async def live(folder: Path, point: str, rounds: int, say: object) -> None:
-    assert callable(say)
+async def run_workload(folder: Path, point: str, rounds: int, report_line: object) -> None:
+    assert callable(report_line)
     plain = FolderDisk(folder)
     disk = KillingDisk(plain, KillPoint.parse(point)) if point else plain
     loop = asyncio.get_running_loop()
@@ -45,11 +45,11 @@ async def live(folder: Path, point: str, rounds: int, say: object) -> None:
         identity=Identity("n1", "c1"),
         create=not Journal.exists(disk),
         segment_bytes=4000,
-        on_fatal=lambda reason: say("fatal", reason),
+        on_fatal=lambda reason: report_line("fatal", reason),
     )
     store = SnapshotStore.open(disk, runtime, cluster_id="c1", piece_bytes=PIECE_BYTES)
-    covered = check_found(journal, store)
-    say("found", max(journal.last_index, covered), journal.getCurrentTerm())
+    covered = check_recovered(journal, store)
+    report_line("found", max(journal.last_index, covered), journal.getCurrentTerm())
 
     term = journal.getCurrentTerm() + 1
     journal.setCurrentTerm(term, "n1")
@@ -61,7 +61,7 @@ async def live(folder: Path, point: str, rounds: int, say: object) -> None:
         synced: asyncio.Future[None] = loop.create_future()
         journal.when_synced(journal.last_position, lambda synced=synced: synced.set_result(None))
         await synced
-        say("synced", journal.synced_index, term)
+        report_line("synced", journal.synced_index, term)
         journal.onOneSecondTimer()
         if number % 4 == 3:
             index = journal.synced_index
@@ -80,8 +80,8 @@ async def live(folder: Path, point: str, rounds: int, say: object) -> None:
     disk.close()
 
 
-def check_found(journal: Journal, store: SnapshotStore) -> int:
-    """What an earlier life left is whole; the index its snapshot covers."""
+def check_recovered(journal: Journal, store: SnapshotStore) -> int:
+    """Verify the data that the previous run left, and return the last index of its snapshot."""
     meta = store.latest()
     covered = 0
     if meta is not None:
@@ -91,12 +91,12 @@ def check_found(journal: Journal, store: SnapshotStore) -> int:
             journal.reset_to(covered, meta.term)
     assert not len(journal) or journal.first_index <= covered + 1, "a gap between snapshot and journal"
     for found, index, _ in journal[:]:
-        assert found in (command(index), b""), "another entry"
+        assert found in (command(index), b""), "unexpected entry"
     return covered
 
 
 async def install(store: SnapshotStore, index: int, term: int) -> None:
-    """Another node's snapshot, a little ahead, after one that was given up."""
+    """Abort one snapshot transfer, then receive a snapshot that is slightly ahead of the log."""
     data = state(index)
     digest = hashlib.sha256(msgspec.msgpack.encode((index, term, b"")) + data).digest()
     store.receive(SnapshotMeta(index + 1, term, b"", 10, bytes(32))).feed(0, bytes(10))
@@ -104,7 +104,7 @@ async def install(store: SnapshotStore, index: int, term: int) -> None:
 
 
 async def receive(store: SnapshotStore, meta: SnapshotMeta) -> None:
-    """The whole of it, or the rest of what an earlier life had."""
+    """Receive a snapshot from the receiver's current offset to its end."""
     receiver = store.receive(meta)
     assert receiver.feed(receiver.offset, state(meta.index)[receiver.offset :])
     written: asyncio.Future[object] = asyncio.get_running_loop().create_future()

@@ -1,8 +1,8 @@
-"""A disk that keeps what was synced and loses what was not, and a syncer that is stepped by hand.
+"""An in-memory disk that models durability, and a syncer that the test steps manually.
 
-`FakeDisk.crash(random)` leaves what a power loss may leave: of each file the synced bytes and a torn part of
-the rest (a prefix, or sectors of it missing), of the folder's changes a prefix. `steps_left` ends the process
-(`Crash`) at any step; `room_bytes` makes it full; `fail_sync` makes the next sync fail.
+`FakeDisk.crash` returns what a power loss could leave: each file's synced bytes plus a torn part of the rest,
+and a prefix of the directory changes. `steps_left` raises `Crash` at a chosen step, `capacity_bytes` limits
+the space, and `fail_sync` makes syncs fail.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from collections.abc import Callable
 
 from cluster.raft.disk import DiskFullError
 
-SECTOR_BYTES = 16  # small, so that short tests tear in many ways
+SECTOR_BYTES = 16  # Small, so that even short writes can tear in many ways.
 
 
 class Crash(BaseException):
-    """The process ends here."""
+    """Simulates a process crash."""
 
 
 class Inode:
@@ -33,7 +33,7 @@ class FakeDisk:
         self.synced_names = dict(self.names)
         self.unsynced_changes: list[dict[str, Inode]] = []
         self.steps_left: int | None = None
-        self.room_bytes: int | None = None
+        self.capacity_bytes: int | None = None
         self.fail_sync = False
         self.fail_write = False
         self.syncs = 0
@@ -57,7 +57,7 @@ class FakeDisk:
     def open_append(self, name: str) -> FakeFile:
         self.step()
         if name not in self.names:
-            if self.room_bytes is not None and self.used() >= self.room_bytes:
+            if self.capacity_bytes is not None and self.used() >= self.capacity_bytes:
                 raise DiskFullError(errno.ENOSPC, "full", name)
             self.names = {**self.names, name: Inode()}
             self.unsynced_changes.append(self.names)
@@ -89,7 +89,7 @@ class FakeDisk:
         self.step()
 
     def crash(self, rng: random.Random, *, power: bool = True) -> FakeDisk:
-        """What the next start finds. Without `power` loss the kernel kept everything it was handed."""
+        """Return the disk as the next start finds it. Without a `power` loss, unsynced writes survive."""
         if not power:
             return FakeDisk(self.files())
         states = [self.synced_names, *self.unsynced_changes]
@@ -99,12 +99,12 @@ class FakeDisk:
 
 def tear(inode: Inode, rng: random.Random) -> bytes:
     kept, whole = len(inode.synced), bytes(inode.content)
-    if whole[:kept] != inode.synced:  # an unsynced truncation may or may not have reached the disk
+    if whole[:kept] != inode.synced:  # An unsynced truncation may or may not have reached the disk.
         return inode.synced if rng.random() < 0.5 else whole
     end = rng.randint(kept, len(whole))
     torn = bytearray(whole[:end])
     mode = rng.randrange(3)
-    if mode:  # the length grew, some sectors never arrived
+    if mode:  # The file grew, but some sectors were never written.
         for start in range(kept, end, SECTOR_BYTES):
             if rng.random() < 0.3:
                 stop = min(start + SECTOR_BYTES, end)
@@ -122,8 +122,8 @@ class FakeFile:
         self.disk.step()
         if self.disk.fail_write:
             raise OSError(errno.EIO, "broken")
-        room = None if self.disk.room_bytes is None else self.disk.room_bytes - self.disk.used()
-        if room is not None and len(data) > room:
+        free_bytes = None if self.disk.capacity_bytes is None else self.disk.capacity_bytes - self.disk.used()
+        if free_bytes is not None and len(data) > free_bytes:
             raise DiskFullError(errno.ENOSPC, "full")
         if self.disk.steps_left == 0:
             self.inode.content += data[: len(data) // 2]
@@ -156,7 +156,7 @@ class FakeFile:
 
 
 class SteppedSyncer:
-    """Work waits until it is stepped; so does the report of it."""
+    """A `Syncer` that runs one queued operation and its callback for each call of `step`."""
 
     def __init__(self) -> None:
         self.queue: deque[tuple[Callable[[], None], Callable[[OSError | None], None]]] = deque()
@@ -198,10 +198,10 @@ class FakeRuntime:
         return 0
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> Handle:
-        raise AssertionError("nothing under test here needs a clock")
+        raise AssertionError("the code under test must not use timers")
 
     def call_soon(self, callback: Callable[[], None]) -> Handle:
-        raise AssertionError("nothing under test here needs a turn")
+        raise AssertionError("the code under test must not schedule calls")
 
 
 class Handle:

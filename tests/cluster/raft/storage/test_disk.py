@@ -1,4 +1,4 @@
-"""The real disk, the real sync thread, and the real process that dies at every step of them."""
+"""The real disk and sync thread, including a real process that is killed at every step of its disk operations."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def disk(tmp_path: Path) -> Iterator[FolderDisk]:
     made.close()
 
 
-def test_a_file_is_appended_read_and_cut(disk: FolderDisk) -> None:
+def test_file_append_read_truncate_rename_and_remove(disk: FolderDisk) -> None:
     file = disk.open_append("journal-000000000001.log")
     file.append(b"one")
     file.append(bytearray(b"two"))
@@ -64,7 +64,7 @@ def test_the_folder_is_private(disk: FolderDisk) -> None:
     assert (disk.folder / "x").stat().st_mode & 0o77 == 0
 
 
-def test_a_second_process_is_refused(disk: FolderDisk) -> None:
+def test_second_process_cannot_lock_the_folder(disk: FolderDisk) -> None:
     script = "import sys\nfrom pathlib import Path\nfrom cluster.raft.disk import FolderDisk\nFolderDisk(Path(sys.argv[1]))"
     command = [sys.executable, "-c", script, str(disk.folder)]
     second = subprocess.run(command, capture_output=True, text=True, timeout=60)
@@ -74,13 +74,13 @@ def test_a_second_process_is_refused(disk: FolderDisk) -> None:
     assert subprocess.run(command, timeout=60).returncode == 0
 
 
-def test_an_unusable_folder_is_a_clear_refusal(tmp_path: Path) -> None:
+def test_unusable_folder_raises_a_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConsensusStartError, match="cannot be used"):
         FolderDisk(tmp_path / "file")
 
 
-def test_no_room_leaves_nothing_of_the_write(disk: FolderDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_append_to_a_full_disk_is_rolled_back(disk: FolderDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     file = disk.open_append("journal-000000000001.log")
     file.append(b"kept")
     write = os.write
@@ -99,7 +99,7 @@ def test_no_room_leaves_nothing_of_the_write(disk: FolderDisk, monkeypatch: pyte
     assert file.read_at(0, 9) == b"kept!"
 
 
-def test_another_failure_is_not_want_of_room(disk: FolderDisk) -> None:
+def test_other_write_errors_are_not_reported_as_disk_full(disk: FolderDisk) -> None:
     file = disk.open_append("journal-000000000001.log")
     limit = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1000, limit[1]))
@@ -112,7 +112,7 @@ def test_another_failure_is_not_want_of_room(disk: FolderDisk) -> None:
     assert file.size() == (disk.folder / "journal-000000000001.log").stat().st_size == 0
 
 
-async def test_the_sync_thread_keeps_the_order_and_reports_on_the_loop() -> None:
+async def test_sync_thread_preserves_order_and_reports_on_the_event_loop() -> None:
     loop = asyncio.get_running_loop()
     syncer = ThreadSyncer(loop.call_soon_threadsafe)
     here = threading.get_ident()
@@ -148,31 +148,31 @@ async def test_the_sync_thread_keeps_the_order_and_reports_on_the_loop() -> None
 
 async def test_a_journal_and_a_snapshot_on_the_real_disk(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
-    for life in range(3):
+    for restart in range(3):
         disk = FolderDisk(tmp_path)
         syncer = ThreadSyncer(loop.call_soon_threadsafe)
         runtime = AsyncioRuntime(syncer)
         fatal: list[str] = []
         journal = Journal.open(
-            disk, runtime, identity=IDENTITY, create=life == 0, segment_bytes=2000, on_fatal=fatal.append
+            disk, runtime, identity=IDENTITY, create=restart == 0, segment_bytes=2000, on_fatal=fatal.append
         )
         store = SnapshotStore.open(disk, runtime, cluster_id="c1")
-        assert len(journal) == life * 100
-        journal.setCurrentTerm(life + 1, "n1")
-        for index in range(life * 100 + 1, life * 100 + 101):
-            journal.add(b"command %d" % index, index, life + 1)
+        assert len(journal) == restart * 100
+        journal.setCurrentTerm(restart + 1, "n1")
+        for index in range(restart * 100 + 1, restart * 100 + 101):
+            journal.add(b"command %d" % index, index, restart + 1)
             journal.flush()
         synced: asyncio.Future[None] = loop.create_future()
         journal.when_synced(journal.last_position, lambda synced=synced: synced.set_result(None))  # type: ignore[misc]
         await asyncio.wait_for(synced, 10)
         written: asyncio.Future[OSError | None] = loop.create_future()
-        writer = store.writer(journal.last_index, life + 1, b"config")
+        writer = store.writer(journal.last_index, restart + 1, b"config")
         writer.feed(bytes(3_000_000))
         writer.finish(written.set_result)
         assert await asyncio.wait_for(written, 30) is None
         meta = store.latest()
         assert meta is not None
-        assert (meta.index, meta.size_bytes) == (life * 100 + 100, 3_000_000)
+        assert (meta.index, meta.size_bytes) == (restart * 100 + 100, 3_000_000)
         assert store.read(2_999_990, 100) == bytes(10)
         journal.close()
         store.close()
@@ -181,7 +181,7 @@ async def test_a_journal_and_a_snapshot_on_the_real_disk(tmp_path: Path) -> None
         assert not fatal
 
 
-async def test_out_of_descriptors_a_new_segment_waits_for_one(tmp_path: Path) -> None:
+async def test_new_segment_waits_for_a_free_file_descriptor(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     disk = FolderDisk(tmp_path)
     syncer = ThreadSyncer(loop.call_soon_threadsafe)
@@ -200,7 +200,7 @@ async def test_out_of_descriptors_a_new_segment_waits_for_one(tmp_path: Path) ->
         with pytest.raises(OSError, match="Too many open files"):
             while True:
                 taken.append(os.open("/dev/null", os.O_RDONLY))
-        for index, size in ((1, 3000), (2, 10)):  # the second begins a new segment
+        for index, size in ((1, 3000), (2, 10)):  # The second entry starts a new segment.
             journal.add(bytes(size), index, 1)
             journal.flush()
         assert await asyncio.wait_for(full.get(), 10) is True
@@ -223,44 +223,46 @@ async def test_out_of_descriptors_a_new_segment_waits_for_one(tmp_path: Path) ->
 
 @pytest.fixture
 def quick_folder() -> Iterator[Path]:
-    """In memory where there is such a place: a kill leaves there what it leaves elsewhere, and syncs are free."""
+    """A folder on tmpfs if available. A kill has the same effect there, and syncs are free."""
     memory = Path("/dev/shm")
     with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as folder:
         yield Path(folder)
 
 
-def live(folder: Path, point: str, rounds: int) -> tuple[int | None, list[tuple[int, int]], tuple[int, int]]:
-    """(exit status, what it said was synced, what it had found at its start), as (index, term)."""
+def run_child(
+    folder: Path, point: str, rounds: int
+) -> tuple[int | None, list[tuple[int, int]], tuple[int, int]]:
+    """Run the child process. Return its exit status, each (index, term) it synced, and the one it recovered."""
     output = folder.with_suffix(".txt")
     process = FORK_SERVER.Process(target=disk_life.run, args=(folder, output, point, rounds))
     process.start()
     process.join(60)
-    assert process.exitcode in (0, EXIT_STATUS), "it failed: see its output"
-    said = output.read_text()
-    assert "fatal" not in said
-    synced = [(int(a), int(b)) for a, b in re.findall(r"synced (\d+) (\d+)", said)]
-    found = [(int(a), int(b)) for a, b in re.findall(r"found (\d+) (\d+)", said)]
+    assert process.exitcode in (0, EXIT_STATUS), "the child process failed: see its output"
+    output_text = output.read_text()
+    assert "fatal" not in output_text
+    synced = [(int(a), int(b)) for a, b in re.findall(r"synced (\d+) (\d+)", output_text)]
+    found = [(int(a), int(b)) for a, b in re.findall(r"found (\d+) (\d+)", output_text)]
     return process.exitcode, synced, found[0] if found else (0, 0)
 
 
 @pytest.mark.parametrize("name", kill_point_names())
-def test_killed_at_any_step_nothing_synced_is_lost(quick_folder: Path, name: str) -> None:
+def test_kill_at_any_step_loses_no_synced_data(quick_folder: Path, name: str) -> None:
     folder = quick_folder / "data"
-    promised = (0, 0)
+    durable = (0, 0)
     died = False
     for nth in (1, 4):
         if name.startswith("journal.truncate"):
-            live(folder, "journal.append:5", 9)  # leaves a tail to cut
-        status, synced, found = live(folder, f"{name}:{nth}", 9)
+            run_child(folder, "journal.append:5", 9)  # Leaves a torn tail to truncate.
+        status, synced, found = run_child(folder, f"{name}:{nth}", 9)
         died |= status == EXIT_STATUS
         if status == 0 or found != (0, 0):
-            assert found >= promised, "what was promised in an earlier life is gone"
-        promised = max([promised, *synced])
-    status, _, found = live(folder, "", 1)
+            assert found >= durable, "data synced by an earlier run was lost"
+        durable = max([durable, *synced])
+    status, _, found = run_child(folder, "", 1)
     assert status == 0
-    assert found[0] >= promised[0]
-    assert found[1] >= promised[1]
-    assert died, "the kill point was never reached: a test that cannot fail"
+    assert found[0] >= durable[0]
+    assert found[1] >= durable[1]
+    assert died, "the kill point was never reached"
 
 
 def test_every_kill_point_is_documented() -> None:
@@ -275,7 +277,7 @@ def test_every_kill_point_is_documented() -> None:
     assert sorted(documented) == sorted(kill_point_names())
 
 
-def test_a_wrong_kill_point_is_refused() -> None:
+def test_invalid_kill_point_is_rejected() -> None:
     with pytest.raises(ValueError, match=r"no kill point 'journal.sink.before'"):
         KillPoint.parse("journal.sink.before")
     with pytest.raises(ValueError, match="no number"):

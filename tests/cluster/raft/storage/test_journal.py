@@ -1,4 +1,4 @@
-"""The journal against a naive model, with crashes at every step of the disk, and damage of every kind."""
+"""Model-based tests of the journal, with crashes at every disk step and every kind of corruption."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ State = tuple[tuple[tuple[bytes, int, int], ...], int, str | None]
 
 
 class Harness:
-    """A journal on a fake disk and the list of every state it ever had, by position."""
+    """A journal on a fake disk, and a model of every state it has had, by position."""
 
     def __init__(self, disk: FakeDisk, *, create: bool, segment_bytes: int = 300, seed: int = 0) -> None:
         self.disk = disk
@@ -37,7 +37,7 @@ class Harness:
             on_disk_full=self.full.append,
         )
         self.states: dict[int, State] = {}
-        self.full_log = list(self.journal[:])  # as if nothing were ever compacted
+        self.full_log = list(self.journal[:])  # The log as if it were never compacted.
         self.compacted = self.journal.first_index
         self.committed: dict[int, tuple[bytes, int, int]] = {}
         self.note()
@@ -58,11 +58,11 @@ class Harness:
         self.journal.setCurrentTerm(term, name)
         self.note()
 
-    def cut(self, places: int) -> None:
-        places = min(places, len(self.journal) - 1)
-        if places > 0:
-            self.journal.deleteEntriesFrom(len(self.journal) - places)
-            del self.full_log[-places:]
+    def cut(self, count: int) -> None:
+        count = min(count, len(self.journal) - 1)
+        if count > 0:
+            self.journal.deleteEntriesFrom(len(self.journal) - count)
+            del self.full_log[-count:]
             self.note()
 
     def settle(self) -> None:
@@ -86,7 +86,8 @@ class Harness:
             case "second":
                 journal.onOneSecondTimer()
             case "commit":
-                # On a leader, what others have synced is committed before it is synced here.
+                # A leader can commit an entry that the followers have synced before it has synced the entry
+                # itself.
                 index = number % (journal.last_index + 1)
                 if index > max(self.committed, default=0):
                     journal.setRaftCommitIndex(index)
@@ -114,7 +115,7 @@ class Harness:
 
 
 def check_state(found: Journal, states: dict[int, State], at_least: int, compacted: int) -> None:
-    """What was opened is one of the states there were, no older than what was synced."""
+    """Assert that the recovered journal matches a modeled state at position `at_least` or later."""
     assert found.last_position >= at_least
     log, term, vote = states[found.last_position]
     assert (found.getCurrentTerm(), found.getVotedForNodeId()) == (term, vote)
@@ -150,7 +151,7 @@ def test_crash_at_any_step_keeps_what_was_synced(
     rng = random.Random(seed)
     disk = FakeDisk()
     harness = Harness(disk, create=True, seed=seed)
-    for life in range(3):
+    for restart in range(3):
         disk.steps_left = steps
         reported: set[int] = set()
         try:
@@ -171,10 +172,10 @@ def test_crash_at_any_step_keeps_what_was_synced(
         synced = max([harness.journal.synced_position, *reported])
         disk = disk.crash(rng, power=power)
         while True:
-            # A crash while it starts must not matter either.
+            # A crash during recovery must be harmless too.
             disk.steps_left = rng.randrange(12) if rng.random() < 0.5 else None
             try:
-                following = Harness(disk, create=False, seed=seed + life + 1)
+                following = Harness(disk, create=False, seed=seed + restart + 1)
                 break
             except Crash:
                 disk = disk.crash(rng, power=power)
@@ -215,7 +216,7 @@ def filled(seed: int = 0, *, sealed: bool = True) -> Harness:
 
 @given(st.data())
 @settings(max_examples=600, deadline=None)
-def test_a_flipped_bit_is_never_served(data: st.DataObject) -> None:
+def test_flipped_bit_never_yields_corrupt_entries(data: st.DataObject) -> None:
     harness = filled()
     files = harness.disk.files()
     assert len(files) >= 4, "several segments and the head"
@@ -228,12 +229,12 @@ def test_a_flipped_bit_is_never_served(data: st.DataObject) -> None:
     except ConsensusStartError as error:
         assert "journal" in str(error)
         return
-    # Only the seal itself may be taken for a torn tail: nothing is lost with it.
+    # Only the seal can be mistaken for a torn tail, and dropping it loses nothing.
     assert journal.last_position == harness.journal.last_position
     check_state(journal, harness.states, harness.journal.synced_position, 1)
 
 
-def test_every_bit_of_the_last_segment() -> None:
+def test_flipped_bit_in_an_unsealed_segment_loses_at_most_the_last_batch() -> None:
     harness = filled(sealed=False)
     files = harness.disk.files()
     last = max(name for name in files if name.endswith(".log"))
@@ -245,7 +246,7 @@ def test_every_bit_of_the_last_segment() -> None:
             journal = Harness(FakeDisk({**files, last: bytes(damaged)}), create=False).journal
         except ConsensusStartError:
             continue
-        # Without a seal, damage to the very last batch cannot be told from a torn one; never more than that.
+        # Without a seal, corruption in the last batch is indistinguishable from a torn write.
         assert journal.last_position >= before_last_batch
         check_state(journal, harness.states, before_last_batch, 1)
 
@@ -267,60 +268,60 @@ def test_a_torn_tail_is_dropped(cut: int) -> None:
     assert journal.size_bytes + journal.dropped_bytes == kept
 
 
-def refusal(files: dict[str, bytes], **options: Any) -> str:
+def startup_error(files: dict[str, bytes], **options: Any) -> str:
     with pytest.raises(ConsensusStartError) as caught:
         Journal.open(FakeDisk(files), FakeRuntime(), **{"identity": IDENTITY, "on_fatal": print, **options})
     return str(caught.value)
 
 
-def test_a_missing_segment_is_refused_by_name() -> None:
+def test_missing_segment_is_named_in_the_error() -> None:
     files = filled().disk.files()
     segments = sorted(name for name in files if name.endswith(".log"))
     assert len(segments) >= 3
     for name in segments[1:]:
-        message = refusal({other: content for other, content in files.items() if other != name})
+        message = startup_error({other: content for other, content in files.items() if other != name})
         assert name in message
         assert "missing" in message
         assert "add it again as a new node" in message
-    assert "missing" in refusal({"journal.head": files["journal.head"]})
+    assert "missing" in startup_error({"journal.head": files["journal.head"]})
 
 
-def test_a_missing_or_foreign_head_is_refused() -> None:
+def test_missing_or_invalid_head_is_rejected() -> None:
     files = filled().disk.files()
-    assert "journal.head is missing" in refusal({n: c for n, c in files.items() if n != "journal.head"})
-    assert "damaged" in refusal({**files, "journal.head": b""})
-    assert "damaged" in refusal({**files, "journal.head": b"something else altogether, long enough"})
+    assert "journal.head is missing" in startup_error({n: c for n, c in files.items() if n != "journal.head"})
+    assert "damaged" in startup_error({**files, "journal.head": b""})
+    assert "damaged" in startup_error({**files, "journal.head": b"something else altogether, long enough"})
 
 
-def test_an_empty_folder_is_no_node() -> None:
-    assert "has already taken part" in refusal({})
+def test_empty_folder_is_rejected_without_create() -> None:
+    assert "has already taken part" in startup_error({})
     assert not Journal.exists(FakeDisk())
     assert Journal.exists(filled().disk)
 
 
-def test_a_second_create_is_refused() -> None:
-    assert "already" in refusal(filled().disk.files(), create=True)
+def test_create_rejects_an_existing_journal() -> None:
+    assert "already" in startup_error(filled().disk.files(), create=True)
 
 
-def test_another_nodes_journal_is_refused() -> None:
+def test_journal_of_another_node_is_rejected() -> None:
     files = filled().disk.files()
-    message = refusal(files, identity=Identity("n2", "c1"))
+    message = startup_error(files, identity=Identity("n2", "c1"))
     assert "'n1'" in message
     assert "'n2'" in message
-    assert "cluster" in refusal(files, identity=Identity("n1", "c2"))
+    assert "cluster" in startup_error(files, identity=Identity("n1", "c2"))
 
 
-def test_a_newer_format_is_refused_and_kept() -> None:
+def test_newer_format_is_rejected() -> None:
     files = filled().disk.files()
     for name in (n for n in files if n.startswith("journal")):
         newer = bytearray(files[name])
         newer[8] = 9
-        message = refusal({**files, name: bytes(newer)})
+        message = startup_error({**files, name: bytes(newer)})
         assert "newer version" in message
         assert "format 9" in message
 
 
-def test_a_command_that_looks_like_a_record_is_only_a_command() -> None:
+def test_command_that_looks_like_a_record_is_not_parsed() -> None:
     harness = Harness(FakeDisk(), create=True, segment_bytes=10_000)
     evil = harness.disk.files()[segment_name(1)] + _record(ENTRY, ENTRY_PAYLOAD.pack(1, 0) + b"evil", 0)[0]
     harness.add(evil, evil, b"last")
@@ -332,7 +333,7 @@ def test_a_command_that_looks_like_a_record_is_only_a_command() -> None:
         check_state(journal, harness.states, 0, 1)
 
 
-def test_one_sync_for_many_and_the_next_gathers() -> None:
+def test_group_commit_batches_writes_during_a_sync() -> None:
     harness = Harness(FakeDisk(), create=True, segment_bytes=100_000)
     before = harness.disk.syncs
     called: list[int] = []
@@ -344,7 +345,7 @@ def test_one_sync_for_many_and_the_next_gathers() -> None:
         harness.journal.flush()
     assert not called
     assert harness.runtime.syncer.step()
-    assert called == [0], "the first flush took what there was"
+    assert called == [0], "the first batch contains only the first entry"
     assert harness.journal.synced_index == 1
     assert harness.runtime.syncer.step()
     assert called == list(range(50))
@@ -352,26 +353,26 @@ def test_one_sync_for_many_and_the_next_gathers() -> None:
     assert harness.journal.synced_position == harness.journal.last_position
 
 
-def test_a_synced_position_does_not_wait() -> None:
+def test_when_synced_calls_back_immediately_for_a_synced_position() -> None:
     harness = filled()
     called: list[bool] = []
     harness.journal.when_synced(harness.journal.synced_position, lambda: called.append(True))
     assert called == [True]
 
 
-def test_cutting_takes_back_the_synced_index_even_under_way() -> None:
+def test_truncation_lowers_the_synced_index_of_a_batch_in_flight() -> None:
     harness = Harness(FakeDisk(), create=True, segment_bytes=100_000)
     harness.add(b"a", b"b", b"c", b"d")
     harness.journal.flush()
     harness.cut(2)
     harness.add(b"other")
     harness.runtime.syncer.step()
-    assert harness.journal.synced_index == 2, "the entry at 3 is another one now, and not on the disk"
+    assert harness.journal.synced_index == 2, "entry 3 was overwritten, and the new entry is not durable"
     harness.settle()
     assert harness.journal.synced_index == 3
 
 
-def test_a_torn_batch_never_commits_what_it_was_to_replace() -> None:
+def test_torn_batch_never_commits_the_entries_it_would_overwrite() -> None:
     harness = Harness(FakeDisk(), create=True, segment_bytes=100_000)
     harness.add(b"common", b"stale", b"stale")
     harness.settle()
@@ -389,7 +390,7 @@ def test_a_torn_batch_never_commits_what_it_was_to_replace() -> None:
         assert b"stale" not in committed
 
 
-def test_a_failed_sync_ends_the_node_once_and_is_never_reported() -> None:
+def test_failed_sync_is_fatal_once_and_never_counts_as_synced() -> None:
     harness = filled()
     synced = harness.journal.synced_position
     called: list[bool] = []
@@ -408,7 +409,7 @@ def test_a_failed_sync_ends_the_node_once_and_is_never_reported() -> None:
     assert not called
 
 
-def test_a_failed_write_ends_the_node() -> None:
+def test_failed_write_is_fatal() -> None:
     harness = filled()
     harness.disk.fail_write = True
     harness.add(b"lost")
@@ -416,11 +417,11 @@ def test_a_failed_write_ends_the_node() -> None:
     assert len(harness.fatal) == 1
 
 
-@pytest.mark.parametrize("room", range(0, 700, 9))
-def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(room: int) -> None:
+@pytest.mark.parametrize("free_bytes", range(0, 700, 9))
+def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(free_bytes: int) -> None:
     harness = filled()
     synced = harness.journal.synced_position
-    harness.disk.room_bytes = harness.disk.used() + room
+    harness.disk.capacity_bytes = harness.disk.used() + free_bytes
     for number in range(30):
         if harness.journal.disk_full:
             break
@@ -431,15 +432,15 @@ def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(room: int) -> None:
     with pytest.raises(DiskFullError):
         harness.add(b"refused")
     assert harness.journal.last_position == position
-    harness.vote(9, "n3")  # cannot last yet, so it is not acknowledged, and nothing breaks
+    harness.vote(9, "n3")  # The vote cannot be persisted yet, so it must not count as synced.
     harness.settle()
     harness.journal.onOneSecondTimer()
     harness.runtime.syncer.drain()
     assert harness.journal.disk_full
     assert harness.journal.synced_position < harness.journal.last_position
-    # Killed now: what was synced is there.
+    # A kill at this point must preserve everything that was synced.
     check_state(Harness(FakeDisk(harness.disk.files()), create=False).journal, harness.states, synced, 1)
-    harness.disk.room_bytes = None
+    harness.disk.capacity_bytes = None
     harness.journal.onOneSecondTimer()
     harness.runtime.syncer.drain()
     assert harness.full == [True, False]
@@ -455,9 +456,9 @@ def test_a_disk_full_at_any_byte_loses_nothing_and_recovers(room: int) -> None:
     assert not harness.fatal
 
 
-def test_compaction_makes_room_on_a_full_disk() -> None:
+def test_compaction_frees_space_on_a_full_disk() -> None:
     harness = filled()
-    harness.disk.room_bytes = harness.disk.used() + 20
+    harness.disk.capacity_bytes = harness.disk.used() + 20
     harness.add(b"does not fit, whatever is done to it")
     harness.settle()
     assert harness.journal.disk_full
@@ -483,7 +484,7 @@ def test_compaction_drops_files_and_keeps_a_tail() -> None:
     assert reopened[:] == harness.journal[:]
 
 
-def test_segments_go_oldest_first_whatever_made_them_go() -> None:
+def test_segments_are_always_deleted_oldest_first() -> None:
     harness = filled()
     removed: list[str] = []
     remove = harness.disk.remove
@@ -493,14 +494,14 @@ def test_segments_go_oldest_first_whatever_made_them_go() -> None:
         remove(name)
 
     harness.disk.remove = noting  # type: ignore[method-assign]
-    harness.journal.reset_to(1000, 5)  # lets all segments go, once it is synced
-    harness.journal.compact_to(harness.journal.last_index)  # lets some of them go now
+    harness.journal.reset_to(1000, 5)  # Releases all segments once the reset is synced.
+    harness.journal.compact_to(harness.journal.last_index)  # Releases some segments immediately.
     harness.settle()
     assert len(removed) >= 3
     assert removed == sorted(removed)
 
 
-def test_a_reset_that_the_log_matches_keeps_what_follows() -> None:
+def test_reset_to_a_matching_entry_keeps_later_entries() -> None:
     harness = filled()
     index = harness.journal.first_index + 3
     tail = harness.journal[3:]
@@ -524,7 +525,7 @@ def test_a_reset_beyond_the_log_leaves_one_anchor() -> None:
     assert reopened.getCurrentTerm() == 5
 
 
-def test_clear_forgets_everything() -> None:
+def test_clear_removes_all_entries() -> None:
     harness = filled()
     harness.journal.clear()
     harness.journal.add(b"anchor", 77, 2)
@@ -533,7 +534,7 @@ def test_clear_forgets_everything() -> None:
     assert Harness(FakeDisk(harness.disk.files()), create=False).journal[:] == [(b"anchor", 77, 2)]
 
 
-def test_the_impossible_is_an_assertion() -> None:
+def test_invalid_index_or_term_fails_an_assertion() -> None:
     journal = filled().journal
     with pytest.raises(AssertionError):
         journal.add(b"", journal.last_index + 2, 5)
@@ -543,11 +544,11 @@ def test_the_impossible_is_an_assertion() -> None:
         journal.setCurrentTerm(4, None)
 
 
-def test_closing_writes_what_is_left() -> None:
-    for under_way in (False, True):
+def test_close_writes_buffered_records() -> None:
+    for in_flight in (False, True):
         harness = filled()
         harness.add(b"one")
-        if under_way:
+        if in_flight:
             harness.journal.flush()
             harness.add(b"two")
         harness.journal.close()

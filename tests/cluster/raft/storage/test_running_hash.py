@@ -1,4 +1,4 @@
-"""The running hash of a log: equal logs have equal hashes wherever they begin, and other logs have others."""
+"""The log's hash chain: equal logs have equal hashes wherever they start, and different logs do not."""
 
 from cluster.raft.storage.running_hash import WINDOW, RunningHash
 
@@ -9,14 +9,14 @@ def log_of(first: int, last: int, other: int = 0) -> Log:
     return [(b"other" if index == other else b"%d" % index, index, 1) for index in range(first, last + 1)]
 
 
-def test_a_hash_tells_an_earlier_difference() -> None:
+def test_hash_reflects_an_earlier_difference() -> None:
     one, another = RunningHash(log_of(1, 20)), RunningHash(log_of(1, 20, other=7))
     assert one.at(5) == another.at(5) != 0
     assert one.at(6) != another.at(6)
     assert one.at(19) != another.at(19)
 
 
-def test_a_log_that_begins_behind_a_snapshot_knows_the_hash_from_the_next_window_on() -> None:
+def test_log_after_a_snapshot_has_hashes_from_the_next_window() -> None:
     whole = RunningHash(log_of(1, 2 * WINDOW))
     late = RunningHash([(b"", 100, 1), *log_of(101, 2 * WINDOW)])
     assert late.at(0) == late.at(WINDOW - 101) == 0
@@ -24,7 +24,7 @@ def test_a_log_that_begins_behind_a_snapshot_knows_the_hash_from_the_next_window
     assert late.at(WINDOW) == whole.at(WINDOW + 99)
 
 
-def test_entries_that_were_replaced_are_hashed_again() -> None:
+def test_overwritten_entries_are_rehashed() -> None:
     log = log_of(1, 20)
     hashes = RunningHash(log)
     before = hashes.at(19)

@@ -1,4 +1,4 @@
-"""Snapshots: whole or not there, with crashes at every step, a full disk, damage, and broken-off installations."""
+"""Snapshot files are atomic under crashes, full disks, corruption and interrupted transfers."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def check_latest(store: SnapshotStore, index: int, size: int = 300) -> None:
 
 @given(st.integers(0, 500), st.integers(1, 200))
 @settings(max_examples=150, deadline=None)
-def test_what_was_written_is_read_back(size: int, step: int) -> None:
+def test_snapshot_round_trip(size: int, step: int) -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     assert store.latest() is None
@@ -86,7 +86,9 @@ def test_what_was_written_is_read_back(size: int, step: int) -> None:
 
 @given(st.integers(0, 120), st.integers(0, 2**32), st.booleans(), st.booleans())
 @settings(max_examples=500, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_a_crash_at_any_step_leaves_a_whole_one(steps: int, seed: int, power: bool, receiving: bool) -> None:
+def test_crash_at_any_step_leaves_a_complete_snapshot(
+    steps: int, seed: int, power: bool, receiving: bool
+) -> None:
     rng = random.Random(seed)
     disk = FakeDisk()
     store, runtime = open_store(disk)
@@ -123,7 +125,7 @@ def install(source: SnapshotStore, target: SnapshotStore, runtime: FakeRuntime) 
     return outcomes
 
 
-def test_an_installation_goes_on_where_it_stopped() -> None:
+def test_transfer_resumes_at_the_receivers_offset() -> None:
     source, source_runtime = open_store(FakeDisk())
     write(source, source_runtime, 9)
     meta = source.latest()
@@ -133,21 +135,21 @@ def test_an_installation_goes_on_where_it_stopped() -> None:
     receiver = store.receive(meta)
     assert receiver.feed(0, source.read(0, 100))
     assert not receiver.feed(0, source.read(0, 100)), "a repeated chunk"
-    assert not receiver.feed(150, source.read(150, 50)), "a chunk from beyond"
+    assert not receiver.feed(150, source.read(150, 50)), "a chunk after a gap"
     assert not receiver.feed(100, bytes(201)), "more than was announced"
     assert receiver.offset == 100
-    # Another leader, another connection, the same digest: the rest is enough.
+    # A new leader with the same digest only needs to send the rest.
     assert receiver.feed(100, source.read(100, 200))
     outcomes: Outcomes = []
     receiver.finish(outcomes.append)
-    assert store.latest() is None, "not before it is safe"
+    assert store.latest() is None, "the snapshot is not durable yet"
     runtime.syncer.drain()
     assert outcomes == [None]
     check_latest(store, 9)
     assert store.latest() == meta
 
 
-def test_bytes_other_than_announced_are_refused_and_removed() -> None:
+def test_digest_mismatch_is_rejected_and_deleted() -> None:
     source, source_runtime = open_store(FakeDisk())
     write(source, source_runtime, 9)
     meta = source.latest()
@@ -167,7 +169,7 @@ def test_bytes_other_than_announced_are_refused_and_removed() -> None:
         assert len(disk.list()) == 1
 
 
-def test_a_slow_disk_bounds_what_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_disk_applies_backpressure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshots, "PENDING_BYTES_MAX", 100)
     store, runtime = open_store(FakeDisk())
     receiver = store.receive(SnapshotMeta(9, 2, b"", 10_000, bytes(32)))
@@ -179,15 +181,15 @@ def test_a_slow_disk_bounds_what_is_taken(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.parametrize("receiving", [False, True])
-def test_a_disk_full_at_any_byte_keeps_the_older_one(receiving: bool) -> None:
+def test_full_disk_at_any_byte_keeps_the_previous_snapshot(receiving: bool) -> None:
     source, source_runtime = open_store(FakeDisk())
     write(source, source_runtime, 9)
     fitted = 0
-    for room in range(0, 620, 5):
+    for free_bytes in range(0, 620, 5):
         disk = FakeDisk()
         store, runtime = open_store(disk)
         write(store, runtime, 7)
-        disk.room_bytes = disk.used() + room
+        disk.capacity_bytes = disk.used() + free_bytes
         if receiving:
             try:
                 outcomes = install(source, store, runtime)
@@ -204,8 +206,8 @@ def test_a_disk_full_at_any_byte_keeps_the_older_one(receiving: bool) -> None:
             continue
         assert isinstance(outcomes[0], DiskFullError)
         check_latest(store, 7)
-        assert len(disk.list()) == 1, "nothing is left of the attempt"
-        disk.room_bytes = None
+        assert len(disk.list()) == 1, "the temporary file was deleted"
+        disk.capacity_bytes = None
         assert write(store, runtime, 9) == [None]
         check_latest(store, 9)
     assert fitted
@@ -222,7 +224,7 @@ def test_a_failed_sync_is_reported() -> None:
     assert store.latest() is None
 
 
-def test_every_flipped_bit_is_noticed() -> None:
+def test_every_flipped_bit_is_detected() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 9, 100)
@@ -236,7 +238,7 @@ def test_every_flipped_bit_is_noticed() -> None:
         assert name in str(caught.value)
 
 
-def test_every_cut_is_noticed() -> None:
+def test_every_truncation_is_detected() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 9, 100)
@@ -246,7 +248,7 @@ def test_every_cut_is_noticed() -> None:
             open_store(FakeDisk({name: content[:length]}))
 
 
-def test_damage_while_running_is_noticed_too() -> None:
+def test_corruption_after_opening_is_detected() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 9)
@@ -256,7 +258,7 @@ def test_damage_while_running_is_noticed_too() -> None:
         read_all(store)
 
 
-def test_a_newer_format_and_another_cluster_are_refused() -> None:
+def test_newer_format_other_cluster_and_wrong_name_are_rejected() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 9)
@@ -268,11 +270,11 @@ def test_a_newer_format_and_another_cluster_are_refused() -> None:
     with pytest.raises(ConsensusStartError, match="belongs to cluster 'c1'"):
         open_store(FakeDisk({name: content}), "c2")
     other = snapshot_name(10, 2)
-    with pytest.raises(SnapshotDamagedError, match="written as another"):
+    with pytest.raises(SnapshotDamagedError, match="does not match its file name"):
         open_store(FakeDisk({other: content}))
 
 
-def test_unfinished_work_is_given_up() -> None:
+def test_unfinished_snapshots_are_aborted() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 7)
@@ -289,14 +291,14 @@ def test_unfinished_work_is_given_up() -> None:
     store.receive(SnapshotMeta(20, 2, b"", 1000, bytes(32))).feed(0, bytes(200))
     other = store.receive(SnapshotMeta(21, 2, b"", 1000, bytes(32)))
     other.feed(0, bytes(200))
-    store.give_up_receiving()
+    store.abort_receiving()
     store.writer(9, 2, b"").feed(bytes(200))
     store.close()
     runtime.syncer.drain()
     assert disk.list() == [snapshot_name(8, 2)]
 
 
-def test_one_overtaken_while_written_does_not_come_back() -> None:
+def test_older_snapshot_that_finishes_late_does_not_replace_a_newer_one() -> None:
     source, source_runtime = open_store(FakeDisk())
     write(source, source_runtime, 9)
     disk = FakeDisk()
@@ -312,7 +314,7 @@ def test_one_overtaken_while_written_does_not_come_back() -> None:
     check_latest(open_store(FakeDisk(disk.files()))[0], 9)
 
 
-def test_leftovers_are_removed_at_the_start() -> None:
+def test_temporary_files_are_deleted_at_startup() -> None:
     disk = FakeDisk()
     store, runtime = open_store(disk)
     write(store, runtime, 9)

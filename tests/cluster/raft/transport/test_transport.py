@@ -1,4 +1,4 @@
-"""The transport on real sockets with real TLS: who gets in, what strangers may cost, and coming back."""
+"""The transport with real sockets and TLS: authentication, resource limits and reconnection."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ CLUSTER = "c1"
 
 
 class Node:
-    """A transport and everything it said."""
+    """A transport that records its events and the messages it receives."""
 
     def __init__(self, node_id: str, members: dict[str, str], credentials: Credentials | None) -> None:
         self.node_id = node_id
-        self.members = members  # fingerprint -> node id, shared by all
+        self.members = members  # Node ids by fingerprint, shared by all nodes.
         self.credentials = credentials
         self.messages: list[tuple[str, Message]] = []
         self.events: list[str] = []
@@ -118,7 +118,7 @@ def probe(number: int) -> Probe:
 
 
 async def check_alive(one: Node, two: Node, number: int = 4242) -> None:
-    """Messages still pass, both ways."""
+    """Assert that messages still flow in both directions."""
     await until(lambda: one.transport.connected(two.node_id) and two.transport.connected(one.node_id))
     for sender, receiver in ((one, two), (two, one)):
         assert sender.transport.send(receiver.node_id, probe(number))
@@ -137,7 +137,7 @@ async def test_messages_arrive_in_order_both_ways(world: World) -> None:
     assert not one.transport.send("n3", probe(1))
 
 
-async def test_both_dial_at_once_and_everything_arrives_once(world: World) -> None:
+async def test_simultaneous_dialling_delivers_each_message_once(world: World) -> None:
     one, two = await world.node("n1"), await world.node("n2")
     one.transport.dial(two.info)
     two.transport.dial(one.info)
@@ -154,7 +154,7 @@ async def test_both_dial_at_once_and_everything_arrives_once(world: World) -> No
     assert [message for _, message in two.messages] == [probe(number) for number in range(100)]
 
 
-async def test_a_large_message_passes(world: World) -> None:
+async def test_large_message_is_delivered(world: World) -> None:
     one, two = await world.pair()
     chunk = SnapshotChunk(1, 2, 1, b"", 10**9, bytes(32), 0, os.urandom(FRAME_BYTES_MAX - 1000), 1, 0.0)
     assert one.transport.send("n2", chunk)
@@ -162,7 +162,7 @@ async def test_a_large_message_passes(world: World) -> None:
     assert two.messages == [("n1", chunk)]
 
 
-async def test_without_tls_the_greeting_decides(tmp_path: Path) -> None:
+async def test_without_tls_the_greeting_is_trusted(tmp_path: Path) -> None:
     one = await Node("n1", {}, None).open()
     two = await Node("n2", {}, None).open()
     try:
@@ -182,7 +182,7 @@ async def fails_to_dial(node: Node, node_id: str) -> None:
         await until(lambda: remote.last_failure is not None)
 
 
-async def refused(world: World, intruder: Node, target: Node, node_id: str = "n2") -> None:
+async def assert_rejected(world: World, intruder: Node, target: Node, node_id: str = "n2") -> None:
     intruder.transport.dial(NodeInfo(node_id, target.info.raft, "http://x", target.info.key_fingerprint))
     await fails_to_dial(intruder, node_id)
     assert not intruder.transport.connected(node_id)
@@ -190,37 +190,37 @@ async def refused(world: World, intruder: Node, target: Node, node_id: str = "n2
     assert not target.messages
 
 
-async def test_a_certificate_of_another_authority_is_refused(world: World) -> None:
+async def test_certificate_from_another_ca_is_rejected(world: World) -> None:
     two = await world.node("n2")
     other = World(world.folder / "other")
     other.folder.mkdir()
     credentials = other.credentials("n1")
-    credentials.ca.write_text(world.authority.pem)  # it trusts us; we must not trust it
-    world.members[credentials.fingerprint] = "n1"  # not even when the key is known
-    await refused(world, await world.node("n1", credentials), two)
+    credentials.ca.write_text(world.authority.pem)  # The intruder trusts this cluster's CA.
+    world.members[credentials.fingerprint] = "n1"  # Even a known key must be rejected.
+    await assert_rejected(world, await world.node("n1", credentials), two)
 
 
-async def test_a_key_that_is_not_in_the_membership_is_refused(world: World) -> None:
+async def test_key_of_a_non_member_is_rejected(world: World) -> None:
     two = await world.node("n2")
-    stranger = await world.node("n9", world.credentials("n9", member=False))
-    await refused(world, stranger, two)
-    assert "knows no node" in (stranger.transport._remote_nodes["n2"].last_failure or "")
+    outsider = await world.node("n9", world.credentials("n9", member=False))
+    await assert_rejected(world, outsider, two)
+    assert "knows no node" in (outsider.transport._remote_nodes["n2"].last_failure or "")
 
 
-async def test_a_member_cannot_pose_as_another(world: World) -> None:
+async def test_member_cannot_impersonate_another(world: World) -> None:
     two = await world.node("n2")
     world.credentials("n1")
-    await refused(world, await world.node("n1", world.credentials("n3")), two)
+    await assert_rejected(world, await world.node("n1", world.credentials("n3")), two)
 
 
-async def test_another_cluster_is_refused(world: World) -> None:
+async def test_node_of_another_cluster_is_rejected(world: World) -> None:
     two = await world.node("n2")
     one = await world.node("n1", cluster_id="c2")
-    await refused(world, one, two)
+    await assert_rejected(world, one, two)
     assert "another cluster" in (one.transport._remote_nodes["n2"].last_failure or "")
 
 
-async def test_the_wrong_node_at_an_address_is_noticed(world: World) -> None:
+async def test_wrong_node_at_an_address_is_detected(world: World) -> None:
     two = await world.node("n2")
     one = await world.node("n1")
     expected = world.credentials("n3").fingerprint
@@ -230,7 +230,7 @@ async def test_the_wrong_node_at_an_address_is_noticed(world: World) -> None:
     assert not two.events
 
 
-async def test_a_removed_node_is_cut_off_and_stays_out(world: World) -> None:
+async def test_unauthorized_node_is_disconnected_and_cannot_reconnect(world: World) -> None:
     one, two = await world.pair()
     del world.members[one.info.key_fingerprint]
     two.transport.hang_up("n1")
@@ -240,7 +240,7 @@ async def test_a_removed_node_is_cut_off_and_stays_out(world: World) -> None:
     assert not two.transport.send("n1", probe(1))
 
 
-async def test_a_removed_node_that_is_still_known_may_come_to_be_told(world: World) -> None:
+async def test_authorized_node_can_reconnect_after_a_hang_up(world: World) -> None:
     one, two = await world.pair()
     two.transport.hang_up("n1")
     await until(lambda: two.events == ["+n1", "-n1", "+n1"])
@@ -252,7 +252,7 @@ def raw(port: int) -> socket.socket:
     return socket.create_connection(("127.0.0.1", port), timeout=5)
 
 
-async def test_garbage_half_handshakes_and_scans_do_no_harm(world: World) -> None:
+async def test_garbage_partial_handshakes_and_port_scans_are_harmless(world: World) -> None:
     one, two = await world.pair(handshake_seconds=0.5)
     port = two.transport.port
     loop = asyncio.get_running_loop()
@@ -273,14 +273,14 @@ async def test_garbage_half_handshakes_and_scans_do_no_harm(world: World) -> Non
         b"\x16\x03\x01\xff\xff" + bytes(70_000),
     ):
         for _ in range(10):
-            with await loop.run_in_executor(None, raw, port) as stranger, suppress(OSError):
-                stranger.sendall(data)
+            with await loop.run_in_executor(None, raw, port) as outsider, suppress(OSError):
+                outsider.sendall(data)
     await until(lambda: not two.transport.acceptor.pending)
     await check_alive(one, two)
-    assert one.events == ["+n2"], "the nodes noticed nothing"
+    assert one.events == ["+n2"], "the members' connection was not affected"
 
 
-async def test_half_a_handshake_ends(world: World) -> None:
+async def test_partial_handshake_times_out(world: World) -> None:
     two = await world.node("n2", handshake_seconds=0.3)
     reader, writer = await asyncio.open_connection("127.0.0.1", two.transport.port)
     writer.write(b"\x16\x03\x01\x02\x00")
@@ -290,7 +290,7 @@ async def test_half_a_handshake_ends(world: World) -> None:
 
 
 async def greet(world: World, two: Node, *frames: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A member with a real certificate that says what it is told to."""
+    """Connect with a valid member certificate, and send the given frames."""
     credentials = world.credentials("n7")
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", two.transport.port, ssl=credentials.client(), server_hostname=""
@@ -300,7 +300,7 @@ async def greet(world: World, two: Node, *frames: bytes) -> tuple[asyncio.Stream
     return reader, writer
 
 
-async def test_a_member_without_greeting_ends(world: World) -> None:
+async def test_missing_greeting_times_out(world: World) -> None:
     two = await world.node("n2", greeting_seconds=0.3)
     reader, writer = await greet(world, two)
     assert await asyncio.wait_for(reader.read(), 5) == b""
@@ -317,7 +317,7 @@ async def test_a_member_without_greeting_ends(world: World) -> None:
         struct.pack(">I", 60) + pickle.dumps(os.system).ljust(60),
     ],
 )
-async def test_a_member_with_a_wrong_greeting_ends(world: World, frame: bytes) -> None:
+async def test_invalid_greeting_closes_the_connection(world: World, frame: bytes) -> None:
     two = await world.node("n2")
     reader, writer = await greet(world, two, frame)
     with_nothing = await asyncio.wait_for(reader.read(), 5)
@@ -336,7 +336,7 @@ async def test_a_member_with_a_wrong_greeting_ends(world: World, frame: bytes) -
         struct.pack(">I", 3) + b"\x93\x02\x01",
     ],
 )
-async def test_a_member_that_sends_nonsense_is_cut_off_and_nobody_else(world: World, frame: bytes) -> None:
+async def test_invalid_frame_closes_only_the_senders_connection(world: World, frame: bytes) -> None:
     one, two = await world.pair()
     good = bytes(encode(probe(1)))
     reader, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, []))))
@@ -352,7 +352,7 @@ async def test_a_member_that_sends_nonsense_is_cut_off_and_nobody_else(world: Wo
     await check_alive(one, two)
 
 
-async def test_a_gigabyte_of_nothing_is_not_kept(world: World) -> None:
+async def test_gigabyte_of_zeros_is_not_buffered(world: World) -> None:
     one, two = await world.pair()
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     _, writer = await asyncio.open_connection("127.0.0.1", two.transport.port)
@@ -368,7 +368,7 @@ async def test_a_gigabyte_of_nothing_is_not_kept(world: World) -> None:
     await check_alive(one, two)
 
 
-async def test_a_thousand_idle_connections_keep_nobody_out(world: World) -> None:
+async def test_thousand_idle_connections_do_not_block_members(world: World) -> None:
     two = await world.node("n2")
     loop = asyncio.get_running_loop()
     idle: list[socket.socket] = []
@@ -389,7 +389,7 @@ async def test_a_thousand_idle_connections_keep_nobody_out(world: World) -> None
     await until(lambda: not two.transport.acceptor.pending)
 
 
-async def test_a_slow_reader_costs_a_bounded_queue(world: World) -> None:
+async def test_send_queue_of_a_slow_reader_is_bounded(world: World) -> None:
     two = await world.node("n2", queue_bytes_max=4 << 20)
     _, writer = await greet(world, two, bytes(encode(Hello(1, CLUSTER, "n7", "n2", 5, []))))
     await until(lambda: two.transport.connected("n7"))
@@ -398,7 +398,7 @@ async def test_a_slow_reader_costs_a_bounded_queue(world: World) -> None:
     sent = 0
     while two.transport.send("n7", message):
         sent += 1
-        assert sent < 60, "the queue has no end"
+        assert sent < 60, "the queue is unbounded"
         await asyncio.sleep(0)
     assert sent >= 4
     assert two.events == ["+n7", "-n7"]
@@ -435,7 +435,7 @@ PEER = textwrap.dedent(
 
 
 @pytest.mark.parametrize("who_dials", ["dial", "wait"])
-async def test_a_killed_process_is_noticed_and_connected_again(world: World, who_dials: str) -> None:
+async def test_killed_process_is_detected_and_reconnected(world: World, who_dials: str) -> None:
     one = await world.node("n1")
     credentials = world.credentials("n2")
 
@@ -457,7 +457,7 @@ async def test_a_killed_process_is_noticed_and_connected_again(world: World, who
         process.kill()
         await until(lambda: not one.transport.connected("n2"))
         await process.wait()
-        process, _ = await start(port)  # back when it says so
+        process, _ = await start(port)  # Returns once the process is listening.
         await until(lambda: one.transport.connected("n2"))
         assert one.transport.send("n2", probe(2))
         await until(lambda: ("n2", probe(2)) in one.messages)
@@ -466,9 +466,9 @@ async def test_a_killed_process_is_noticed_and_connected_again(world: World, who
         await process.wait()
 
 
-async def test_a_connection_the_other_side_gave_up_is_replaced(world: World) -> None:
+async def test_half_open_connection_is_replaced(world: World) -> None:
     one, two = await world.pair()
-    # As after a power loss over there: n2 still believes in the old connection, n1 comes anew.
+    # Simulate a power loss on n1: n2 still holds the old connection when n1 reconnects.
     old = one.transport._remote_nodes["n2"].connections[0]
     one.transport._remote_nodes["n2"].connections.clear()
     one.transport._remote_nodes["n2"].disconnected.set()
@@ -477,7 +477,7 @@ async def test_a_connection_the_other_side_gave_up_is_replaced(world: World) -> 
     old.abort()
 
 
-async def test_out_of_descriptors_it_pauses_and_goes_on(
+async def test_accept_recovers_from_injected_descriptor_errors(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, two = await world.node("n1"), await world.node("n2")
@@ -500,7 +500,7 @@ async def test_out_of_descriptors_it_pauses_and_goes_on(
     await check_alive(one, two)
 
 
-async def test_really_out_of_descriptors(world: World) -> None:
+async def test_accept_recovers_from_real_descriptor_exhaustion(world: World) -> None:
     two = await world.node("n2")
     one = await world.node("n1")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -516,7 +516,7 @@ async def test_really_out_of_descriptors(world: World) -> None:
                 taken.append(os.open("/dev/null", os.O_RDONLY))
         except OSError as error:
             assert error.errno == errno.EMFILE
-        for descriptor in outside:  # made before; to be accepted there is no descriptor
+        for descriptor in outside:  # These sockets exist already, but accepting them needs a descriptor.
             descriptor.setblocking(False)
             with pytest.raises(BlockingIOError):
                 descriptor.connect(("127.0.0.1", two.transport.port))
@@ -531,16 +531,17 @@ async def test_really_out_of_descriptors(world: World) -> None:
         descriptor.close()
 
 
-async def test_an_address_in_use_is_a_clear_refusal(world: World) -> None:
+async def test_address_in_use_raises_a_clear_error(world: World) -> None:
     two = await world.node("n2")
     with pytest.raises(ConsensusStartError, match="Cannot listen"):
         await world.node("n1", port=two.transport.port)
 
 
-async def test_closing_sends_what_was_queued(world: World) -> None:
+async def test_close_flushes_queued_messages(world: World) -> None:
     one, two = await world.pair()
     assert one.transport.send("n2", probe(0))
-    await until(lambda: two.messages)  # the dialling has ended: closing would abort its connection
+    # Wait for dialling to finish, because closing earlier would abort the connection.
+    await until(lambda: two.messages)
     for number in range(1, 200):
         assert one.transport.send("n2", probe(number))
     await one.transport.close()

@@ -1,4 +1,4 @@
-"""Frames: whole messages from streams cut anywhere, nothing but messages from anything else, and no pickle."""
+"""Framing: messages survive any split of the stream, invalid input is rejected, and pickle is never used."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ MESSAGES = st.one_of(
 
 @given(st.lists(MESSAGES, max_size=8), st.lists(st.integers(1, 200), max_size=40))
 @settings(deadline=None)
-def test_what_is_sent_is_read_however_it_is_cut(messages: list[Message], cuts: list[int]) -> None:
+def test_messages_round_trip_for_any_split(messages: list[Message], cuts: list[int]) -> None:
     stream = b"".join(encode(message) for message in messages)
     reader = FrameReader(frames.FRAME_BYTES_MAX)
     found: list[Message] = []
@@ -59,7 +59,7 @@ def test_what_is_sent_is_read_however_it_is_cut(messages: list[Message], cuts: l
 
 
 @given(st.binary(max_size=400))
-def test_garbage_is_an_error_or_not_yet_a_frame(data: bytes) -> None:
+def test_garbage_is_an_error_or_an_incomplete_frame(data: bytes) -> None:
     reader = FrameReader(4096)
     try:
         for body in reader.feed(data):
@@ -69,20 +69,20 @@ def test_garbage_is_an_error_or_not_yet_a_frame(data: bytes) -> None:
 
 
 @given(st.binary(max_size=100))
-def test_a_damaged_message_is_an_error_or_another_message(noise: bytes) -> None:
+def test_invalid_msgpack_is_an_error(noise: bytes) -> None:
     for decode in (decode_message, decode_greeting):
         with pytest.raises(FrameError):
-            decode(b"\xc1" + noise)  # the one byte that msgpack never uses
+            decode(b"\xc1" + noise)  # 0xc1 is the only byte that msgpack never uses.
 
 
 @pytest.mark.parametrize("length", [0, 4097, 2**30, 2**32 - 1])
-def test_a_length_out_of_bounds_is_refused_before_it_is_kept(length: int) -> None:
+def test_invalid_length_is_rejected_before_buffering(length: int) -> None:
     reader = FrameReader(4096)
     with pytest.raises(FrameError, match="4096 are allowed"):
         reader.feed(struct.pack(">I", length) + bytes(10))
 
 
-def test_no_more_than_one_frame_is_kept() -> None:
+def test_at_most_one_frame_is_buffered() -> None:
     reader = FrameReader(4096)
     for _ in range(50):
         assert reader.feed(struct.pack(">I", 4096)) == []
@@ -91,7 +91,7 @@ def test_no_more_than_one_frame_is_kept() -> None:
         assert len(reader._buffer) == 0
 
 
-def test_only_exact_types() -> None:
+def test_values_of_the_wrong_type_are_rejected() -> None:
     for wrong in (
         [2, "term", 1, True, False, 0.5],
         [2],
@@ -116,7 +116,7 @@ def test_deep_nesting_is_an_error() -> None:
         decode_message(b"\x91" * 100_000)
 
 
-def test_a_frame_beyond_the_bound_is_a_defect_of_the_sender() -> None:
+def test_encoding_an_oversized_frame_fails_an_assertion() -> None:
     entry = (random.Random(1).randbytes(frames.FRAME_BYTES_MAX), 1, 1)
     with pytest.raises(AssertionError, match="AppendEntries"):
         encode(AppendEntries(1, 1, 1, 1, [entry], 0.0, 0.0))
