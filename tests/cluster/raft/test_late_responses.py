@@ -12,11 +12,11 @@ def test_a_read_is_not_confirmed_by_an_index_from_before_a_restart() -> None:
         node.power_cycle()
         node.append([])
         node.core.reads.barrier(node.runtime.now() + 5, confirmed.append)
-        node.pass_seconds(0.05)
+        node.advance(0.05)
     earlier, current = node.of(ReadIndex)
-    node.hear("n2", ReadIndexAck(earlier.request, 1, True))
+    node.receive("n2", ReadIndexAck(earlier.request, 1, True))
     assert confirmed == []
-    node.hear("n2", ReadIndexAck(current.request, 1, True))
+    node.receive("n2", ReadIndexAck(current.request, 1, True))
     assert confirmed == [True]
 
 
@@ -30,5 +30,5 @@ def test_an_operator_does_not_get_the_outcome_of_a_request_from_before_a_restart
             "remove", b"n3", node.runtime.now() + 5, lambda _, message: outcomes.append(message)
         )
     for request, message in zip(node.of(ControlRequest), ("earlier", "current"), strict=True):
-        node.hear("n2", ControlAnswer(request.request, "refused", message))
+        node.receive("n2", ControlAnswer(request.request, "refused", message))
     assert outcomes == ["current"]
