@@ -1,6 +1,6 @@
-"""Storage: the content that this peer has on its disks. All code in this folder blocks, so it runs in threads.
+"""The peer's content-addressed storage. The code in this package blocks, so callers run it in threads.
 
-`index` records which content is where, and `store` reads it by its hash. For sharing, `scanner` lists files and `hasher`
-cuts them. For a download, `plan` decides what changes in the target, `staging` collects the new files, and `update` puts
-them in place; what they replace goes to the `trash`.
+`Index` records where content is, and `Store` reads it by hash. To share files, `scan` lists them and `Hasher`
+chunks them. To download, `make_plan` computes the changes to the target, `Staging` collects the new files,
+and `Updater` renames them into place. Replaced files go to the `Trash`.
 """

@@ -1,4 +1,4 @@
-"""The hasher: reads the files of a scan once, on all cores, and makes their rows and the manifest."""
+"""Chunks and hashes the files of a scan in parallel, and builds their index rows and the manifest."""
 
 from __future__ import annotations
 
@@ -17,35 +17,41 @@ from peer.storage.index import FOLDER, Index, Row, Signature, is_file, link_cont
 from peer.storage.scanner import Scan, Seen, unreadable
 from peer.storage.store import opened
 
-_LIST_BYTES_UNSAVED: Final = 4 << 20
-# A file that is written again within one tick of the disk's clock looks as before (Git calls that "racy").
+_LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
+# A file that is rewritten within one timestamp tick keeps its timestamps (the "racy git" problem).
 _TICK_NS: Final = 20_000_000
-_COARSE_TICK_NS: Final = 2_000_000_000  # of disks that keep whole seconds
+_COARSE_TICK_NS: Final = 2_000_000_000  # For file systems with whole-second timestamps.
 
 
 class _StoppedError(Exception):
-    """The caller was cancelled, or another thread has failed."""
+    """The caller was cancelled, or another worker failed."""
 
 
 class Hasher:
-    """Hashes some files of a scan, and saves their chunk lists. Any thread may read `done_bytes`."""
+    """Hashes the given paths of a scan, and saves their chunk lists in the index.
+
+    After `run`, `rows` holds the results by path. Any thread may read `done_bytes` for progress.
+    """
 
     def __init__(self, scan: Scan, paths: Iterable[str], group: GroupKey, index: Index) -> None:
         self._scan = scan
         self._group = group
         self._index = index
-        self._left = sorted(paths, reverse=True)
+        self._remaining = sorted(paths, reverse=True)
         self._is_stopped = False
-        self.size_bytes = sum(scan.files[path].signature.size_bytes for path in self._left)
+        self.size_bytes = sum(scan.files[path].signature.size_bytes for path in self._remaining)
         self.done_bytes = 0
         self.rows: dict[str, Row] = {}
-        self.changed: list[str] = []  # while they were read; they have no row
+        self.changed: list[str] = []  # Paths that changed while being read. They get no row.
 
     async def run(self, executor: Executor, workers: int) -> None:
-        """Raises TrimaranError, and OSError if the home is full. If the caller is cancelled, the threads stop soon."""
+        """Hash the files with up to `workers` threads. On cancellation, the threads stop at the next chunk.
+
+        Raises TrimaranError for an unreadable file, and OSError if the home's disk is full.
+        """
         loop = asyncio.get_running_loop()
-        # Threads only wait for each other over small files.
-        workers = min(workers, 1 + self.size_bytes // (SMALL_BYTES_MAX * len(self._left) or 1))
+        # Small files gain nothing from more threads, so scale the workers with the average file size.
+        workers = min(workers, 1 + self.size_bytes // (SMALL_BYTES_MAX * len(self._remaining) or 1))
         jobs = [loop.run_in_executor(executor, self._work) for _ in range(workers)]
         try:
             await asyncio.gather(*jobs)
@@ -58,65 +64,67 @@ class Hasher:
         unsaved_bytes = 0
         while not self._is_stopped:
             try:
-                chunks = self._hash(self._left.pop())
+                chunks = self._hash(self._remaining.pop())
             except (IndexError, _StoppedError):
                 break
             if chunks is not None and chunks.size_bytes > SMALL_BYTES_MAX:
                 unsaved.append(chunks)
-                if (unsaved_bytes := unsaved_bytes + len(chunks.encoded)) > _LIST_BYTES_UNSAVED:
+                unsaved_bytes += len(chunks.encoded)
+                if unsaved_bytes > _LIST_BATCH_BYTES:
                     self._index.put_lists(self._group, unsaved)
                     unsaved, unsaved_bytes = [], 0
         if unsaved:
             self._index.put_lists(self._group, unsaved)
 
     def _hash(self, path: str) -> ChunkList | None:
-        seen, began_ns = self._scan.files[path], time.time_ns()
+        seen, started_ns = self._scan.files[path], time.time_ns()
         if seen.target is not None:
             self.rows[path] = Row(link_content(seen.target), seen.signature, ctime_ns=seen.ctime_ns)
             return None
         try:
             with opened(f"{self._scan.path.parent}/{path}") as descriptor:
                 with open(descriptor, "rb", closefd=False) as file:
-                    chunks = cut(file, seen.signature.size_bytes, self._count)
-                is_same = (
+                    chunks = cut(file, seen.signature.size_bytes, self._add_progress)
+                is_unchanged = (
                     Seen.of(os.fstat(descriptor)) == seen and chunks.size_bytes == seen.signature.size_bytes
                 )
         except FileNotFoundError:
-            is_same = False
+            is_unchanged = False
         except OSError as error:
             raise unreadable(self._scan.path, error) from error
-        if not is_same:
+        if not is_unchanged:
             self.changed.append(path)
             return None
         tick_ns = _TICK_NS if seen.ctime_ns % 1_000_000_000 else _COARSE_TICK_NS
-        ctime_ns = seen.ctime_ns if abs(began_ns - seen.ctime_ns) > tick_ns else -1
+        # If the timestamp is too recent to trust, -1 makes the file watcher hash the file again.
+        ctime_ns = seen.ctime_ns if abs(started_ns - seen.ctime_ns) > tick_ns else -1
         self.rows[path] = Row(chunks.file_hash, seen.signature, seen.executable, ctime_ns=ctime_ns)
         return chunks
 
-    def _count(self, size_bytes: int) -> None:
+    def _add_progress(self, size_bytes: int) -> None:
         if self._is_stopped:
             raise _StoppedError
         self.done_bytes += size_bytes
 
 
 def with_folder_rows(files: Mapping[str, Row], empty_folders: Iterable[str]) -> dict[str, Row]:
-    """Return the rows of files and links, and one for each folder."""
+    """Return `files` plus a row for each parent folder and each empty folder."""
     folder = Row(FOLDER, Signature(0, 0, 0))
     folders = with_folders({*(path.rpartition("/")[0] for path in files), *empty_folders})
     return {**dict.fromkeys(folders, folder), **files}
 
 
 def manifest_of(kind: Kind, rows: Mapping[str, Row]) -> Manifest:
-    """Return the manifest of the rows of a copy. Raises ManifestError."""
+    """Build a manifest from the index rows of a working copy. Raises ManifestError."""
     files, links, folders = [], [], set()
     for path, row in rows.items():
-        inner = path.partition("/")[2]
+        relative = path.partition("/")[2]
         if is_file(row.content):
             size_bytes, mtime_ns = row.signature.size_bytes, row.signature.mtime_ns
-            files.append(FileEntry(inner, size_bytes, row.content, row.executable, mtime_ns))
+            files.append(FileEntry(relative, size_bytes, row.content, row.executable, mtime_ns))
         elif (target := link_target(row.content)) is not None:
-            links.append(LinkEntry(inner, target))
-        elif inner:
+            links.append(LinkEntry(relative, target))
+        elif relative:
             folders.add(path)
     folders -= {path.rpartition("/")[0] for path in rows}
     return Manifest.of(kind, files, (path.partition("/")[2] for path in folders), links)

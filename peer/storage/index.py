@@ -1,10 +1,13 @@
-"""The index: which content of a group is where on this machine. Its tables are in the state database.
+"""The local content index: SQLite queries that record where each group's content is on this device.
 
-It has a row for each file, link and folder of a copy, as that came from the group or was shared; a row for each thing in
-a trash; and the chunk lists of large files. Every question names a group, because a hash gives no right. The answers are
-only hints where to look: `store.py` hashes what it reads.
+- `files` has a row per file, link and folder of a working copy, as downloaded or shared, like Git's index.
+  Rows marked pending are the write-ahead journal of an update.
+- `trash` has a row per trashed entry. A replica stores its version history there too.
+- `lists` and `chunks` hold the chunk lists of large files, and a reverse index for deduplication.
+- `manifest_charges` records the usage for `ManifestQuota`.
 
-Methods that write raise OSError on a full disk, and then change nothing.
+Content lookups are scoped to a group, because knowing a hash grants no access. Results are only hints:
+`Store` verifies every byte that it reads. If the disk is full, a write raises OSError and changes nothing.
 """
 
 from __future__ import annotations
@@ -23,37 +26,45 @@ from peer.chunks import ChunkList
 from peer.home.records import Copy, GroupKey
 from peer.home.state_db import StateDatabase
 
-# What stands at a path is named by its `content`: the hash of a file, or one of these.
+# A row's `content` is a 32-byte file hash, `FOLDER`, or an encoded link target.
 FOLDER: Final = b"folder"
-_LINK: Final = b"link to "
-_LINK_END: Final = bytes(32)  # longer than a hash, so that no file can have the content of a link
+_LINK_PREFIX: Final = b"link to "
+# Padding makes a link's content longer than a hash, so it cannot equal a file's.
+_LINK_PADDING: Final = bytes(32)
 
-BLOCK_BYTES: Final = 4096  # what each name is taken to cost, at least
-_AT_ONCE: Final = 500  # values in one query
+BLOCK_BYTES: Final = 4096  # The assumed block size, and the minimum disk usage of an entry.
+_BATCH_SIZE: Final = 500  # The maximum number of values in one `IN` clause.
 _PAGE_ROWS: Final = 5000
-_UNUSED_SECONDS: Final = 86_400  # a chunk list that is younger may belong to a share that is being hashed
+# Grace period: a newer chunk list may belong to a share that is being hashed.
+_UNUSED_SECONDS: Final = 86_400
 
 
 def link_content(target: str) -> bytes:
-    return _LINK + os.fsencode(target) + _LINK_END
+    """Encode a symlink's target as the `content` of a row."""
+    return _LINK_PREFIX + os.fsencode(target) + _LINK_PADDING
 
 
 def link_target(content: bytes) -> str | None:
-    """Return where a link points; None if the content is no link."""
-    return os.fsdecode(content[len(_LINK) : -len(_LINK_END)]) if len(content) > len(_LINK_END) else None
+    """Return the symlink target encoded in `content`, or None if it is not a link."""
+    return (
+        os.fsdecode(content[len(_LINK_PREFIX) : -len(_LINK_PADDING)])
+        if len(content) > len(_LINK_PADDING)
+        else None
+    )
 
 
 def is_file(content: bytes) -> bool:
-    return len(content) == len(_LINK_END)
+    """Whether `content` is a file hash, as opposed to a folder or link."""
+    return len(content) == len(_LINK_PADDING)
 
 
 def disk_bytes(size_bytes: int) -> int:
-    """Return what a file of this size costs on a disk."""
+    """Estimate the disk usage of a file of this size."""
     return (size_bytes // BLOCK_BYTES + 1) * BLOCK_BYTES
 
 
 class Signature(Struct, frozen=True, gc=False):
-    """How a file looks without reading it. If that has changed, the file is hashed again."""
+    """The stat fingerprint of a file. If the fingerprint changes, the file is hashed again."""
 
     size_bytes: int
     mtime_ns: int
@@ -61,46 +72,50 @@ class Signature(Struct, frozen=True, gc=False):
 
     @classmethod
     def of(cls, status: os.stat_result) -> Signature:
-        mask = (1 << 63) - 1  # SQLite's numbers have a sign
+        mask = (1 << 63) - 1  # SQLite integers are signed.
         return cls(status.st_size, status.st_mtime_ns & mask, status.st_ino & mask)
 
 
 class Status(IntEnum):
-    """What has become of a file of a copy."""
+    """The state of a file on disk, compared with its row. The SQL queries use these numbers literally."""
 
-    HELD = 0
-    CHANGED = 1  # it has other bytes now; the chunks that are still right are served
-    GONE = 2
+    HELD = 0  # Unmodified.
+    CHANGED = 1  # Modified locally. Chunks that still match their hashes are served.
+    GONE = 2  # Deleted locally.
 
 
 class Listing(IntEnum):
-    """Whether content is the group's. Only what is `LISTED` is served or reused."""
+    """Whether content belongs to the group. Only `LISTED` content is served or reused.
 
-    OWN = 0  # it was on this machine before, and only has the same hash
+    The SQL queries use these numbers literally.
+    """
+
+    OWN = 0  # Private to this device, such as a pre-existing file that happens to have the same hash.
     LISTED = 1
-    UNLISTED = 2  # its version has left the history; see `Catalog.list_again`
+    UNLISTED = 2  # Its version has left the share's history. `Catalog.list_again` reverses this.
 
 
 class Row(Struct, frozen=True, gc=False):
-    """A file, link or folder of a copy."""
+    """The index entry for a file, link or folder of a working copy."""
 
     content: bytes
     signature: Signature
     executable: bool = False
     status: Status = Status.HELD
     listing: Listing = Listing.LISTED
-    ctime_ns: int = 0  # of what the user has shared from here; -1 if the watch must hash it again
+    # Nonzero only if shared from this device. -1 makes the file watcher hash the file again.
+    ctime_ns: int = 0
 
 
 class Reason(StrEnum):
-    """Why something is in the trash."""
+    """Why an entry is in the trash."""
 
-    REPLACED = "replaced"
-    DROPPED = "dropped"
-    SHARED = "shared"  # from here, so it may be nowhere else
-    CHANGED = "changed"  # or made, on this machine
-    KEPT = "kept"  # it is part of a keeper's history, and does not expire
-    DAMAGED = "damaged"  # the same, but some of its chunks are wrong
+    REPLACED = "replaced"  # A newer version overwrote it.
+    DROPPED = "dropped"  # A newer version has no file at its path.
+    SHARED = "shared"  # It was shared from this device, so this may be the only copy.
+    CHANGED = "changed"  # It was modified or created locally.
+    KEPT = "kept"  # It is part of a replica's history, and does not expire.
+    DAMAGED = "damaged"  # Like `KEPT`, but some of its chunks are corrupt.
 
     @property
     def is_history(self) -> bool:
@@ -108,17 +123,17 @@ class Reason(StrEnum):
 
 
 class TrashRow(Struct, frozen=True, kw_only=True):
-    """`folder` is that of the copy. `path`, where it was, is relative to that. `stored` is its path in the trash there."""
+    """The index entry for a trashed file, link or folder. The field order matches the columns of `trash`."""
 
-    stored: str
+    stored: str  # The location, relative to the trash folder.
     group_key: str
-    name: str
-    folder: str
-    path: str
+    name: str  # The share's name, or `Copy.history_name` for a replica's history.
+    folder: str  # The parent folder of the working copy, which contains the trash.
+    path: str  # The original path, relative to `folder`.
     reason: Reason
-    version: int  # of the copy, before the update
-    trashed_at: float  # Unix time
-    content: bytes  # b"" for a local change
+    version: int  # The working copy's version before the update.
+    trashed_at: float  # Unix time.
+    content: bytes  # b"" for a local change.
     size_bytes: int
     mtime_ns: int
     inode: int
@@ -130,7 +145,7 @@ class TrashRow(Struct, frozen=True, kw_only=True):
 
 
 class Place(Struct, frozen=True, gc=False):
-    """Where a file may be: a path in a copy, or an absolute path if `copy_id` is None."""
+    """A candidate location of a file: a path in a working copy, or an absolute path if `copy_id` is None."""
 
     copy_id: int | None
     path: str
@@ -138,17 +153,19 @@ class Place(Struct, frozen=True, gc=False):
 
 
 class Index:
+    """Reads and writes the index tables of the state database."""
+
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
 
-    # --- the files of copies --------------------------------------------------------------------
+    # --- Files of working copies ---
 
     def rows(self, copy: Copy, *, pending: bool = False) -> dict[str, Row]:
-        """Return the rows of a copy by their path. `pending` rows say what an update was about to put there."""
+        """Return a working copy's rows by path. With `pending`, return the journal of an unfinished update."""
         return dict(self.each_row(copy, pending=pending))
 
     def each_row(self, copy: Copy, *, pending: bool = False) -> Iterator[tuple[str, Row]]:
-        """Yield the paths and rows of a copy in order. Only a few are in memory at once."""
+        """Yield a working copy's (path, row) pairs in path order, reading one page at a time."""
         sql = (
             "SELECT path, content, size, mtime, inode, executable, status, listing, ctime FROM files "
             "WHERE copy=? AND is_pending=? AND path>? ORDER BY path LIMIT ?"
@@ -172,23 +189,25 @@ class Index:
         return (found[0][0], Status(found[0][1])) if found else None
 
     def held_bytes_below(self, copy: Copy, folder: str) -> int:
-        """Return the size of what a copy has below a folder. "0" is the character after "/"."""
+        """Return the total size of a working copy's files below a folder."""
         sql = (
             "SELECT total(size) FROM files "
             "WHERE copy=? AND is_pending=0 AND path>? AND path<? AND content!=? AND status!=?"
         )
+        # "0" is the character after "/", so this range covers every path below the folder.
         values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(Status.GONE)
         return int(self._database.read(sql, values)[0][0])
 
     def held_by(self, copy: Copy) -> Iterator[bytes]:
-        """Yield the `LISTED` and unchanged content of a copy."""
+        """Yield the `LISTED`, unmodified content of a working copy."""
         sql = "SELECT content FROM files WHERE copy=? AND is_pending=0 AND listing=1 AND status=0"
         return (content for (content,) in self._database.read(sql, (copy.id,)))
 
     def kept_by(self, copy: Copy) -> set[bytes]:
-        """Return the `LISTED` and sound content of a kept copy and of its history."""
+        """Return the `LISTED`, intact content of a replica's working copy and history."""
         sql = "SELECT content FROM trash WHERE group_key=? AND name=? AND listing=1 AND reason='kept'"
-        # In this order, because an update moves files from the copy to the history.
+        # Read the working copy first. A concurrent update moves files from there to the history, so the other
+        # order could miss a file.
         held = set(self.held_by(copy))
         return held.union(
             content for (content,) in self._database.read(sql, (str(copy.group), copy.history_name))
@@ -198,24 +217,27 @@ class Index:
         return bool(self._database.read("SELECT 1 FROM files WHERE copy=? LIMIT 1", (copy.id,)))
 
     def change(self, copy: Copy, rows: Mapping[str, Row | None], *, saves_copy: bool = False) -> None:
-        """Set or delete rows, and delete the pending ones, in one transaction."""
+        """Apply row changes (None deletes a row) and clear the journal, in one transaction.
+
+        With `saves_copy`, the `Copy` record is saved in the same transaction.
+        """
         with self._database.transaction() as sql:
             sql.execute("DELETE FROM files WHERE copy=? AND is_pending=1", (copy.id,))
-            gone = [(copy.id, path) for path, row in rows.items() if row is None]
-            sql.executemany("DELETE FROM files WHERE copy=? AND is_pending=0 AND path=?", gone)
+            deleted_keys = [(copy.id, path) for path, row in rows.items() if row is None]
+            sql.executemany("DELETE FROM files WHERE copy=? AND is_pending=0 AND path=?", deleted_keys)
             sql.executemany(_PUT_ROW, _values(copy, rows, is_pending=False))
             if saves_copy:
                 self._database.put_copy(copy)
 
     def intend(self, copy: Copy, rows: Mapping[str, Row], trashed: Iterable[TrashRow]) -> None:
-        """Save a copy with the journal of its update: what that will put at each path, and what into the trash."""
+        """Write an update's journal: the pending rows, the planned trash entries, and the `Copy` record."""
         with self._database.transaction() as sql:
             sql.executemany(_PUT_ROW, _values(copy, rows, is_pending=True))
             self.put_trash(trashed)
             self._database.put_copy(copy)
 
     def note(self, copy: Copy, rows: Mapping[str, Row]) -> None:
-        """Save a copy, and what has become of some of its files."""
+        """Update the status and signature of existing rows, and save the `Copy` record."""
         with self._database.transaction() as sql:
             sql.executemany(
                 "UPDATE files SET status=?, size=?, mtime=?, inode=? WHERE copy=? AND is_pending=0 AND path=?",
@@ -224,7 +246,7 @@ class Index:
             self._database.put_copy(copy)
 
     def move(self, copy: Copy, old_top: str) -> None:
-        """Save a copy that has another name on the disk now."""
+        """Record that a working copy was renamed on disk from `old_top` to `copy.top`."""
         with self._database.transaction() as sql:
             sql.execute(
                 "UPDATE files SET path=?1 || substr(path, length(?2) + 1) "
@@ -239,7 +261,9 @@ class Index:
             self._database.put_copy(copy)
 
     def move_folder(self, group: GroupKey, copies: Sequence[Copy], folder: Path, new_folder: Path) -> None:
-        """Save that a folder has moved, with these copies of a group and with its trash."""
+        """Record that a folder moved, with the given working copies and the group's trash. Updates
+        `copy.path`.
+        """
         with self._database.transaction() as sql:
             values = str(new_folder), str(group), str(folder)
             sql.execute("UPDATE trash SET folder=? WHERE group_key=? AND folder=?", values)
@@ -248,12 +272,12 @@ class Index:
                 self._database.put_copy(copy)
 
     def received_links(self) -> set[int]:
-        """Return the inodes of the links that have come from any group."""
+        """Return the inodes of the symlinks that were downloaded from any group."""
         sql = "SELECT inode FROM files WHERE length(content)>? AND ctime=0"
-        return {inode for (inode,) in self._database.read(sql, (len(_LINK_END),))}
+        return {inode for (inode,) in self._database.read(sql, (len(_LINK_PADDING),))}
 
     def used_bytes(self, group: GroupKey, folder: str) -> int:
-        """Return what the files of a group's copies in a folder cost on the disk."""
+        """Return the estimated disk usage of a group's working copies in a folder."""
         sql = (
             "SELECT total(size / ?1 + 1) * ?1 FROM copies CROSS JOIN files ON copies.id=copy "
             "WHERE group_key=?2 AND folder=?3 AND is_pending=0 AND status<?4"
@@ -261,21 +285,23 @@ class Index:
         return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder, Status.GONE))[0][0])
 
     def lasting_trash_bytes(self, group: GroupKey, folder: str) -> int:
-        """Return the same for their trash, without the old versions that may go early."""
+        """Return the estimated disk usage of a group's trash in a folder, excluding evictable old versions."""
         sql = "SELECT total(size / ?1 + 1) * ?1 FROM trash WHERE group_key=?2 AND folder=?3 AND reason!='replaced'"
         return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder))[0][0])
 
-    # --- content by its hash --------------------------------------------------------------------
+    # --- Lookup by hash ---
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
-        """Return where these files may be, the unchanged ones first. Files without a place are left out."""
+        """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
         found: dict[bytes, list[Place]] = {}
         for file_hash, copy_id, path, status in self._in_batches(_PLACES, group, file_hashes):
             found.setdefault(file_hash, []).append(Place(copy_id, path, Status(status)))
         return found
 
     def unlisted_places(self, copy: Copy) -> dict[bytes, list[Place]]:
-        """Return the `UNLISTED` files of a copy. Only the same author's next version may take chunks from them."""
+        """Return a working copy's `UNLISTED` files. Only the same author's next version may reuse their
+        chunks.
+        """
         sql = "SELECT content, path FROM files WHERE copy=? AND listing=2"
         return {
             content: [Place(copy.id, path, Status.CHANGED)]
@@ -283,7 +309,7 @@ class Index:
         }
 
     def statuses(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, int]:
-        """Return the best `Status` of each file that has a place."""
+        """Return the best (lowest) `Status` of each file that has a known location."""
         return {row[0]: row[3] for row in reversed(list(self._in_batches(_PLACES, group, file_hashes)))}
 
     def set_listing(
@@ -296,7 +322,9 @@ class Index:
         *,
         in_trash: bool = True,
     ) -> None:
-        """Mark files in these copies, and in the trash of their name, as `LISTED` or `UNLISTED`. `OWN` ones stay."""
+        """Mark files as `LISTED` or `UNLISTED` in these working copies and the share's trash, except `OWN`
+        files.
+        """
         names = _trash_names(name, copies) if in_trash else []
         with self._database.transaction() as sql:
             for file_hash in file_hashes:
@@ -307,20 +335,22 @@ class Index:
                 sql.executemany(
                     "UPDATE trash INDEXED BY trash_by_content SET listing=? "
                     "WHERE content=? AND group_key=? AND name=? AND listing>0",
-                    [(listing, file_hash, str(group), each) for each in names],
+                    [(listing, file_hash, str(group), trash_name) for trash_name in names],
                 )
 
     def unlisted(self, group: GroupKey, name: str, copies: Sequence[Copy]) -> set[bytes]:
-        """Return the `UNLISTED` files in these copies, and in the trash of their name."""
+        """Return the hashes of the `UNLISTED` files in these working copies and in the share's trash."""
         read = self._database.read
         sql = "SELECT content FROM trash WHERE group_key=? AND name=? AND listing=2"
-        found = [row for each in _trash_names(name, copies) for row in read(sql, (str(group), each))]
+        found = [
+            row for trash_name in _trash_names(name, copies) for row in read(sql, (str(group), trash_name))
+        ]
         for copy in copies:
             found += read("SELECT content FROM files WHERE copy=? AND listing=2", (copy.id,))
         return {content for (content,) in found}
 
     def unlist_copy(self, copy: Copy, listing: Listing) -> None:
-        """Save a copy whose file the group has removed. Nothing of it is served any more, nor of its trash."""
+        """Record that the group removed a share, so that its working copy and trash are no longer served."""
         with self._database.transaction() as sql:
             sql.execute("UPDATE files SET listing=? WHERE copy=? AND listing>0", (listing, copy.id))
             sql.execute(
@@ -334,25 +364,30 @@ class Index:
             self._database.put_copy(copy)
 
     def unlist_trash(self, group: GroupKey, name: str) -> None:
+        """Stop serving the trash entries of a share."""
         self._database.write("UPDATE trash SET listing=0 WHERE group_key=? AND name=?", (str(group), name))
 
     def move_trash(self, group: GroupKey, name: str, new_name: str) -> None:
+        """Reassign trash entries to another share name. No file is moved."""
         sql = "UPDATE trash SET name=? WHERE group_key=? AND name=?"
         self._database.write(sql, (new_name, str(group), name))
 
-    # --- chunk lists ----------------------------------------------------------------------------
+    # --- Chunk lists ---
 
     def chunk_list(self, group: GroupKey, file_hash: bytes) -> bytes | None:
+        """Return the encoded chunk list of a file, or None if it is not stored."""
         sql = "SELECT body FROM lists WHERE group_key=? AND file_hash=?"
         return next((body for (body,) in self._database.read(sql, (str(group), file_hash))), None)
 
     def listed(self, group: GroupKey, file_hashes: Iterable[bytes]) -> set[bytes]:
-        """Return those of the files whose chunk lists are here."""
+        """Return the subset of `file_hashes` whose chunk lists are stored."""
         sql = "SELECT file_hash FROM lists WHERE group_key=?1 AND file_hash IN ({})"
         return {row[0] for row in self._in_batches(sql, group, file_hashes)}
 
     def put_lists(self, group: GroupKey, lists: Iterable[ChunkList], *, is_pinned: bool = False) -> None:
-        """Save chunk lists. Unused ones stay for a day, unless the caller has pinned them for as long as it needs them."""
+        """Save chunk lists. An unreferenced list survives for a day, or with `is_pinned` only while it is
+        pinned.
+        """
         with self._database.transaction() as sql:
             for chunks in lists:
                 key = (0 if is_pinned else time.time(), str(group), chunks.file_hash)
@@ -366,23 +401,24 @@ class Index:
                 rows = (chunks[number] for number in range(len(chunks)))
                 sql.executemany(
                     "INSERT OR IGNORE INTO chunks VALUES (?, ?, ?)",
-                    sorted((_short(chunk.digest), list_id, chunk.offset) for chunk in rows),
+                    sorted((_hash_prefix(chunk.digest), list_id, chunk.offset) for chunk in rows),
                 )
 
     def files_with(self, group: GroupKey, digests: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield where chunks may be: the hash of the chunk, that of a file, and the offset in that file."""
-        by_short = {_short(digest): digest for digest in digests}
+        """Yield candidate locations of chunks as (chunk hash, file hash, offset in that file)."""
+        by_prefix = {_hash_prefix(digest): digest for digest in digests}
         sql = (
             "SELECT short_hash, file_hash, offset FROM chunks CROSS JOIN lists ON lists.id=list "
             "WHERE group_key=?1 AND short_hash IN ({})"
         )
-        for short, file_hash, offset in self._in_batches(sql, group, by_short):
-            yield by_short[short], file_hash, offset
+        for prefix, file_hash, offset in self._in_batches(sql, group, by_prefix):
+            yield by_prefix[prefix], file_hash, offset
 
     def delete_unused_lists(self, find_needed: Callable[[], Container[bytes]]) -> None:
-        """Delete the chunk lists of files that are in no copy or trash, except those that `find_needed` returns.
+        """Garbage-collect the chunk lists that no working copy, trash entry or `find_needed` refers to.
 
-        It is called within the transaction, so a download that pins a list and then finds it here can rely on it.
+        `find_needed` runs inside the transaction, so a download that pins a list and then finds it stored can
+        rely on it.
         """
         with self._database.transaction() as sql:
             needed = find_needed()
@@ -395,7 +431,7 @@ class Index:
                 sql.executemany("DELETE FROM lists WHERE id=?", ids)
                 sql.execute("DELETE FROM chunks WHERE list NOT IN (SELECT id FROM lists)")
 
-    # --- the manifest quota (`ManifestQuota`) ----------------------------------------------------
+    # --- Manifest quota ---
 
     def charge_manifest(self, account: str, manifest_id: str, size_bytes: int) -> None:
         sql = "INSERT OR REPLACE INTO manifest_charges VALUES (?, ?, ?)"
@@ -422,18 +458,18 @@ class Index:
             ]
             sql.executemany("DELETE FROM manifest_charges WHERE account=? AND manifest_id=?", deleted)
 
-    # --- the trash ------------------------------------------------------------------------------
+    # --- Trash ---
 
     def trash(self, folder: str | None = None) -> list[TrashRow]:
-        """Return the rows of all trashes, or of the one in `folder`; the oldest first."""
+        """Return the entries of the trash in `folder`, or of every trash, oldest first."""
         return self._trash_rows("?1 IS NULL OR folder=?1", folder)
 
     def kept_rows(self, copy: Copy) -> list[TrashRow]:
-        """Return the history of a kept copy."""
+        """Return the trash entries that form a replica's version history."""
         return self._trash_rows("group_key=? AND name=?", str(copy.group), copy.history_name)
 
     def note_damage(self, row: TrashRow, *, is_damaged: bool) -> None:
-        """Does nothing if the row has left the history meanwhile."""
+        """Mark a history entry as damaged or intact. Does nothing if the entry has since left the history."""
         reason = Reason.DAMAGED if is_damaged else Reason.KEPT
         self._database.write(
             "UPDATE trash SET reason=? WHERE stored=? AND name=?", (reason, row.stored, row.name)
@@ -461,15 +497,17 @@ class Index:
             sql.executemany("DELETE FROM trash WHERE stored=?", ((row.stored,) for row in rows))
 
     def _in_batches(self, sql: str, group: GroupKey, values: Iterable[object]) -> Iterator[tuple[Any, ...]]:
-        listed = list(values)
-        for start in range(0, len(listed), _AT_ONCE):
-            batch = listed[start : start + _AT_ONCE]
-            marks = ",".join(f"?{number + 2}" for number in range(len(batch)))
-            yield from self._database.read(sql.replace("{}", marks), (str(group), *batch))
+        """Run a query in batches of `values`. In `sql`, `?1` is the group and `{}` stands for the batch."""
+        all_values = list(values)
+        for start in range(0, len(all_values), _BATCH_SIZE):
+            batch = all_values[start : start + _BATCH_SIZE]
+            placeholders = ",".join(f"?{number + 2}" for number in range(len(batch)))
+            yield from self._database.read(sql.replace("{}", placeholders), (str(group), *batch))
 
 
 _PUT_ROW: Final = "INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-# Pending rows count, so that a file is found while an update puts it in place; but only as changed ones.
+# Pending rows are included, with status `CHANGED`, so that a file can be found while an update moves it into
+# place.
 _PLACES: Final = """
 SELECT content, copy, path, max(status, is_pending) FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
@@ -491,6 +529,6 @@ def _values(copy: Copy, rows: Mapping[str, Row | None], *, is_pending: bool) -> 
             yield copy.id, is_pending, path, row.content, *astuple(row.signature), row.ctime_ns, *flags
 
 
-def _short(digest: bytes) -> int:
-    """Return the start of a hash. That keeps the table small; a wrong match costs one read."""
+def _hash_prefix(digest: bytes) -> int:
+    """Return a 7-byte hash prefix, which keeps the `chunks` table small. A false match costs one read."""
     return int.from_bytes(digest[:7])

@@ -1,8 +1,8 @@
-"""Names and places that programs obey: a file there is read as settings, or run, although nobody opened it.
+"""Detects unsafe paths: files that other programs load or execute automatically, such as `.git` or `.vscode`.
 
-The follower holds back shares with such names (`first_obeyed`), and the page asks first (`download/consent.py`). No download
-writes where Trimaran keeps its own settings (`refuse_homes`).
-The lists name what common programs do; they cannot be complete (`SECURITY.md`).
+Folder sync skips shares with such paths, and the web UI asks for confirmation first. The list covers common
+programs and cannot be complete; see the security policy. This module also prevents downloads from writing
+into a Trimaran home or a tracker's data folder.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from platformdirs import user_data_path
 from peer.paths import canonical_name, with_folders
 from trimaran.errors import DeniedError, TrimaranError
 
-_OBEYED: Final = re.compile(
+_UNSAFE_NAME: Final = re.compile(
     r"""
     # On FAT, NTFS and SMB, a short name such as "git~1" or "vscode~1" can stand for any name that begins with a dot, and
     # a name of only dots and spaces can stand for the parent folder.
@@ -34,107 +34,112 @@ _OBEYED: Final = re.compile(
     | \.?mise(\.local)?\.toml | launchagents | (site|user)customize(\.pyc?)?
     # File managers.
     | desktop\.ini | autorun\.inf | \.directory | .*\.(desktop|lnk|scf|library-ms|searchconnector-ms)
-    # Trimaran: the mark of a followed folder, unfinished downloads, a home, the data folder of a tracker.
+    # Trimaran: the metadata folder, staging folders, a home, and a tracker's data folder.
     | \.trimaran(-.*)? | peer\.key | node\.toml
     """,
     re.VERBOSE,
 )
 _HARMLESS: Final = frozenset({".gitignore", ".gitattributes", ".gitkeep", ".editorconfig"})
-_FOLDERS_OF_A_HOME: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker"})
+_HOME_SUBFOLDERS: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker"})
 
 
 def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
+    """Return the first unsafe name or path of a share, or None."""
     return next(each_obeyed(name, paths), None)
 
 
 def each_obeyed(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
-    """Yield the name of a share, and those of the `paths` in it, that programs obey.
+    """Yield the share's `name` if it is unsafe, and then each unsafe path among `paths` and their parents.
 
-    The share's own name is judged more strictly: the folder around it may be the user's own, and further shares
-    beside "HEAD" would make that folder a Git repository.
+    The rules for the share's name are stricter, because its parent may be one of the user's own folders. For
+    example, a share named "HEAD" and a few sibling shares would turn that folder into a Git repository.
     """
-    plain = canonical_name(name)
-    if _is_obeyed(name) or plain == "head" or (plain.startswith(".") and plain not in _HARMLESS):
+    canonical = canonical_name(name)
+    if _is_unsafe(name) or canonical == "head" or (canonical.startswith(".") and canonical not in _HARMLESS):
         yield name
-    seen: dict[tuple[Path, str], str] = {}  # paths, by their folder and plain name
+    git_markers: dict[
+        tuple[Path, str], str
+    ] = {}  # Maps (parent folder, canonical name) to the original path.
     for path in sorted(with_folders(paths)):
-        folder, _, last = path.rpartition("/")
-        if _is_obeyed(last):
+        folder, _, basename = path.rpartition("/")
+        if _is_unsafe(basename):
             yield path
-        if (plain := canonical_name(last)) in ("head", "refs", "commondir"):
-            seen[_folded(Path(folder)), plain] = path
-    # Git knows a bare repository by these names (gitrepository-layout(5)).
-    for (parent, last), path in seen.items():
-        if last == "head" and ((parent, "refs") in seen or (parent, "commondir") in seen):
+        if (canonical := canonical_name(basename)) in ("head", "refs", "commondir"):
+            git_markers[_canonical_path(Path(folder)), canonical] = path
+    # Git recognizes a bare repository by these names; see gitrepository-layout(5).
+    for (parent, basename), path in git_markers.items():
+        if basename == "head" and ((parent, "refs") in git_markers or (parent, "commondir") in git_markers):
             yield path
 
 
-def _is_obeyed(name: str) -> bool:
+def _is_unsafe(name: str) -> bool:
     # An SMB server may read a backslash as a path separator.
-    return any(_OBEYED.fullmatch(canonical_name(part)) for part in name.split("\\"))
+    return any(_UNSAFE_NAME.fullmatch(canonical_name(part)) for part in name.split("\\"))
 
 
 def refuse_group_folder(group: str, folder: Path) -> None:
-    """Raise TrimaranError if a folder has the name of its group, which somebody else chose, and programs obey it."""
+    """Raise TrimaranError if a folder is named after its group and that name is unsafe. Another user chose
+    it.
+    """
     if folder.name == group and first_obeyed(group) is not None:
         raise DeniedError(
-            f"Other programs would obey a folder with the name {group!r}. Nothing was written.",
+            f"The folder name {group!r} is unsafe: other programs load such a folder automatically. Nothing was written.",
             code="obeyed-name",
-            hint="In a terminal, name another folder for this group.",
+            hint="Use the command line to choose another folder for this group.",
         )
 
 
 def refuse_homes(home: Path, target: Path, folders: Iterable[str] = ()) -> None:
-    """Raise TrimaranError if a download to `target`, with these `folders` in it, could create, change or replace a home or
-    the data folder of a tracker. Blocks.
+    """Raise TrimaranError if a download could create, modify or replace a home or a tracker's data folder.
 
-    A home may be any folder that the user named, so the user's own folders in it are allowed.
+    `folders` are the folders that the download has below `target`. Any folder can be a home, so the user's
+    own subfolders of a home are allowed. Blocks.
     """
-    named = [
-        home,
-        *(Path(os.environ[each]) for each in ("TRIMARAN_HOME", "TRIMARAN_CONFIG") if os.environ.get(each)),
-    ]
-    # The user's first home.
-    named += [each.parent for each in home.parents[:3] if each.name in ("links", "clusters")]
-    with suppress(RuntimeError):  # no $HOME, as in containers
-        named.append(user_data_path("trimaran", appauthor=False))
-    homes = {_folded(form) for each in named for form in _forms(each)}
-    for place in _forms(target):
-        if any(each.is_relative_to(_folded(place)) for each in homes):
-            raise _in_home(target)
-        for inner, folder in zip((place, *place.parents), place.parents, strict=False):
-            is_home = _folded(folder) in homes or _is_home(folder)
-            is_reserved = inner == place or canonical_name(inner.name) in _FOLDERS_OF_A_HOME
-            if (is_home and is_reserved) or _is_tracker(folder):
-                raise _in_home(target)
+    known_homes = [home]
+    for variable in ("TRIMARAN_HOME", "TRIMARAN_CONFIG"):
+        if os.environ.get(variable):
+            known_homes.append(Path(os.environ[variable]))
+    # A secondary home is nested inside the user's primary home, which is protected too.
+    known_homes += [parent.parent for parent in home.parents[:3] if parent.name in ("links", "clusters")]
+    with suppress(RuntimeError):  # Containers may have no $HOME.
+        known_homes.append(user_data_path("trimaran", appauthor=False))
+    homes = {_canonical_path(form) for home_path in known_homes for form in _resolved_paths(home_path)}
+    for resolved in _resolved_paths(target):
+        if any(home_path.is_relative_to(_canonical_path(resolved)) for home_path in homes):
+            raise _in_home_error(target)
+        for child, folder in zip((resolved, *resolved.parents), resolved.parents, strict=False):
+            is_home = _canonical_path(folder) in homes or _is_home(folder)
+            is_reserved = child == resolved or canonical_name(child.name) in _HOME_SUBFOLDERS
+            if (is_home and is_reserved) or _is_tracker_folder(folder):
+                raise _in_home_error(target)
     if os.path.isdir(target):  # noqa: PTH112 - raises no PermissionError
         for path in ("", *folders):
-            if _is_home(target / path) or _is_tracker(target / path):
-                raise _in_home(target)
+            if _is_home(target / path) or _is_tracker_folder(target / path):
+                raise _in_home_error(target)
 
 
-def _forms(path: Path) -> set[Path]:
-    """Return where a path leads, and where its last name is. They differ for a link."""
+def _resolved_paths(path: Path) -> set[Path]:
+    """Return the path resolved both with and without following a final symlink."""
     path = path.expanduser().absolute()
     return {Path(os.path.realpath(path)), Path(os.path.realpath(path.parent), path.name)}
 
 
-def _folded(path: Path) -> Path:
+def _canonical_path(path: Path) -> Path:
     return Path(*map(canonical_name, path.parts))
 
 
 def _is_home(folder: Path) -> bool:
-    """A home has both files from its first use on. Other programs have files with one of these names."""
+    """Whether a folder is a home. Both files are required, because other programs use each name alone."""
     return all(os.path.lexists(folder / name) for name in ("peer.key", "state.db"))
 
 
-def _is_tracker(folder: Path) -> bool:
+def _is_tracker_folder(folder: Path) -> bool:
     return all(os.path.lexists(folder / name) for name in ("node.toml", "cluster.json"))
 
 
-def _in_home(target: Path) -> TrimaranError:
+def _in_home_error(target: Path) -> TrimaranError:
     return DeniedError(
-        f"{target} would be in or around a folder with Trimaran's keys and settings. Nothing was written.",
+        f"{target} would overlap a folder with Trimaran's keys and settings. Nothing was written.",
         code="in-home",
         hint="Choose another folder.",
     )

@@ -1,8 +1,10 @@
-"""The plan of an update: what must happen at each path so that a copy has a version.
+"""Plans an update: computes the steps that bring a working copy to a given version. This module does no I/O.
 
-It follows from three things: what the version has (`Wanted`), what came from the group before (the rows of the index), and
-what is on the disk (`Found`). `get`, selections, `--replace` and `follow` differ only in their `Mode`. This module does no
-I/O. All paths are relative to the folder of the copy, so they begin with its name.
+The plan is a three-way comparison of the target version (`Wanted`), the last synced state (the index rows),
+and the current disk contents (`Found`). Downloads, `--replace`, folder sync and mirrors differ only in their
+`Mode`. `Updater` executes the plan.
+
+All paths are relative to the working copy's parent folder, so they start with the working copy's name.
 """
 
 from __future__ import annotations
@@ -32,18 +34,19 @@ from peer.storage.index import (
     link_target,
 )
 
-OTHER: Final = b"other"  # the content of something that is neither wanted nor from the group
-_BESIDE: Final = ".conflict"
-# Of one path in the trash. Then a mirror leaves the path, or a busy program would fill the disk.
+OTHER: Final = b"other"  # The `content` of an entry that matches neither the version nor its index row.
+_CONFLICT_SUFFIX: Final = ".conflict"
+# Once a path has this many local changes in the trash, a mirror stops reverting it. Otherwise a program that
+# keeps writing the file would fill the disk.
 CHANGES_MAX: Final = 5
 _KEEPS_CHANGING: Final = (
-    f"it keeps being changed here, and stays so while the trash has {CHANGES_MAX} earlier changes of it; "
-    "stop what writes it and empty the trash, or leave it out with --exclude"
+    f"it keeps being changed locally, and is not reverted while the trash has {CHANGES_MAX} earlier changes of it; "
+    "stop the program that writes it and empty the trash, or skip it with --exclude"
 )
 
 
 class Wanted(Struct, frozen=True, gc=False):
-    """A file, link or folder of a version. `number` is that of a file in the manifest."""
+    """A file, link or folder of the target version. For a file, `number` is its index in the manifest."""
 
     content: bytes
     entry: FileEntry | None = None
@@ -59,14 +62,14 @@ class Wanted(Struct, frozen=True, gc=False):
 
 
 class Found(Struct, frozen=True, gc=False):
-    """What is at a path."""
+    """What is currently on disk at a path."""
 
     content: bytes
     signature: Signature
 
 
 class Step(Struct, frozen=True, gc=False):
-    """Put `new` at a path, or with None leave nothing there. If something `old` is there, it goes to the trash."""
+    """One change: put `new` at `path`, or clear the path if `new` is None. An `old` entry goes to the trash."""
 
     path: str
     new: Wanted | None
@@ -75,8 +78,11 @@ class Step(Struct, frozen=True, gc=False):
 
 
 class LocalChanges(Struct, frozen=True):
-    """What only a mirror needs to know: the paths on the disk that the version lacks (`strays.py`), and how many local
-    changes of a path are in the trash."""
+    """Extra planner input for a mirror.
+
+    `added` holds the untracked paths on disk. `trashed(path)` counts the local changes of a path in the
+    trash.
+    """
 
     added: Collection[str] = ()
     trashed: Callable[[str], int] = lambda _: 0
@@ -86,12 +92,14 @@ _NO_CHANGES: Final = LocalChanges()
 
 
 class Plan(Struct):
-    drops: list[Step] = []  # the inner paths first
-    puts: list[Step] = []  # the outer paths first
-    keeps: list[Step] = []  # the wanted content is there, but its row does not say so
-    forgotten: list[str] = []  # paths whose rows end, although nothing is moved
-    settled: dict[str, Row] = {}  # for paths where the user has ended a conflict, and keeps their own
-    conflicts: dict[str, str] = {}  # by path: what the user must know
+    """The steps of one update. Drops are executed before puts."""
+
+    drops: list[Step] = []  # Removals, children before parents.
+    puts: list[Step] = []  # Creations and replacements, parents before children.
+    keeps: list[Step] = []  # The content is already on disk, so only the row and mode may change.
+    forgotten: list[str] = []  # Paths whose rows are deleted without touching the disk.
+    settled: dict[str, Row] = {}  # New rows for conflicts that the user resolved by keeping the local file.
+    conflicts: dict[str, str] = {}  # A user-facing explanation for each conflicting path.
 
     @property
     def obstacles(self) -> list[str]:
@@ -100,24 +108,25 @@ class Plan(Struct):
 
     @property
     def new_bytes(self) -> int:
-        """What the new files cost on the disk."""
+        """The estimated disk usage of the new files."""
         return sum(disk_bytes(step.new.size_bytes) for step in self.puts if step.new)
 
 
 class Selector:
-    """Tells which paths a `Selection` takes. Raises TrimaranError for a pattern that cannot be understood."""
+    """Matches paths against the patterns of a `Selection`. Raises TrimaranError for an invalid pattern."""
 
     def __init__(self, selection: Selection) -> None:
         self._selection = selection
         self._only, self._exclude = Patterns(selection.only), Patterns(selection.exclude)
 
     def takes(self, path: str, *, is_folder: bool = False) -> bool:
+        """Whether a path is selected: it matches `only`, if given, and is not excluded."""
         selection = self._selection
         if not selection.only and not selection.exclude:
             return True
-        seen = path if selection.has_name else path.partition("/")[2]
-        is_named = not selection.only or self._only.match(seen, is_folder=is_folder)
-        return is_named and not self.excludes(path, is_folder=is_folder)
+        relative = path if selection.has_name else path.partition("/")[2]
+        is_included = not selection.only or self._only.match(relative, is_folder=is_folder)
+        return is_included and not self.excludes(path, is_folder=is_folder)
 
     def excludes(self, path: str, *, is_folder: bool = False) -> bool:
         return self._exclude.match(
@@ -126,57 +135,68 @@ class Selector:
 
 
 def wanted_of(manifest: Manifest, top: str, selector: Selector) -> dict[str, Wanted]:
-    """Return what a copy with the name `top` should have, by path."""
+    """Return the selected entries of a version by path, for a working copy named `top`."""
     if manifest.kind == "file":
         return {top: Wanted(manifest.files[0].file_hash, manifest.files[0], 0)}
     folder = Wanted(FOLDER)
     wanted = {
-        f"{top}/{entry.path}": Wanted(entry.file_hash, entry, n) for n, entry in enumerate(manifest.files)
+        f"{top}/{entry.path}": Wanted(entry.file_hash, entry, number)
+        for number, entry in enumerate(manifest.files)
     }
     wanted |= {f"{top}/{link.path}": Wanted(link_content(link.target)) for link in manifest.links}
     wanted |= {f"{top}/{path}": folder for path in manifest.empty_folders}
-    whole = wanted or {top: folder}
-    wanted = {path: each for path, each in whole.items() if selector.takes(path, is_folder=each is folder)}
-    if manifest.links and len(wanted) < len(whole):
-        _add_targets(wanted, whole, selector)
+    all_entries = wanted or {top: folder}
+    wanted = {
+        path: item for path, item in all_entries.items() if selector.takes(path, is_folder=item is folder)
+    }
+    if manifest.links and len(wanted) < len(all_entries):
+        _add_link_targets(wanted, all_entries, selector)
     return wanted | dict.fromkeys(with_folders({path.rpartition("/")[0] for path in wanted}), folder)
 
 
-def _add_targets(wanted: dict[str, Wanted], whole: Mapping[str, Wanted], selector: Selector) -> None:
-    """Add what the wanted links point to, unless the user has excluded it."""
-    paths, seen = sorted(whole), set()
-    left = [path for path, each in wanted.items() if link_target(each.content)]
-    while left:
-        link = left.pop()
-        target = posixpath.normpath(f"{link}/../{link_target(whole[link].content)}")
+def _add_link_targets(
+    wanted: dict[str, Wanted], all_entries: Mapping[str, Wanted], selector: Selector
+) -> None:
+    """Add the targets of the selected symlinks to `wanted`, transitively, unless they are excluded."""
+    paths, seen = sorted(all_entries), set()
+    pending_links = [path for path, item in wanted.items() if link_target(item.content)]
+    while pending_links:
+        link = pending_links.pop()
+        target = posixpath.normpath(f"{link}/../{link_target(all_entries[link].content)}")
         if target not in seen:
             seen.add(target)
-            # "0" is the character after "/". A link on the way to the target counts, too.
+            # "0" is the character after "/". The target's ancestors are included, because they may be links
+            # too.
             below = paths[bisect_left(paths, f"{target}/") : bisect_left(paths, f"{target}0")]
             for path in (*with_folders([target]), *below):
-                if path in whole and path not in wanted and not selector.excludes(path):
-                    wanted[path] = whole[path]
-                    left += [path] if link_target(whole[path].content) else []
+                if path in all_entries and path not in wanted and not selector.excludes(path):
+                    wanted[path] = all_entries[path]
+                    if link_target(all_entries[path].content):
+                        pending_links.append(path)
 
 
 def plan_history(wanted: Mapping[str, Wanted], held: Container[bytes]) -> Plan:
-    """Return the plan that gets each file of a version which is not `held`, once."""
-    lacking = {each.content: Step(path, each) for path, each in wanted.items() if each.size_bytes}
-    return Plan(puts=[step for content, step in lacking.items() if content not in held])
+    """Return a plan that fetches each non-empty file of a version once, unless its hash is in `held`."""
+    by_content = {item.content: Step(path, item) for path, item in wanted.items() if item.size_bytes}
+    return Plan(puts=[step for content, step in by_content.items() if content not in held])
 
 
 def beside(path: str) -> str:
-    """Return the path for the group's content of a file that the user has changed: `notes.conflict.txt`."""
+    """Return the path of the conflict copy, which holds the group's version: `notes.conflict.txt` for
+    `notes.txt`.
+    """
     folder, slash, name = path.rpartition("/")
-    stem, dot, ending = name.rpartition(".")
-    if not stem or len(ending.encode()) > PART_BYTES_MAX // 2:
-        stem, dot, ending = name, "", ""
-    room = PART_BYTES_MAX - len(f"{_BESIDE}{dot}{ending}".encode())
-    return f"{folder}{slash}{stem.encode()[:room].decode(errors='ignore')}{_BESIDE}{dot}{ending}"
+    stem, dot, extension = name.rpartition(".")
+    if not stem or len(extension.encode()) > PART_BYTES_MAX // 2:
+        stem, dot, extension = name, "", ""
+    suffix = f"{_CONFLICT_SUFFIX}{dot}{extension}"
+    stem_bytes_max = PART_BYTES_MAX - len(suffix.encode())
+    stem = stem.encode()[:stem_bytes_max].decode(errors="ignore")
+    return f"{folder}{slash}{stem}{suffix}"
 
 
 def two_sides(path: str) -> str:
-    """Return the words for a conflict in which the group's content lies `beside` the user's."""
+    """Return the message for a conflict in which the group's version was saved as a conflict copy."""
     return f"yours stays; the group's is {beside(path).rpartition('/')[2]}"
 
 
@@ -189,10 +209,13 @@ def make_plan(
     unstorable: Collection[str] = (),
     local: LocalChanges = _NO_CHANGES,
 ) -> Plan:
-    """`look(path, wanted)` returns what is at a path; its content is that of `wanted`, that of the row, or `OTHER`.
+    """Compute the plan that turns the disk contents into `wanted`.
 
-    While following, it is called only for paths that the group has changed. So a local change or deletion stays until the
-    group changes the same file.
+    `look(path, wanted)` returns what is on disk, with the content of `wanted`, of the path's row, or `OTHER`.
+    `unstorable` holds paths whose names collide on this file system.
+
+    A synced folder inspects only the paths that the group changed, so a local edit or deletion persists until
+    the group changes the same file.
     """
     planner = _Planner(rows, look, mode, local)
     blocked = set(unstorable)
@@ -234,24 +257,26 @@ class _Planner:
         local: LocalChanges,
     ) -> None:
         self._rows = rows
-        self._look = look
+        self._inspect = look
         self._mode = mode
         self._local = local
         self.plan = Plan()
         self.placed: set[str] = set()
 
     def want(self, path: str, new: Wanted) -> bool:
-        """Plan that a path gets a content. Return False if something of the user stays there."""
+        """Plan to put `new` at a path. Return False if a local change must stay there instead."""
         row = self._rows.get(path)
-        is_as_before = row is not None and (row.content, row.executable) == (new.content, new.executable)
-        if not (self._mode is Mode.FOLLOW and row and is_as_before and row.listing is Listing.LISTED):
-            found = self._look(path, new)
+        matches_row = row is not None and (row.content, row.executable) == (new.content, new.executable)
+        is_synced = row is not None and matches_row and row.listing is Listing.LISTED
+        if not (self._mode is Mode.FOLLOW and is_synced):
+            found = self._inspect(path, new)
             if found is None:
                 self.plan.puts.append(Step(path, new))
             elif found.content == new.content:
                 self.plan.keeps.append(Step(path, new, found))
             elif row is not None and found.content == row.content == FOLDER:
-                self.plan.puts.append(Step(path, new))  # the drops empty it, unless the user has added a file
+                # The drops empty the folder first, unless the user has added a file to it.
+                self.plan.puts.append(Step(path, new))
                 self.plan.drops.append(Step(path, None, found))
             elif row is not None and found.content == row.content:
                 self.plan.puts.append(
@@ -265,26 +290,29 @@ class _Planner:
         return True
 
     def settle(self, path: str, new: Wanted) -> bool:
-        """Return whether the user has deleted the group's side of a conflict. Their file is then a change of that one."""
+        """Resolve a conflict if the user has deleted its conflict copy, and return whether that is the case.
+
+        The local file then counts as a modification of the group's version.
+        """
         row = self._rows.get(beside(path))
-        if row is None or row.content != new.content or self._look(beside(path), None) is not None:
+        if row is None or row.content != new.content or self._inspect(beside(path), None) is not None:
             return False
         self.plan.settled[path] = replace(row, status=Status.CHANGED)
         return True
 
     def drop(self, path: str) -> None:
-        """Plan the end of something that the version does not have. A change of the user stays, except in a mirror."""
-        found = self._look(path, None)
+        """Plan to remove a path that the version no longer has. A local change is kept, except in a mirror."""
+        found = self._inspect(path, None)
         if found is not None and found.content == self._rows[path].content:
             self.plan.drops.append(Step(path, None, found, Reason.DROPPED))
         elif self._mode is not Mode.MIRROR or not self.evict(path, found):
             self.plan.forgotten.append(path)
 
     def evict(self, path: str, found: Found | None) -> bool:
-        """Plan that something of the user leaves a mirror. Return whether it does."""
+        """Plan to remove a locally added or modified entry from a mirror. Return whether it will be removed."""
         if found is None:
             return False
-        if found.content == FOLDER:  # the other drops empty it
+        if found.content == FOLDER:  # Other drops empty the folder first.
             self.plan.drops.append(Step(path, None, found))
         elif self._keeps_changing(path):
             self.plan.conflicts[path] = _KEEPS_CHANGING

@@ -1,8 +1,8 @@
-"""Secret files: recognizes the keys of this program, which are never shared, and other files that look secret.
+"""Secret detection for the scanner, which runs it before anything is hashed.
 
-A folder with keys of this program is recognized by the names of its files. The user may share other files of such a
-folder. Other secrets are recognized by name or content; the user must allow each of them before it is shared.
-`scanner.py` calls this module before it hashes anything.
+Trimaran's own keys can never be shared. A folder that holds them is recognized by marker files, and its other
+files can be shared individually. Other secrets are recognized by name or content, and the user must allow
+them explicitly.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from trimaran.values import pattern_of
 
 class _SecretFolder(Struct, frozen=True):
     description: str
-    marker_files: frozenset[str]  # every such folder has all of them
-    secrets: frozenset[str]
+    marker_files: frozenset[str]  # A folder is of this kind if it contains all of these files.
+    secrets: frozenset[str]  # The entries that must never be shared.
 
 
 _SECRET_FOLDERS: Final = (
@@ -52,23 +52,25 @@ _SECRET_FOLDERS: Final = (
 
 
 def secret_folder(names: Collection[str]) -> str:
-    """Describe a folder that contains these names, if it contains keys; else ""."""
-    return next(
-        (each.description for each in _SECRET_FOLDERS if all(map(names.__contains__, each.marker_files))), ""
-    )
-
-
-def secret_file(path: Path) -> str:
-    """Describe a file or folder that is one of the secrets of a folder above it; "" for any other."""
-    for folder in path.parents:
-        name = path.relative_to(folder).parts[0]
-        for each in _SECRET_FOLDERS:
-            if name in each.secrets and all((folder / marker).exists() for marker in each.marker_files):
-                return f"part of {each.description}"
+    """Return a description of the folder with these entries if it holds Trimaran's keys, or "" otherwise."""
+    for kind in _SECRET_FOLDERS:
+        if all(marker in names for marker in kind.marker_files):
+            return kind.description
     return ""
 
 
-KEY_SUFFIXES: Final = (".pem", ".key")  # also those of certificates and presentations
+def secret_file(path: Path) -> str:
+    """Return a description of `path` if it is, or is inside, one of Trimaran's secrets, or "" otherwise."""
+    for folder in path.parents:
+        name = path.relative_to(folder).parts[0]
+        for kind in _SECRET_FOLDERS:
+            if name in kind.secrets and all((folder / marker).exists() for marker in kind.marker_files):
+                return f"part of {kind.description}"
+    return ""
+
+
+# Certificates and Keynote files use these too, so the content decides.
+KEY_SUFFIXES: Final = (".pem", ".key")
 _KEY_BYTES_MAX: Final = 64 << 10
 _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)

@@ -1,8 +1,9 @@
-"""The staging folder of a download: collects the new files, hidden beside the target, until `update.py` puts them in place.
+"""A download's staging area: a hidden folder next to the target that collects new files until `Updater` moves
+them.
 
-Each file is named by its hash. So it does not matter for which path or version it was begun, and a newer version goes on
-with it. A chunk is hashed before it is written. Nothing records which chunks are written: after a restart, or after a sync
-has failed, the files are hashed again. Threads may write different pieces at once.
+Staged files are named by their hash, so a partial file can be resumed for another path or a newer version.
+Chunks are verified before they are written. Progress is not persisted: after a restart or a failed fsync, the
+staged files are rehashed. Several threads may write different pieces concurrently.
 """
 
 from __future__ import annotations
@@ -26,20 +27,25 @@ from peer.storage.index import Place
 from peer.storage.store import Store, existing, opened
 from trimaran.ownership import is_own
 
-RESERVE_BYTES_MIN: Final = 1 << 20  # the room of smaller files is not reserved
-SYNC_EACH_MAX: Final = 64  # with more files, one sync of the whole file system is faster
-# Larger files leave the page cache when they are synced. Using the same memory again is faster than filling all of it.
+RESERVE_BYTES_MIN: Final = 1 << 20  # Smaller files are not preallocated.
+SYNC_EACH_MAX: Final = 64  # For more files than this, one syncfs is faster than an fsync of each.
+# Larger files are dropped from the page cache after fsync. Reusing pages is faster than filling all free
+# memory.
 UNCACHED_BYTES_MIN: Final = 256 << 20
-_COPIED_BYTES: Final = 4 << 20  # at once
-_LOOKED_UP: Final = 500  # files or chunks at once
+_COPY_BATCH_BYTES: Final = 4 << 20  # Bytes per local copy operation.
+_LOOKUP_BATCH_SIZE: Final = 500  # Files or chunks per index query.
 
 
 class WrongChunkError(Exception):
-    """Received bytes do not have their hash."""
+    """Received bytes do not match the chunk's hash."""
 
 
 class Missing(NamedTuple):
-    """A chunk that a download or a reader still needs. `start` is its place in the joined files of the version."""
+    """A chunk that a download or reader still needs.
+
+    `start` is its offset in the version's concatenated files, and `number` is its index in the file's chunk
+    list.
+    """
 
     start: int
     entry: FileEntry
@@ -50,22 +56,26 @@ class Missing(NamedTuple):
 def checked_chunks(
     missing: Iterable[Missing], parts: Sequence[tuple[int, memoryview]]
 ) -> tuple[list[tuple[Missing, memoryview]], bool]:
-    """Find chunks among `parts`, which are ranges of the joined files; both are in order. Raises WrongChunkError.
+    """Find and verify the `missing` chunks in `parts`. Raises WrongChunkError.
 
-    Return those that are there, each with a buffer that begins with it, and whether these are all.
+    `parts` are (offset, data) ranges of the concatenated files, and both arguments are sorted by offset.
+    Returns the chunks found, each with a buffer that starts at the chunk, and whether all were found.
     """
-    found, is_complete, at = [], True, 0
-    for each in missing:
-        start, chunk = each.start, each.chunk
-        while at < len(parts) and parts[at][0] + len(parts[at][1]) < start + chunk.length:
-            at += 1
-        if at == len(parts) or parts[at][0] > start:
+    found, is_complete, part_index = [], True, 0
+    for item in missing:
+        start, chunk = item.start, item.chunk
+        while (
+            part_index < len(parts)
+            and parts[part_index][0] + len(parts[part_index][1]) < start + chunk.length
+        ):
+            part_index += 1
+        if part_index == len(parts) or parts[part_index][0] > start:
             is_complete = False
             continue
-        data = parts[at][1][start - parts[at][0] :]
+        data = parts[part_index][1][start - parts[part_index][0] :]
         if hash_of(data[: chunk.length]) != chunk.digest:
             raise WrongChunkError
-        found.append((each, data))
+        found.append((item, data))
     return found, is_complete
 
 
@@ -75,7 +85,7 @@ def file_system_of(folder: Path) -> str:
 
 
 def sync_new_files(folder: Path, paths: Iterable[str]) -> None:
-    """Sync files that another program has written below a folder. A file or disk that cannot be synced is no error."""
+    """Flush files that another program wrote below `folder` to disk, ignoring errors."""
     listed = list(paths)
     for path in listed:
         with suppress(OSError), opened(str(folder / path)) as file:
@@ -85,14 +95,17 @@ def sync_new_files(folder: Path, paths: Iterable[str]) -> None:
 
 
 class Staging:
-    """Opens the folder at `path`, and makes it if needed. Call `want` first. All methods raise OSError."""
+    """Opens or creates the staging folder at `path`. Call `want` first. All methods may raise OSError.
+
+    `_lock` guards `_missing` and `missing_bytes` during concurrent writes, and `_unsynced`.
+    """
 
     is_missing_in_memory = False
 
     def __init__(self, path: Path, group: GroupKey, store: Store) -> None:
         with suppress(FileExistsError):
             path.mkdir(mode=0o700)
-        # It stays open: in a folder of a team, another user could put something else in its place.
+        # Keep the descriptor open, because in a multi-user directory another user could replace the path.
         self.folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         if not is_own(os.fstat(self.folder), path.parent):
             os.close(self.folder)
@@ -101,8 +114,10 @@ class Staging:
         self._group = group
         self._store = store
         self._lock = threading.Lock()
-        self._needed: dict[bytes, int] = {}  # the numbers of files in the manifest, by their hash
-        self._missing: dict[bytes, bytearray] = {}  # by file hash: for each chunk, whether it is missing
+        # Maps a file hash to its first wanted file number in the manifest.
+        self._needed: dict[bytes, int] = {}
+        # Maps a file hash to one flag per chunk: 1 if the chunk is missing.
+        self._missing: dict[bytes, bytearray] = {}
         self._unsynced: set[str] = set()
         self._sync_error: OSError | None = None
         self.missing_bytes = 0
@@ -110,40 +125,46 @@ class Staging:
     def close(self) -> None:
         os.close(self.folder)
 
-    # --- what is needed -------------------------------------------------------------------------
+    # --- Needed files ---
 
     def want(self, manifest: Manifest, numbers: Iterable[int], on_read: Callable[[int], object]) -> None:
-        """Collect these files from now on. Their chunk lists must be in the store. Hashes what an earlier run has left."""
+        """Set the manifest files to collect, and rehash partial files from an earlier run.
+
+        The files' chunk lists must already be in the store. `on_read` receives byte counts for progress.
+        """
         self.manifest = manifest
         self._needed = {manifest.files[number].file_hash: number for number in sorted(numbers, reverse=True)}
         with os.scandir(self.folder) as found:
-            # A file with two names is half of a `rename_new`, and the user's now.
-            others = [
-                each.name
-                for each in found
-                if not each.is_file(follow_symlinks=False) or each.stat().st_nlink > 1
+            # A file with two hard links is left from an interrupted `rename_new`, and now belongs to the
+            # user.
+            stale = [
+                staged.name
+                for staged in found
+                if not staged.is_file(follow_symlinks=False) or staged.stat().st_nlink > 1
             ]
-        for name in others:
+        for name in stale:
             remove_tree(self.path / name)
-        present, self.missing_bytes = self._names(), 0
-        for entry in self._entries():
+        present, self.missing_bytes = self._staged_names(), 0
+        for entry in self._needed_entries():
             chunks = self._chunks(entry)
-            if is_doubted := (own := self._path_of(entry.file_hash)) in self._store.doubted_parts:
-                self._store.doubted_parts.discard(own)
+            staged_path = self._path_of(entry.file_hash)
+            is_doubted = staged_path in self._store.doubted_parts
+            if is_doubted:
+                self._store.doubted_parts.discard(staged_path)
             if entry.file_hash.hex() not in present:
                 holes = (is_hole(chunks[number], entry.size_bytes) for number in range(len(chunks)))
-                self._missing[entry.file_hash] = bytearray(not each for each in holes)
+                self._missing[entry.file_hash] = bytearray(not hole for hole in holes)
             elif entry.file_hash not in self._missing or is_doubted:
-                self._missing[entry.file_hash] = self._hash_again(entry, chunks, on_read)
+                self._missing[entry.file_hash] = self._rehash(entry, chunks, on_read)
             self.missing_bytes += sum(chunks[number].length for number in self._missing_numbers(entry))
 
-    def _hash_again(self, entry: FileEntry, chunks: ChunkList, on_read: Callable[[int], object]) -> bytearray:
+    def _rehash(self, entry: FileEntry, chunks: ChunkList, on_read: Callable[[int], object]) -> bytearray:
         missing = bytearray(len(chunks))
-        with self._opened(entry) as file:
+        with self._open_staged(entry) as file:
             os.ftruncate(file, entry.size_bytes)
             if entry.size_bytes >= RESERVE_BYTES_MIN:
                 sync_data(file)
-            drop_cache(file)  # it may have bytes that a failed write did not store
+            drop_cache(file)  # The page cache may hold bytes that a failed write never stored.
             for number in range(len(chunks)):
                 offset, length, digest = chunks[number]
                 missing[number] = hash_of(os.pread(file, length, offset)) != digest
@@ -155,14 +176,14 @@ class Staging:
 
     @property
     def is_doubted(self) -> bool:
-        """Whether a file may have been damaged since it was written. `want` then hashes it again."""
+        """Whether a staged file is suspected of corruption. The next `want` rehashes it."""
         doubted = self._store.doubted_parts
         return bool(doubted) and any(self._path_of(file_hash) in doubted for file_hash in self._needed)
 
-    def _names(self) -> set[str]:
+    def _staged_names(self) -> set[str]:
         return set(os.listdir(self.folder))  # noqa: PTH208 - it is a descriptor
 
-    def _entries(self) -> list[FileEntry]:
+    def _needed_entries(self) -> list[FileEntry]:
         return [self.manifest.files[number] for number in sorted(self._needed.values())]
 
     def _chunks(self, entry: FileEntry) -> ChunkList:
@@ -175,7 +196,7 @@ class Staging:
         return [number for number, is_missing in enumerate(self._missing[entry.file_hash]) if is_missing]
 
     def has(self, file_hash: bytes) -> bool:
-        """Whether a file is complete."""
+        """Whether a needed file is completely staged."""
         return file_hash in self._needed and 1 not in self._missing.get(file_hash, b"\1")
 
     @property
@@ -183,33 +204,38 @@ class Staging:
         return self._needed.keys()
 
     def unfinished_paths(self) -> list[str]:
-        return [entry.path for entry in self._entries() if not self.has(entry.file_hash)]
+        return [entry.path for entry in self._needed_entries() if not self.has(entry.file_hash)]
 
     def bytes_to_reserve(self) -> int:
-        """Return how much more room the files need on the disk."""
+        """Return how much more disk space the staged files need."""
         total = self.missing_bytes
-        for entry in self._entries():
+        for entry in self._needed_entries():
             if entry.size_bytes >= RESERVE_BYTES_MIN:
                 with suppress(FileNotFoundError):
-                    taken = os.stat(entry.file_hash.hex(), dir_fd=self.folder).st_blocks * 512
+                    allocated_bytes = os.stat(entry.file_hash.hex(), dir_fd=self.folder).st_blocks * 512
                     chunks = self._chunks(entry)
-                    total -= min(taken, sum(chunks[number].length for number in self._missing_numbers(entry)))
+                    total -= min(
+                        allocated_bytes, sum(chunks[number].length for number in self._missing_numbers(entry))
+                    )
         return total
 
     def reserve(self) -> None:
-        """Make the large files, and reserve their room, except for holes."""
-        for entry in self._entries():
+        """Create the multi-chunk files and the empty files, and preallocate the largest except for their
+        holes.
+        """
+        for entry in self._needed_entries():
             if entry.size_bytes > SMALL_BYTES_MAX or not entry.size_bytes:
-                with self._opened(entry, creates=True) as file:
+                with self._open_staged(entry, creates=True) as file:
                     os.ftruncate(file, entry.size_bytes)
                     if entry.size_bytes >= RESERVE_BYTES_MIN:
-                        for run in self._runs(entry, entry.size_bytes):
-                            reserve(file, run[0][1].offset, run[-1][1].offset + run[-1][1].length)
+                        for run in self._missing_runs(entry, entry.size_bytes):
+                            first, last = run[0][1], run[-1][1]
+                            reserve(file, first.offset, last.offset + last.length)
 
-    def _runs(
+    def _missing_runs(
         self, entry: FileEntry, bytes_max: int, only: Callable[[Chunk], bool] | None = None
     ) -> Iterator[list[tuple[int, Chunk]]]:
-        """Yield the missing chunks with their numbers, consecutive ones together."""
+        """Yield runs of consecutive missing chunks as (number, chunk), each of roughly `bytes_max` at most."""
         chunks = self._chunks(entry)
         run: list[tuple[int, Chunk]] = []
         for number in self._missing_numbers(entry):
@@ -223,27 +249,33 @@ class Staging:
         if run:
             yield run
 
-    # --- content that this peer has -------------------------------------------------------------
+    # --- Reuse of local content ---
 
     def reuse(
         self, on_read: Callable[[int], object], also: Mapping[bytes, list[Place]] | None = None
     ) -> None:
-        """Copy all chunks that the store has: first from files with the same hash, then from any other, `also` from these."""
-        entries = [entry for entry in self._entries() if not self.has(entry.file_hash)]
+        """Fill missing chunks from local content, and delete staged files that are no longer needed.
+
+        The sources are, in order: the read cache, files with the same hash, and other files that share
+        chunks. `also` gives extra locations for the last of these.
+        """
+        entries = [entry for entry in self._needed_entries() if not self.has(entry.file_hash)]
         cache, group = self._store.cache, self._group
         has_cache = cache.has_group(group)
-        for start in range(0, len(entries), _LOOKED_UP):
-            batch = entries[start : start + _LOOKED_UP]
+        for start in range(0, len(entries), _LOOKUP_BATCH_SIZE):
+            batch = entries[start : start + _LOOKUP_BATCH_SIZE]
             places = self._store.places(group, (entry.file_hash for entry in batch))
             for entry in batch:
-                own = self._path_of(entry.file_hash)
+                own_path = self._path_of(entry.file_hash)
                 if has_cache:
                     self._copy_file(entry, partial(cache.read, group), on_read, partial(cache.has, group))
-                if others := existing(each for each in places.get(entry.file_hash, ()) if each.path != own):
+                candidates = places.get(entry.file_hash, ())
+                others = existing(place for place in candidates if place.path != own_path)
+                if others:
                     self._copy_file(entry, partial(self._store.read, others), on_read)
                 if entry.size_bytes > SMALL_BYTES_MAX:
                     self._copy_chunks(entry, on_read, also or {})
-        for name in self._names() - {file_hash.hex() for file_hash in self._needed}:
+        for name in self._staged_names() - {file_hash.hex() for file_hash in self._needed}:
             remove_tree(self.path / name)
         self._missing = {file_hash: self._missing[file_hash] for file_hash in self._needed}
 
@@ -255,31 +287,34 @@ class Staging:
         only: Callable[[Chunk], bool] | None = None,
     ) -> None:
         """Copy a file's missing chunks from a source. `read` fills a buffer, and returns the chunks that it lacks."""
-        for run in self._runs(entry, _COPIED_BYTES, only):
+        for run in self._missing_runs(entry, _COPY_BATCH_BYTES, only):
             chunks, base = [chunk for _, chunk in run], run[0][1].offset
             buffer = memoryview(bytearray(sum(chunk.length for chunk in chunks)))
-            absent = set(read(chunks, buffer))
-            self._write(
-                entry, [(n, each, buffer[each.offset - base :]) for n, each in run if each not in absent]
-            )
+            unavailable = set(read(chunks, buffer))
+            available = [
+                (number, chunk, buffer[chunk.offset - base :])
+                for number, chunk in run
+                if chunk not in unavailable
+            ]
+            self._write(entry, available)
             on_read(len(buffer))
 
     def _copy_chunks(
         self, entry: FileEntry, on_read: Callable[[int], object], also: Mapping[bytes, list[Place]]
     ) -> None:
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)
-        for start in range(0, len(numbers), _LOOKED_UP):
-            batch = {chunks[number]: number for number in numbers[start : start + _LOOKED_UP]}
+        for start in range(0, len(numbers), _LOOKUP_BATCH_SIZE):
+            batch = {chunks[number]: number for number in numbers[start : start + _LOOKUP_BATCH_SIZE]}
             for chunk, buffer in self._store.read_from_others(
                 self._group, entry.file_hash, list(batch), also
             ):
                 self._write(entry, [(batch[chunk], chunk, buffer)])
             on_read(0)
 
-    # --- content from other peers ---------------------------------------------------------------
+    # --- Content from other peers ---
 
     def missing_pieces(self) -> tuple[PieceSet, PieceSet]:
-        """Return the pieces with missing chunks, and those that also have chunks which are not needed."""
+        """Return the pieces that have missing chunks, and the subset of them that is only partly needed."""
         manifest = self.manifest
         missing: set[int] = set()
         unneeded: set[int] = set()
@@ -288,10 +323,12 @@ class Staging:
                 unneeded.update(manifest.pieces_of_file(number))
                 continue
             chunks, start = self._chunks(entry), manifest.starts[number]
-            for each, is_missing in enumerate(self._missing[entry.file_hash]):
-                (missing if is_missing else unneeded).add(
-                    (start + chunks[each].offset) // manifest.piece_bytes
-                )
+            for chunk_number, is_missing in enumerate(self._missing[entry.file_hash]):
+                piece = (start + chunks[chunk_number].offset) // manifest.piece_bytes
+                if is_missing:
+                    missing.add(piece)
+                else:
+                    unneeded.add(piece)
         return mask_of(missing), mask_of(missing & unneeded)
 
     def missing_in(self, index: int) -> list[Missing]:
@@ -301,16 +338,21 @@ class Staging:
             entry = self.manifest.files[number]
             if self._needed.get(entry.file_hash) == number:
                 chunks, missing = self._chunks(entry), self._missing[entry.file_hash]
-                for each in chunks.beginning_in(start, end):
-                    if missing[each]:
-                        chunk = chunks[each]
-                        found.append(Missing(self.manifest.starts[number] + chunk.offset, entry, each, chunk))
+                for chunk_number in chunks.beginning_in(start, end):
+                    if missing[chunk_number]:
+                        chunk = chunks[chunk_number]
+                        found.append(
+                            Missing(self.manifest.starts[number] + chunk.offset, entry, chunk_number, chunk)
+                        )
         return found
 
     def receive(
         self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
     ) -> tuple[int, bool]:
-        """Check and write the missing chunks of a piece that are among `parts`. See `Sink` in `download/driver.py`."""
+        """Verify and write the missing chunks of a piece that are in `parts`, as the download's `Sink`.
+
+        Returns the number of new bytes, and whether the piece is complete. Raises WrongChunkError.
+        """
         found, is_complete = checked_chunks(self.missing_in(index), parts)
         by_file: dict[FileEntry, list[tuple[int, Chunk, memoryview]]] = {}
         for (_, entry, number, chunk), data in found:
@@ -318,12 +360,15 @@ class Staging:
         return sum(self._write(entry, chunks) for entry, chunks in by_file.items()), is_complete
 
     def _write(self, entry: FileEntry, chunks: Sequence[tuple[int, Chunk, memoryview]]) -> int:
-        """Write checked chunks: their numbers, and buffers that begin with them. Return how many bytes were new."""
+        """Write verified (number, chunk, buffer starting at the chunk) triples. Return the number of new
+        bytes.
+        """
         if not chunks:
             return 0
-        # A large file that the user has deleted must not be made anew without its other chunks.
-        with self._opened(entry, creates=entry.size_bytes <= SMALL_BYTES_MAX) as file:
-            for offset, data in _joined(chunks):
+        # If the user deleted a large staged file, recreating it would silently lose the chunks written so
+        # far.
+        with self._open_staged(entry, creates=entry.size_bytes <= SMALL_BYTES_MAX) as file:
+            for offset, data in _coalesced(chunks):
                 _write_all(file, data, offset)
         with self._lock:
             missing = self._missing[entry.file_hash]
@@ -334,7 +379,7 @@ class Staging:
         return new_bytes
 
     @contextmanager
-    def _opened(self, entry: FileEntry, *, creates: bool = False) -> Iterator[int]:
+    def _open_staged(self, entry: FileEntry, *, creates: bool = False) -> Iterator[int]:
         name = entry.file_hash.hex()
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC | (os.O_CREAT if creates else 0)
         file = os.open(name, flags, 0o600, dir_fd=self.folder)
@@ -344,16 +389,18 @@ class Staging:
             os.close(file)
             self.mark_unsynced(name)
 
-    # --- durability -----------------------------------------------------------------------------
+    # --- Durability ---
 
     def mark_unsynced(self, name: str) -> None:
+        """Include a staged file in the next `sync`."""
         with self._lock:
             self._unsynced.add(name)
 
     def sync(self) -> None:
-        """Make sure that what is written survives a power failure.
+        """Make all writes so far durable.
 
-        After an error all later calls fail, too: the kernel reports lost bytes only once.
+        An error is permanent: later calls raise it too, because the kernel reports a failed writeback only
+        once.
         """
         if self._sync_error is not None:
             raise self._sync_error
@@ -363,13 +410,13 @@ class Staging:
             if len(names) <= SYNC_EACH_MAX or not sync_file_system(self.folder):
                 for name in names:
                     self._sync_file(name)
-                sync_open_folder(self.folder)  # on macOS, this also empties the drive's cache
+                sync_open_folder(self.folder)  # On macOS, this also flushes the drive's cache.
         except OSError as error:
             self._sync_error = error
             raise
 
     def _sync_file(self, name: str) -> None:
-        with suppress(FileNotFoundError):  # it is not needed any more
+        with suppress(FileNotFoundError):  # The file is no longer needed.
             file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self.folder)
             try:
                 os.fsync(file)
@@ -379,14 +426,14 @@ class Staging:
                 os.close(file)
 
 
-def _joined(chunks: Sequence[tuple[int, Chunk, memoryview]]) -> Iterator[tuple[int, memoryview]]:
-    """Yield the offsets and bytes of chunks. Those that follow each other in one buffer are yielded together."""
+def _coalesced(chunks: Sequence[tuple[int, Chunk, memoryview]]) -> Iterator[tuple[int, memoryview]]:
+    """Yield (offset, data) writes, merging chunks that are adjacent in the same buffer."""
     start, size_bytes, buffer = 0, 0, memoryview(b"")
-    for _, (offset, length, _), own in chunks:
+    for _, (offset, length, _), chunk_buffer in chunks:
         if offset != start + size_bytes or len(buffer) < size_bytes + length:
             if size_bytes:
                 yield start, buffer[:size_bytes]
-            start, size_bytes, buffer = offset, 0, own
+            start, size_bytes, buffer = offset, 0, chunk_buffer
         size_bytes += length
     yield start, buffer[:size_bytes]
 

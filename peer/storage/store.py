@@ -1,8 +1,9 @@
-"""The store: reads the content of a group by its hash, wherever this peer has it.
+"""The content-addressed read path: finds a group's content by hash in working copies, trash and staging
+folders.
 
-That may be a copy, a trash or an unfinished download. Every chunk is hashed when it is read, so it does not matter whether
-a file has changed, or what a path leads to by now: only bytes that the group knows leave the store. Uploads, guests and
-downloads that reuse content all read through it. Any thread may call it.
+There is no separate blob store. Every chunk is verified when it is read, so a modified file or a swapped path
+cannot leak bytes that the group does not already know. Uploads, public links and deduplicating downloads all
+read through `Store`, from any thread.
 """
 
 from __future__ import annotations
@@ -27,29 +28,32 @@ from peer.storage.index import Index, Place, Status
 
 T = TypeVar("T")
 
-MANIFEST_BYTES_CACHED: Final = 40 << 20  # the total `memory_bytes` of the manifests in the LRU cache
+MANIFEST_BYTES_CACHED: Final = 40 << 20  # The total `memory_bytes` of the manifests in the LRU cache.
 FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
-# In a staging folder: where a new folder is put together, so that it appears complete.
+# The subfolder of a staging folder in which a new folder is assembled, so that it appears atomically.
 NEW_TREE: Final = "tree"
 _STAGED_NAME: Final = re.compile("[0-9a-f]{64}")
-_SOURCES_MAX: Final = 4  # other files that are tried for one chunk
+_SOURCES_MAX: Final = 4  # The maximum number of other files to try for one chunk.
 
-_READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC  # O_NONBLOCK: the file may have become a pipe
-# Do not record the time of access: that can wait for the file system's journal, and delay all readers.
+# O_NONBLOCK avoids hanging if the file was replaced by a FIFO.
+_READ: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
+# Updating the access time can block on the file system's journal and delay all readers.
 _NO_ATIME: Final = getattr(os, "O_NOATIME", 0)
-NO_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)  # errors of this process, not of a file
+# These errors concern the process, and say nothing about the file.
+NO_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
-class _Cache(Generic[T]):
-    """Keeps what was used last, up to a total weight; but always the last one."""
+class _LruCache(Generic[T]):
+    """A thread-safe LRU cache, bounded by total weight. The newest entry is never evicted."""
 
     def __init__(self, weight_max: int, weight_of: Callable[[T], int]) -> None:
         self._weight_max = weight_max
         self._weight_of = weight_of
         self._weight = 0
         self._values: OrderedDict[Hashable, T] = OrderedDict()
-        self._lock = threading.Lock()  # also while loading, so that many threads do not load the same
+        # Held during loads too, so that threads do not load the same value twice.
+        self._lock = threading.Lock()
 
     def get(self, key: Hashable, load: Callable[[], T | None]) -> T | None:
         with self._lock:
@@ -64,8 +68,11 @@ class _Cache(Generic[T]):
 
 
 class Store:
-    """`copies` are by id. `on_doubt(copy_id, path)` is called, in any thread, for a file that lacks bytes which it should
-    have."""
+    """Reads manifests, chunk lists and verified chunks.
+
+    `copies` holds the working copies by id. `on_doubt(copy_id, path)` is called, from any thread, when a file
+    that the index considers unmodified fails verification.
+    """
 
     def __init__(
         self, home: Home, index: Index, copies: Mapping[int, Copy], on_doubt: Callable[[int, str], object]
@@ -75,28 +82,33 @@ class Store:
         self._home = home
         self._copies = copies
         self._on_doubt = on_doubt
-        self.stagings: dict[str, GroupKey] = {}  # the folders of unfinished downloads
+        # The staging folders of unfinished downloads, and their groups.
+        self.stagings: dict[str, GroupKey] = {}
         # By copy id: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
-        self.doubted_parts: set[str] = set()  # files in those folders that lacked a chunk when it was read
-        self._manifests: _Cache[Manifest] = _Cache(
+        self.doubted_parts: set[str] = set()  # Staged files that failed verification and must be rehashed.
+        self._manifests: _LruCache[Manifest] = _LruCache(
             MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes + 3000
         )
-        # The manifests that have come from a group since the start, also those that were only looked into.
+        # The manifests recently fetched from a group, including those that were only browsed.
         self.fetched: deque[tuple[GroupKey, str]] = deque(maxlen=FETCHED_KEPT_MAX)
-        self._lists: _Cache[ChunkList] = _Cache(LIST_BYTES_CACHED, lambda each: len(each.encoded) + 300)
+        self._lists: _LruCache[ChunkList] = _LruCache(
+            LIST_BYTES_CACHED, lambda chunks: len(chunks.encoded) + 300
+        )
 
     def manifest(self, manifest_id: str) -> Manifest | None:
-        """Return a saved manifest. The home has those of all groups, so the caller must know that it is the group's."""
+        """Return a saved manifest, or None. Manifests are not stored per group, so the caller must check
+        access.
+        """
         return self._manifests.get(manifest_id, lambda: self._home.load_manifest(manifest_id))
 
     def save_manifest(self, manifest: Manifest) -> None:
-        """Raises OSError."""
+        """Save a manifest in the home and cache it. Raises OSError."""
         self._home.save_manifest(manifest)
         self._manifests.get(manifest.id, lambda: manifest)
 
     def keep_manifest(self, manifest_id: str) -> Manifest | None:
-        """`manifest`, for a caller that will need it in the home. Raises OSError."""
+        """Like `manifest`, but also ensure that the manifest stays in the home. Raises OSError."""
         if (manifest := self.manifest(manifest_id)) is not None:
             self._home.keep_manifest(manifest)
         return manifest
@@ -105,56 +117,61 @@ class Store:
         """Return the file hashes whose chunk lists unfinished downloads need: those pinned, and those of staged files."""
         needed: set[bytes] = set().union(*list(self.pinned_lists.values()))
         for folder in list(self.stagings):
-            with suppress(OSError):  # If the disk is away, the download fetches its lists again.
+            with suppress(OSError):  # If the disk is unmounted, the download fetches its lists again.
                 names = os.listdir(folder)  # noqa: PTH208
                 needed.update(bytes.fromhex(name) for name in names if _STAGED_NAME.fullmatch(name))
         return needed
 
     def chunks(self, group: GroupKey, file_hash: bytes, size_bytes: int) -> ChunkList | None:
-        """Return the chunks of a file; None if its list is not here. Raises ChunkListError if it has another size."""
+        """Return a file's chunk list, or None if it is not stored. Raises ChunkListError if it does not fit
+        the size.
+        """
         if size_bytes <= SMALL_BYTES_MAX:
             return ChunkList.of_small_file(size_bytes, file_hash)
 
         def load() -> ChunkList | None:
             encoded = self.index.chunk_list(group, file_hash)
-            is_right = encoded is not None and hash_of_list(encoded) == file_hash
-            return ChunkList.decode(encoded, size_bytes) if encoded and is_right else None
+            is_valid = encoded is not None and hash_of_list(encoded) == file_hash
+            return ChunkList.decode(encoded, size_bytes) if encoded and is_valid else None
 
         return self._lists.get((group, file_hash, size_bytes), load)
 
     def holding(
         self, group: GroupKey, manifest: Manifest, likely: Iterable[Copy] = (), staged: Iterable[bytes] = ()
     ) -> tuple[PieceSet, bool]:
-        """Return the pieces of which this peer has anything, and whether it has all files.
+        """Return the pieces for which this peer has any data, and whether it has every file unmodified.
 
-        The `likely` copies of the group are looked at first, because that is faster than to look up each file. The files
-        with the hashes `staged` count as begun.
+        The `likely` working copies are checked first, which is faster than looking up each file. Files whose
+        hashes are in `staged` count as partly present.
         """
-        lacking = {entry.file_hash for entry in manifest.files if entry.size_bytes}
+        missing_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
         for copy in likely:
-            if lacking:
-                lacking.difference_update(self.index.held_by(copy))
-        statuses = self.index.statuses(group, lacking)
-        if len(statuses) == len(lacking) and set(statuses.values()) <= {Status.HELD}:
+            if missing_hashes:
+                missing_hashes.difference_update(self.index.held_by(copy))
+        statuses = self.index.statuses(group, missing_hashes)
+        if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {Status.HELD}:
             return full_mask(manifest.pieces), True
-        lacking.difference_update(statuses, staged)
-        numbers = {number for number, entry in enumerate(manifest.files) if entry.file_hash in lacking}
-        empty = (
+        missing_hashes.difference_update(statuses, staged)
+        missing_files = {
+            number for number, entry in enumerate(manifest.files) if entry.file_hash in missing_hashes
+        }
+        affected_pieces = {index for number in missing_files for index in manifest.pieces_of_file(number)}
+        empty_pieces = {
             index
-            for index in {index for number in numbers for index in manifest.pieces_of_file(number)}
-            if all(number in numbers for number, _, _ in manifest.files_in(*manifest.stretch(index)))
-        )
-        return without(full_mask(manifest.pieces), mask_of(set(empty))), False
+            for index in affected_pieces
+            if all(number in missing_files for number, _, _ in manifest.files_in(*manifest.stretch(index)))
+        }
+        return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
 
     def is_kept(self, manifest: Manifest, copy: Copy) -> bool:
-        """Whether a kept copy and its history have all files of a version."""
+        """Whether a replica's working copy and history together have all files of a version."""
         held = self.index.kept_by(copy)
         return all(entry.file_hash in held for entry in manifest.files if entry.size_bytes)
 
-    # --- reading --------------------------------------------------------------------------------
+    # --- Reading ---
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
-        """Return where each of these files may be, also in unfinished downloads."""
+        """Return the candidate locations of each file, including staging folders."""
         wanted = set(file_hashes)
         found = self.index.places(group, wanted)
         for places in found.values():
@@ -174,15 +191,17 @@ class Store:
     def read(
         self, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview, *, may_lack: bool = False
     ) -> Sequence[Chunk]:
-        """Read consecutive chunks of one file into a buffer of their length. Return those that no place has.
+        """Read consecutive chunks of one file into `buffer`, trying each location. Return the chunks not
+        found.
 
-        An unfinished download that lacks one is hashed again, unless it `may_lack` it.
-        Raises OSError only if this process cannot open more files now.
+        A staged file that lacks a chunk is marked for rehashing, unless `may_lack` is set. Raises OSError
+        only if the process is out of descriptors or memory.
         """
         base = chunks[0].offset
         for place in places:
             copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
-            if copy is None and place.copy_id is not None:  # of another user of this home
+            # The working copy belongs to another user of this home.
+            if copy is None and place.copy_id is not None:
                 continue
             path = place.path if copy is None else f"{copy.path.rpartition('/')[0]}/{place.path}"
             try:
@@ -206,9 +225,13 @@ class Store:
         chunks: Sequence[Chunk],
         also: Mapping[bytes, list[Place]] | None = None,
     ) -> Iterator[tuple[Chunk, memoryview]]:
-        """Yield those chunks of a file that other files of the group have, or the files in `also`. Raises as `read` does."""
-        listed = self.index.files_with(group, (chunk.digest for chunk in chunks))
-        found = [each for each in listed if each[1] != file_hash]
+        """Yield the chunks of a file that can be read from other files of the group, or from the files in
+        `also`.
+
+        Raises OSError as `read` does.
+        """
+        matches = self.index.files_with(group, (chunk.digest for chunk in chunks))
+        found = [(digest, other, offset) for digest, other, offset in matches if other != file_hash]
         by_file = self.places(group, (other for _, other, _ in found))
         places = {other: existing(all_places) for other, all_places in by_file.items()}
         sources: dict[bytes, list[tuple[list[Place], int]]] = {}
@@ -218,18 +241,19 @@ class Store:
         for chunk in chunks:
             for source, offset in sources.get(chunk.digest, ())[:_SOURCES_MAX]:
                 buffer = memoryview(bytearray(chunk.length))
-                # As changed: a hostile list may give the hash another length, and the file is not at fault.
-                hints = [Place(each.copy_id, each.path, Status.CHANGED) for each in source]
+                # Use status `CHANGED`, so that a failed read does not cast doubt on the source file. A
+                # hostile chunk list may claim a wrong length for the hash.
+                hints = [Place(place.copy_id, place.path, Status.CHANGED) for place in source]
                 if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
                     yield chunk, buffer
                     break
 
     def read_range(self, group: GroupKey, entry: FileEntry, start: int, end: int) -> memoryview | None:
-        """Return some bytes of a file; None if this peer lacks any of them. Raises OSError as `read` does."""
-        listed = self.chunks(group, entry.file_hash, entry.size_bytes)
-        if listed is None:
+        """Return bytes [start, end) of a file, or None if any are missing. Raises OSError as `read` does."""
+        chunk_list = self.chunks(group, entry.file_hash, entry.size_bytes)
+        if chunk_list is None:
             return None
-        chunks = [listed[number] for number in listed.covering(start, end)]
+        chunks = [chunk_list[number] for number in chunk_list.covering(start, end)]
         base = chunks[0].offset
         buffer = memoryview(bytearray(chunks[-1].offset + chunks[-1].length - base))
         if self.read(self.places(group, [entry.file_hash]).get(entry.file_hash, ()), chunks, buffer):
@@ -244,19 +268,19 @@ class Store:
         size_bytes: int,
         on_read: Callable[[int], object] = lambda count: None,
     ) -> bool:
-        """Read an open file, and return whether it is the one with this hash. Raises OSError."""
+        """Read an open file, and return whether it has the given file hash. Raises OSError."""
         if os.fstat(descriptor).st_size != size_bytes:
             return False
         try:
-            listed = self.chunks(group, file_hash, size_bytes)
+            chunk_list = self.chunks(group, file_hash, size_bytes)
         except ChunkListError:
             return False
-        if listed is None:  # cut it as the sharer should have
+        if chunk_list is None:  # Without a stored chunk list, chunk the file as the publisher would have.
             with open(descriptor, "rb", closefd=False) as file:
                 file.seek(0)
                 return cut(file, size_bytes, on_read).file_hash == file_hash
-        for number in range(len(listed)):
-            offset, length, digest = listed[number]
+        for number in range(len(chunk_list)):
+            offset, length, digest = chunk_list[number]
             if hash_of(os.pread(descriptor, length, offset)) != digest:
                 return False
             on_read(length)
@@ -264,16 +288,16 @@ class Store:
 
 
 def existing(places: Iterable[Place]) -> list[Place]:
-    """Leave out the unfinished downloads that do not have the file. That saves reading attempts for each chunk."""
-    return [each for each in places if each.copy_id is not None or os.path.lexists(each.path)]
+    """Filter out absolute paths that do not exist, which saves a failed open for every chunk."""
+    return [place for place in places if place.copy_id is not None or os.path.lexists(place.path)]
 
 
 @contextmanager
 def opened(path: str, *, folder: int | None = None, flags: int = 0) -> Iterator[int]:
-    """Open a regular file for reading. Raises OSError."""
+    """Open a regular file for reading, and yield its descriptor. Raises OSError for any other file type."""
     try:
         descriptor = os.open(path, _READ | _NO_ATIME | flags, dir_fd=folder)
-    except PermissionError:  # only a file's owner may ask for O_NOATIME
+    except PermissionError:  # Only the file's owner may use O_NOATIME.
         descriptor = os.open(path, _READ | flags, dir_fd=folder)
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
@@ -284,21 +308,20 @@ def opened(path: str, *, folder: int | None = None, flags: int = 0) -> Iterator[
 
 
 def _read_chunks(descriptor: int, chunks: Sequence[Chunk], buffer: memoryview, base: int) -> list[Chunk]:
-    """Read chunks to their places in a buffer that begins at the offset `base`. Return the wrong ones."""
+    """Read and verify chunks into a buffer that starts at file offset `base`. Return the chunks that failed."""
     start, end = chunks[0].offset - base, chunks[-1].offset + chunks[-1].length - base
     is_read = False
     if len(chunks) > 1 and end - start == sum(chunk.length for chunk in chunks):
         with suppress(OSError):
             is_read = os.preadv(descriptor, [buffer[start:end]], base + start) == end - start
-    wrong = []
+    bad_chunks = []
     for offset, length, digest in chunks:
         part = buffer[offset - base : offset - base + length]
         try:
-            is_right = (is_read or os.preadv(descriptor, [part], offset) == length) and hash_of(
-                part
-            ) == digest
-        except OSError:  # a bad sector costs only its chunk
-            is_right = False
-        if not is_right:
-            wrong.append(Chunk(offset, length, digest))
-    return wrong
+            is_complete = is_read or os.preadv(descriptor, [part], offset) == length
+            is_valid = is_complete and hash_of(part) == digest
+        except OSError:  # A bad sector loses only its own chunk.
+            is_valid = False
+        if not is_valid:
+            bad_chunks.append(Chunk(offset, length, digest))
+    return bad_chunks

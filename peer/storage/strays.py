@@ -1,6 +1,7 @@
-"""What a mirror has on the disk that did not come from the group. All functions block, read no content, and follow no link.
+"""Detects untracked files and local changes in a mirror, like `git status`.
 
-The follower asks `differs` at each look. The plan (`plan.py`) sends what `strays` finds to the trash.
+Folder sync calls `differs` on each poll, and the planner moves untracked files to the trash. The functions
+block, read only metadata, and never follow symlinks.
 """
 
 from __future__ import annotations
@@ -16,41 +17,41 @@ from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import Selector
 
-DEPTH_MAX: Final = 200  # of folders; a deeper one is left alone
+DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 
 
 def strays(tree: Tree, top: str, known: Container[str], selector: Selector) -> list[str]:
-    """Return the paths below `top` that are not `known`, the inner ones first.
+    """Return the paths below `top` that are not in `known`, children before parents.
 
-    Left out, with the folders around them, are: what the selector does not take, Trimaran's own files, another followed
-    folder, another disk, a folder that cannot be read, and a name that is not UTF-8, which the index cannot hold.
+    These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, nested
+    synced folders, mount points, unreadable folders, and non-UTF-8 names, which the index cannot store.
     """
     found: list[str] = []
-    disk = os.fstat(tree.root).st_dev
+    device = os.fstat(tree.root).st_dev
 
-    def add_below(folder: str) -> bool:
-        """Return whether all that is in a folder was added."""
+    def collect(folder: str) -> bool:
+        """Add a folder's untracked entries to `found`. Return whether all of its entries were added."""
         try:
-            opened = tree.at(f"{folder}/.").folder
-            with os.scandir(opened) as entries:
+            descriptor = tree.at(f"{folder}/.").folder
+            with os.scandir(descriptor) as entries:
                 names = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
-            if os.fstat(opened).st_dev != disk or (MARK in names and folder not in known):
+            if os.fstat(descriptor).st_dev != device or (MARK in names and folder not in known):
                 return False
-        except OSError:  # also a file or link in the place of the folder
+        except OSError:  # This includes a file or link where the folder should be.
             return False
         added = 0
         for name, is_folder in names.items():
             path = f"{folder}/{name}"
             if is_own_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
-            if is_folder and (path.count("/") > DEPTH_MAX or not add_below(path)):
+            if is_folder and (path.count("/") > DEPTH_MAX or not collect(path)):
                 continue
             if path not in known and selector.takes(path, is_folder=is_folder):
                 found.append(path)
                 added += 1
         return added == len(names)
 
-    add_below(top)
+    collect(top)
     return found
 
 
@@ -59,21 +60,21 @@ def _is_utf8(name: str) -> bool:
 
 
 def differs(copy: Copy, rows: Mapping[str, Row], selector: Selector) -> bool:
-    """Whether the selected part of a copy looks other than its rows say. Raises OSError."""
+    """Whether the selected part of a working copy differs from its index rows. Raises OSError."""
     with Tree(copy.folder) as tree:
         for path, row in rows.items():
-            is_taken = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
-            if is_taken and not _looks_as_before(tree, path, row):
+            is_selected = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
+            if is_selected and not _matches_row(tree, path, row):
                 return True
         return bool(strays(tree, copy.top, rows, selector))
 
 
-def _looks_as_before(tree: Tree, path: str, row: Row) -> bool:
+def _matches_row(tree: Tree, path: str, row: Row) -> bool:
     try:
         status = tree.at(path).status()
     except OSError:
         return False
     if row.content == FOLDER:
         return stat.S_ISDIR(status.st_mode)
-    has_mode = not is_file(row.content) or bool(status.st_mode & stat.S_IXUSR) == row.executable
-    return has_mode and row.status is Status.HELD and Signature.of(status) == row.signature
+    mode_matches = not is_file(row.content) or bool(status.st_mode & stat.S_IXUSR) == row.executable
+    return mode_matches and row.status is Status.HELD and Signature.of(status) == row.signature

@@ -1,12 +1,13 @@
-"""The trash: what an update has replaced or dropped, in `.trimaran/trash` beside the copy.
+"""The trash: entries that an update replaced or removed, kept in `.trimaran/trash` next to the working copy.
 
-It stays for 30 days, by this machine's clock and by the trackers'. When room runs out, old versions of files that still
-exist go early, after they were hashed. Dropped files and local changes never do. The index has a row for each thing.
+An entry expires after 30 days by both the local clock and the trackers' clock. When space runs out, old
+versions of files that still exist are evicted early, after their hash is verified. Deleted files and local
+changes are never evicted. The index has a row for each entry.
 
-A keeper has its history here, too. Only the keeper deletes that (`keep/archive.py`).
+A replica also stores its version history here. That history does not expire; only the replica prunes it.
 
-A relative symbolic link stays inside its share only at its original depth. So a link, or a folder that may contain links,
-is stored under its whole path inside a folder of its own (`stored_path`).
+A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
+links, is therefore stored under its full path inside a wrapper folder (see `stored_path`).
 """
 
 from __future__ import annotations
@@ -41,13 +42,13 @@ TRASH: Final = f"{MARK}/trash"
 
 
 def make_trash(folder: Path) -> None:
-    """Raises OSError, and TrimaranError if another user has made it."""
+    """Create the trash in `folder` if needed. Raises OSError, or TrimaranError if another user owns it."""
     make_own_folder(folder / MARK)
     make_own_folder(folder / TRASH)
 
 
 def stored_name(path: str, unique: str = "") -> str:
-    """Return a new name in the trash: an id, and the old name, by which people find it also without Trimaran."""
+    """Return a name for a trash entry: a unique id plus the original name, so that users can find it by hand."""
     unique = unique or secrets.token_hex(ID_CHARS // 2)
     name = path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
     return f"{unique}-{name}"
@@ -65,6 +66,7 @@ def may_hold_links(path: Path) -> bool:
 
 
 def location(row: TrashRow) -> Path:
+    """Return the absolute path of a trash entry."""
     return Path(row.folder, TRASH, row.stored)
 
 
@@ -74,7 +76,7 @@ def _remove_stored(row: TrashRow) -> None:
 
 
 def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
-    """Return the row of something that turned out to have been changed on this machine. Its 30 days begin anew."""
+    """Reclassify an entry as a local change with signature `now`, and restart its retention period."""
     return replace(
         row,
         reason=Reason.CHANGED,
@@ -88,23 +90,29 @@ def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
 
 
 def may_go_early(old_bytes: int, present_bytes: int) -> bool:
-    """Whether a file has kept enough of its size that its old version is only one of many."""
+    """Whether an old version may be evicted early: the current file must be at least half as large.
+
+    A file that shrank further may have been truncated by accident.
+    """
     return 2 * present_bytes >= old_bytes
 
 
 class Trash:
-    """`on_deleted` is called with rows whose content has left the trash. Methods raise OSError."""
+    """Manages the trash folders of all working copies. Methods may raise OSError.
+
+    `on_deleted` receives the rows whose content is no longer available from the trash.
+    """
 
     def __init__(self, store: Store, on_deleted: Callable[[Sequence[TrashRow]], object]) -> None:
         self._store = store
         self._index = store.index
         self._on_deleted = on_deleted
-        self.busy: Counter[str] = (
-            Counter()
-        )  # the folders in which an update has rows for what it has not moved yet
+        # Running updates per folder. An update journals trash rows before it moves the files, so in a busy
+        # folder a row without a file is not stale.
+        self.busy: Counter[str] = Counter()
 
     def rows(self, folder: Path | None = None) -> list[TrashRow]:
-        """Return what is there, the oldest first. Forget what the user has deleted, and note what was written to."""
+        """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
         rows, gone, changed = [], [], []
         for row in self._index.trash(None if folder is None else str(folder)):
             if self.busy[row.folder]:
@@ -113,18 +121,18 @@ class Trash:
             try:
                 now = Signature.of(location(row).lstat())
             except OSError:
-                if Path(row.folder, MARK).is_dir():  # else its disk may be away
+                # Without the metadata folder, the disk may just be unmounted.
+                if Path(row.folder, MARK).is_dir():
                     gone.append(row)
                 continue
-            # Not the inode, which changes on some disks whenever they are connected.
-            if (now.size_bytes, now.mtime_ns) != (
-                row.size_bytes,
-                row.mtime_ns,
-            ) and row.reason is not Reason.DAMAGED:
-                is_kept = row.reason is Reason.KEPT
-                changed.append(
-                    row := replace(row, reason=Reason.DAMAGED) if is_kept else as_local_change(row, now)
-                )
+            # The inode is not compared, because some file systems change it on every mount.
+            is_modified = (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
+            if is_modified and row.reason is not Reason.DAMAGED:
+                if row.reason is Reason.KEPT:
+                    row = replace(row, reason=Reason.DAMAGED)
+                else:
+                    row = as_local_change(row, now)
+                changed.append(row)
             rows.append(row)
         if gone or changed:
             self._index.delete_trash(gone)
@@ -133,9 +141,10 @@ class Trash:
         return rows
 
     def put(self, copy: Copy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
-        """Move something of a copy into the trash. It is a local change, unless it looks as its `known` row says.
+        """Move an entry of a working copy to the trash. It counts as a local change unless it matches
+        `known`.
 
-        The caller marks the folder as `busy`.
+        The caller must mark the folder as `busy`.
         """
         make_trash(copy.folder)
         at = tree.at(path)
@@ -155,7 +164,8 @@ class Trash:
         if known is not None and known.status is Status.HELD and known.signature == row.signature:
             reason = Reason.SHARED if known.ctime_ns else Reason.REPLACED
             row = replace(row, reason=reason, content=known.content, listing=known.listing)
-        self._index.put_trash([row])  # first, so that a kill leaves nothing in the trash that is not listed
+        # Write the row first, so that a crash leaves no unindexed entry in the trash.
+        self._index.put_trash([row])
         with Tree(tree.root) as other:
             target = other.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             rename_new(at, target)
@@ -163,6 +173,7 @@ class Trash:
         return row
 
     def delete(self, rows: Iterable[TrashRow]) -> None:
+        """Permanently delete entries. Those that a running update has yet to move are skipped."""
         rows = [row for row in rows if not self.busy[row.folder] or os.path.lexists(location(row))]
         for row in rows:
             _remove_stored(row)
@@ -171,15 +182,16 @@ class Trash:
         self._on_deleted(deleted)
 
     def delete_expired(self, trackers_seconds: float) -> None:
-        now = min(time.time(), trackers_seconds)  # either clock may be wrong
+        """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""
+        now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
         self.delete(
             row for row in self.rows() if now - row.trashed_at > KEPT_SECONDS and not row.reason.is_history
         )
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
-        """Move something out of the trash, to a path below a folder. No link is followed below that folder.
+        """Move an entry out of the trash to `path` below `folder`, without following symlinks below `folder`.
 
-        Raises FileExistsError if the path is taken, also by a file or link in the place of one of its folders.
+        Raises FileExistsError if the path exists, or if one of its parents is a file or link.
         """
         folder.mkdir(parents=True, exist_ok=True)
         with Tree(location(row).parent) as trash, Tree(folder) as tree:
@@ -198,23 +210,33 @@ class Trash:
         self._on_deleted([row])
 
     def expendable(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
-        """Return those of the rows that may go early, in that order: first the versions between the oldest and the newest
-        of each file, then the oldest, then the newest."""
+        """Return the rows that may be evicted early, in eviction order.
+
+        Intermediate versions of each file go first, then the oldest versions, then the newest.
+        """
         by_path: dict[str, list[TrashRow]] = {}
         for row in rows:
             with suppress(OSError):
                 is_version = row.reason is Reason.REPLACED and is_file(row.content)
                 if is_version and may_go_early(row.size_bytes, Path(row.folder, row.path).lstat().st_size):
                     by_path.setdefault(row.path, []).append(row)
-        ranked = [
-            (2 if row is versions[-1] else 1 if row is versions[0] else 0, row.trashed_at, row)
-            for versions in by_path.values()
-            for row in versions
-        ]
-        return [row for *_, row in sorted(ranked, key=lambda each: each[:2])]
+        ranked = []
+        for versions in by_path.values():
+            for row in versions:
+                if row is versions[-1]:
+                    rank = 2
+                elif row is versions[0]:
+                    rank = 1
+                else:
+                    rank = 0
+                ranked.append((rank, row.trashed_at, row))
+        return [row for *_, row in sorted(ranked, key=lambda ranking: ranking[:2])]
 
     def make_room(self, group: GroupKey, rows: Sequence[TrashRow], needed_bytes: int) -> int:
-        """Delete expendable rows of a group until so many bytes are free. Return how many are."""
+        """Evict entries from `rows` until `needed_bytes` are freed, if possible. Return the bytes freed.
+
+        An entry that no longer matches its hash is kept, and reclassified as a local change.
+        """
         freed_bytes, chosen = 0, []
         for row in self.expendable(rows):
             if freed_bytes >= needed_bytes:
@@ -230,10 +252,10 @@ class Trash:
 
 
 def add_to_history(copy: Copy, staging: Staging, steps: Iterable[Step], index: Index, now: float) -> None:
-    """Move the complete ones of these files from the staging folder into the history of a kept copy. Raises OSError.
+    """Move the fully staged files of `steps` into a replica's version history. Raises OSError.
 
-    A file gets its row only when it is on the disk. Its name follows from its content, so the next attempt replaces a
-    file that a kill has left without a row.
+    A row is written only after its file is durable. The stored name is derived from the content, so a retry
+    overwrites a file that a crash left without a row.
     """
     assert copy.update is not None
     make_trash(copy.folder)
@@ -247,7 +269,7 @@ def add_to_history(copy: Copy, staging: Staging, steps: Iterable[Step], index: I
             stored = stored_name(
                 step.path, hash_of(copy.history_name.encode() + content).hex()[: 2 * ID_CHARS]
             )
-            with suppress(PermissionError):  # some disks have no modes
+            with suppress(PermissionError):  # Some file systems do not support modes.
                 os.chmod(content.hex(), 0o444 & ~PROCESS_UMASK, dir_fd=staging.folder)
             os.rename(content.hex(), stored, src_dir_fd=staging.folder, dst_dir_fd=trash)
             signature = Signature.of(At(trash, stored).status())
@@ -271,15 +293,15 @@ def add_to_history(copy: Copy, staging: Staging, steps: Iterable[Step], index: I
 
 
 def _copy_to_other_disk(source: Path, path: Path, target: At) -> None:
-    """Copy a file, link or folder to `path`, which is `target`. It appears whole. Raises OSError."""
-    unfinished = path.with_name(staging_name(secrets.token_hex(12)))
+    """Copy an entry across file systems to `path`, which `target` also names. It appears atomically."""
+    temporary = path.with_name(staging_name(secrets.token_hex(12)))
     try:
         if source.is_dir() and not source.is_symlink():
-            shutil.copytree(source, unfinished, symlinks=True)
+            shutil.copytree(source, temporary, symlinks=True)
         else:
-            shutil.copy2(source, unfinished, follow_symlinks=False)
+            shutil.copy2(source, temporary, follow_symlinks=False)
         if not sync_file_system(target.folder):
             os.sync()
-        rename_new(At(target.folder, unfinished.name), target)
+        rename_new(At(target.folder, temporary.name), target)
     finally:
-        remove_tree(unfinished)
+        remove_tree(temporary)

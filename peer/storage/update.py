@@ -1,9 +1,13 @@
-"""The update of a copy on the disk: looks at what is there, and carries out a plan (`plan.py`).
+"""Applies a `Plan` to a working copy, crash-safely, using a write-ahead journal.
 
-The new files are synced first. Then the index gets the journal: a pending row for each new file, and a row for each thing
-that goes to the trash. Then each path changes by one rename, so after a kill it is wholly old or wholly new, and `recover`
-finds out which by the signatures. Folders and unchanged files are not touched. No link is followed below the folder of the
-copy. Nothing is deleted: whatever is at a path in the moment of the rename goes to the trash.
+- First, the staged files are flushed to disk.
+- Then the journal is committed to the index: a pending row per changed path, and a row per entry to be
+  trashed.
+- Then each path changes by one rename, so after a crash it is entirely old or entirely new. `recover` tells
+  which from the stat signatures.
+
+Unchanged files and folders are not touched, and symlinks below the working copy's parent are never followed.
+No file is deleted: whatever is at a path at the moment of the rename goes to the trash.
 """
 
 from __future__ import annotations
@@ -48,16 +52,13 @@ from peer.storage.trash import (
     stored_path,
 )
 
-_ABSENT: Final = (
-    errno.ENOENT,
-    errno.ENOTDIR,
-    errno.ELOOP,
-)  # the last two: a file or link in the place of a folder
-_UNSTORABLE: Final = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG)
-# Errors that concern one path. All others end the update.
-_OF_ONE_PATH: Final = (
-    *_ABSENT,
-    *_UNSTORABLE,
+# ENOTDIR and ELOOP mean that a parent is a file or symlink instead of a folder.
+_NOT_FOUND_ERRORS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+_BAD_NAME_ERRORS: Final = (errno.EINVAL, errno.EILSEQ, errno.ENAMETOOLONG)
+# These errors affect only one path. Any other error aborts the update.
+_PER_PATH_ERRORS: Final = (
+    *_NOT_FOUND_ERRORS,
+    *_BAD_NAME_ERRORS,
     errno.EACCES,
     errno.EPERM,
     errno.EXDEV,
@@ -65,13 +66,15 @@ _OF_ONE_PATH: Final = (
     errno.EOPNOTSUPP,
 )
 _NO_SIGNATURE: Final = Signature(0, 0, 0)
-_LEAVING: Final = Row(
-    b"", _NO_SIGNATURE, status=Status.GONE
-)  # in the journal: no new file comes to this path
+# The journal row for a path that is cleared and gets no new file.
+_TOMBSTONE: Final = Row(b"", _NO_SIGNATURE, status=Status.GONE)
 
 
 class Looker:
-    """Finds out what is at the paths of a copy. With `reads_all`, a file that looks as before is hashed, too."""
+    """Inspects the paths of a working copy for the planner.
+
+    A file whose stat signature matches its row is trusted without being read, unless `reads_all` is set.
+    """
 
     def __init__(
         self,
@@ -91,12 +94,12 @@ class Looker:
         self._reads_all = reads_all
 
     def __call__(self, path: str, wanted: Wanted | None) -> Found | None:
-        """Raises OSError."""
+        """Return what is at `path`, or None if it is missing or inaccessible. Raises OSError."""
         try:
             at = self._tree.at(path)
             status = at.status()
         except OSError as error:
-            if error.errno in _OF_ONE_PATH:
+            if error.errno in _PER_PATH_ERRORS:
                 return None
             raise
         signature = Signature.of(status)
@@ -120,9 +123,13 @@ class Looker:
 
 
 def clashing_paths(paths: Iterable[str], tree: Tree) -> list[str]:
-    """Return the paths that this disk takes for an earlier one, because it ignores case or the form of accents."""
+    """Return the paths that collide with an earlier path, if this file system is case-insensitive."""
     first: dict[str, str] = {}
-    clashing = [path for path in sorted(paths) if first.setdefault(fold(path), path) != path]
+    clashing = []
+    for path in sorted(paths):
+        earliest = first.setdefault(fold(path), path)
+        if earliest != path:
+            clashing.append(path)
     return clashing if clashing and _ignores_case(tree.root) else []
 
 
@@ -136,16 +143,19 @@ def _ignores_case(folder: int) -> bool:
 
 
 class Outcome(Struct):
-    """What an update has done. `is_outdated`: the disk was not as planned, so another plan is needed."""
+    """The result of an update. `is_outdated` means that the disk changed after planning, so plan again."""
 
-    rows: dict[str, Row | None] = {}  # to be saved; that also ends the journal
+    # The caller saves these with `Index.change`, which also clears the journal.
+    rows: dict[str, Row | None] = {}
     conflicts: dict[str, str] = {}
     trashed: list[TrashRow] = []
     is_outdated: bool = False
 
 
 class Updater:
-    """Carries out one plan, as far as the staging folder has the files. `now` is the Unix time for the trash."""
+    """Executes one plan, for the files that are fully staged. `now` is the Unix time to record for trash
+    entries.
+    """
 
     def __init__(
         self, copy: Copy, rows: Mapping[str, Row], store: Store, staging: Staging | None, now: float
@@ -159,22 +169,25 @@ class Updater:
         self._mode = copy.update.mode
         self._umask = PROCESS_UMASK if copy.update.umask is None else copy.update.umask
         self._outcome = Outcome()
-        self._staged: dict[
-            str, tuple[str, Row]
-        ] = {}  # by path: the name in the staging folder, and the new row
-        self._trashed: dict[str, TrashRow] = {}  # by path
+        # Maps a target path to its name in the staging folder and its new row.
+        self._staged: dict[str, tuple[str, Row]] = {}
+        self._trashed: dict[str, TrashRow] = {}  # Keyed by original path.
         self._changed_folders: set[str] = set()
         self._unstorable_links = 0
-        self._taken: set[str] = set()  # staged files that have a path
+        self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
     def carry_out(self, plan: Plan, held: Callable[[bytes], bool]) -> Outcome:
-        """`held(file_hash)` says whether content is known to be the group's. Raises OSError; call `recover` then."""
+        """Execute the plan. `held(file_hash)` says whether content is known to belong to the group.
+
+        Raises OSError, after which the caller must call `recover`.
+        """
         outcome = self._outcome
         outcome.conflicts |= plan.conflicts
         outcome.rows |= dict.fromkeys(plan.forgotten)
         outcome.rows |= plan.settled
         puts = [step for step in plan.puts if self._stage(step)]
-        # While files are missing nothing is dropped: it may be the old name of one of them.
+        # Postpone all removals while files are missing, because a removed file may be the old name of a
+        # missing file.
         drops = plan.drops if len(puts) + self._unstorable_links == len(plan.puts) else []
         for step in (*drops, *puts):
             if step.old is not None and step.old.content != FOLDER:
@@ -183,36 +196,39 @@ class Updater:
             make_trash(self._copy.folder)
         if self._staging is not None:
             self._staging.sync()
-        pending = dict.fromkeys((*(step.path for step in drops), *self._trashed), _LEAVING)
-        if pending := pending | {path: row for path, (_, row) in self._staged.items()}:
+        pending = dict.fromkeys((*(step.path for step in drops), *self._trashed), _TOMBSTONE)
+        pending |= {path: row for path, (_, row) in self._staged.items()}
+        if pending:
             self._copy.is_mixed = self._copy.version is not None
             self._store.index.intend(self._copy, pending, self._trashed.values())
         with ExitStack() as stack:
             tree = stack.enter_context(Tree(self._copy.folder))
             trash = stack.enter_context(Tree(tree.root)).at(f"{TRASH}/.").folder if self._trashed else -1
             for row in self._trashed.values():
-                tree.at(f"{TRASH}/{row.stored}", folder_mode=0o700)  # This creates the folders around it.
+                # This creates the entry's parent folders.
+                tree.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             for step in plan.keeps:
-                self._try(step, self._keep, tree, held)
+                self._run_step(step, self._keep, tree, held)
             for step in drops:
-                self._try(step, self._drop, tree, trash)
+                self._run_step(step, self._drop, tree, trash)
             if self._is_new_folder(puts) and self._staging is not None:
                 self._put_new_folder(puts, tree, self._staging)
             else:
                 for step in puts:
-                    self._try(step, self._put, tree, trash)
+                    self._run_step(step, self._put, tree, trash)
             if self._mode is Mode.KEEP:
                 for step in (*plan.keeps, *puts):
-                    self._try(step, _make_read_only, tree)
+                    self._run_step(step, _make_read_only, tree)
             self._sync(tree)
             if self._trashed:
                 sync_open_folder(trash)
-        _forget_unused(self._trashed.values(), self._store)
+        _discard_unused_trash(self._trashed.values(), self._store)
         return outcome
 
-    def _try(self, step: Step, act: Callable[..., None], *arguments: object) -> None:
+    def _run_step(self, step: Step, action: Callable[..., None], *arguments: object) -> None:
+        """Run one step, and record an error that affects only its path as a conflict."""
         try:
-            act(step, *arguments)
+            action(step, *arguments)
         except FileExistsError:
             self._outcome.is_outdated = True
             self._outcome.conflicts[step.path] = "something else is in its place"
@@ -220,16 +236,19 @@ class Updater:
             self._outcome.is_outdated = True
             self._outcome.conflicts[step.path] = "it was deleted during the update"
         except OSError as error:
-            if error.errno not in _OF_ONE_PATH:
+            if error.errno not in _PER_PATH_ERRORS:
                 raise
-            is_name = error.errno in _UNSTORABLE
-            why = "this disk cannot store its name" if is_name else f"it cannot be written: {error.strerror}"
-            self._outcome.conflicts[step.path] = why
+            if error.errno in _BAD_NAME_ERRORS:
+                self._outcome.conflicts[step.path] = "this disk cannot store its name"
+            else:
+                self._outcome.conflicts[step.path] = f"it cannot be written: {error.strerror}"
 
-    # --- before the journal ---------------------------------------------------------------------
+    # --- Preparation, before the journal is written ---
 
     def _stage(self, step: Step) -> bool:
-        """Give a new file or link its mode and time in the staging folder. Return False if it is not complete."""
+        """Prepare a new file or link in the staging folder, with its mode and mtime. Return whether it is
+        ready.
+        """
         assert step.new is not None
         new, staging = step.new, self._staging
         if new.content == FOLDER:
@@ -237,23 +256,22 @@ class Updater:
         assert staging is not None
         name = f"put-{len(self._staged)}"
         if (target := link_target(new.content)) is not None:
-            name = (
-                f"links/{step.path}"  # At any smaller depth, the link could lead out of the staging folder.
-            )
+            # At a smaller depth, a relative link could point out of the staging folder.
+            name = f"links/{step.path}"
             try:
                 with Tree(staging.folder) as tree:
                     at = tree.at(name, folder_mode=0o700)
                     os.symlink(target, at.name, dir_fd=at.folder)
             except OSError as error:
-                if error.errno not in _OF_ONE_PATH:
+                if error.errno not in _PER_PATH_ERRORS:
                     raise
                 self._outcome.conflicts[step.path] = "this disk cannot store links"
                 self._unstorable_links += 1
                 return False
         elif new.entry is not None and staging.has(new.content):
-            name = self._own_file(new.content.hex(), name, staging)
-            mode = (0o777 if new.executable else 0o666) & ~self._umask & ~self._withheld_rights(step)
-            with suppress(PermissionError):  # some disks have no modes
+            name = self._claim_staged_file(new.content.hex(), name, staging)
+            mode = (0o777 if new.executable else 0o666) & ~self._umask & ~self._restricted_mode_bits(step)
+            with suppress(PermissionError):  # Some file systems do not support modes.
                 os.chmod(name, mode, dir_fd=staging.folder)
             os.utime(name, ns=(new.entry.mtime_ns, new.entry.mtime_ns), dir_fd=staging.folder)
             staging.mark_unsynced(name)
@@ -263,8 +281,10 @@ class Updater:
         self._staged[step.path] = name, Row(new.content, signature, new.executable)
         return True
 
-    def _withheld_rights(self, step: Step) -> int:
-        """Return the mode bits of those who may not read the file that is replaced, if the user has shared it from here."""
+    def _restricted_mode_bits(self, step: Step) -> int:
+        """Return the mode bits to clear, so that replacing a file shared from this device does not widen
+        access.
+        """
         if step.old is None or not self._copy.is_source:
             return 0
         try:
@@ -273,15 +293,15 @@ class Updater:
             return 0
         return (0 if mode & stat.S_IRGRP else stat.S_IRWXG) | (0 if mode & stat.S_IROTH else stat.S_IRWXO)
 
-    def _own_file(self, staged: str, spare: str, staging: Staging) -> str:
-        """Return the name of a staged file for one path. Each further path with the same content gets a copy."""
-        if staged not in self._taken:
-            self._taken.add(staged)
+    def _claim_staged_file(self, staged: str, duplicate: str, staging: Staging) -> str:
+        """Return a staged file for one target path. Further paths with the same content each get a duplicate."""
+        if staged not in self._claimed:
+            self._claimed.add(staged)
             return staged
         opener = partial(os.open, mode=0o600, dir_fd=staging.folder)
-        with open(staged, "rb", opener=opener) as source, open(spare, "xb", opener=opener) as target:
+        with open(staged, "rb", opener=opener) as source, open(duplicate, "xb", opener=opener) as target:
             shutil.copyfileobj(source, target)
-        return spare
+        return duplicate
 
     def _trash_row(self, step: Step, old: Found) -> TrashRow:
         copy, row = self._copy, self._rows.get(step.path)
@@ -289,7 +309,8 @@ class Updater:
         reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
         if self._mode is Mode.KEEP and not is_change and is_file(old.content) and old.signature.size_bytes:
             reason = Reason.KEPT
-        # The successor of a file passes through the same place in the trash (`_swap`).
+        # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth
+        # too.
         becomes_link = step.new is not None and link_target(step.new.content) is not None
         return TrashRow(
             stored=stored_path(
@@ -309,15 +330,15 @@ class Updater:
             listing=Listing.OWN if is_change or row is None else row.listing,
         )
 
-    # --- the steps ------------------------------------------------------------------------------
+    # --- Plan steps ---
 
     def _keep(self, step: Step, tree: Tree, held: Callable[[bytes], bool]) -> None:
         assert step.new is not None and step.old is not None
         new, before = step.new, self._rows.get(step.path)
         has_other_mode = before is None or before.executable != new.executable
-        if new.entry is not None and (
-            self._mode in (Mode.REPLACE, Mode.MIRROR) or (self._mode is Mode.FOLLOW and has_other_mode)
-        ):
+        resets_mode = self._mode in (Mode.REPLACE, Mode.MIRROR)
+        syncs_mode = self._mode is Mode.FOLLOW and has_other_mode
+        if new.entry is not None and (resets_mode or syncs_mode):
             _set_executable(tree.at(step.path), executable=new.executable)
         listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN
         signature = _NO_SIGNATURE if new.content == FOLDER else step.old.signature
@@ -329,11 +350,11 @@ class Updater:
         at = tree.at(step.path)
         self._changed_folders.add(step.path.rpartition("/")[0])
         if (row := self._trashed.get(step.path)) is None:
-            with suppress(OSError):  # the user has added something to it
+            with suppress(OSError):  # The folder stays if the user has added something to it.
                 os.rmdir(at.name, dir_fd=at.folder)
         elif _is_as_planned(at, row):
             _move_to_trash(at, At(trash, row.stored))
-            self._note_trashed(row, trash)
+            self._record_trashed(row, trash)
         self._outcome.rows[step.path] = None
 
     def _put(self, step: Step, tree: Tree, trash: int) -> None:
@@ -342,10 +363,10 @@ class Updater:
         old, staged = self._trashed.get(step.path), self._staged.get(step.path)
         if old is not None and not _is_as_planned(at, old):
             raise FileExistsError
-        if staged is None:
+        if staged is None:  # The new entry is a folder.
             if old is not None:
                 _move_to_trash(at, At(trash, old.stored))
-                self._note_trashed(old, trash)
+                self._record_trashed(old, trash)
             with suppress(FileExistsError):
                 make_folder(at, 0o777 & ~self._umask)
             if not stat.S_ISDIR(at.status().st_mode):
@@ -353,20 +374,22 @@ class Updater:
             self._outcome.rows[step.path] = Row(FOLDER, _NO_SIGNATURE)
             return
         assert self._staging is not None
-        new = At(self._staging.folder, staged[0])
+        staged_name, new_row = staged
+        new = At(self._staging.folder, staged_name)
         if old is None:
             rename_new(new, at)
         else:
             self._swap(new, at, At(trash, old.stored))
-            self._note_trashed(old, trash)
-        # Again, because some disks give a file another inode when it moves. If it was written to already, it must differ.
+            self._record_trashed(old, trash)
+        # Some file systems assign a new inode on rename. Refresh only the inode, so that a write since the
+        # rename still shows as a modification.
         inode = Signature.of(at.status()).inode
-        self._outcome.rows[step.path] = replace(
-            staged[1], signature=replace(staged[1].signature, inode=inode)
-        )
+        self._outcome.rows[step.path] = replace(new_row, signature=replace(new_row.signature, inode=inode))
 
     def _swap(self, new: At, at: At, in_trash: At) -> None:
-        """Put `new` at a path, and what is there into the trash. If the disk can, the path is never empty."""
+        """Put `new` at `at` and move the old entry to the trash. With atomic exchange, the path is never
+        empty.
+        """
         rename_new(new, in_trash)
         is_swapped = False
         try:
@@ -382,11 +405,14 @@ class Updater:
                 rename_new(in_trash, at)
                 raise
 
-    def _note_trashed(self, row: TrashRow, trash: int) -> None:
-        """Look once more at what was moved: the user may have saved it in the last moment."""
+    def _record_trashed(self, row: TrashRow, trash: int) -> None:
+        """Record a trashed entry, checking it again because the user may have saved it just before the
+        rename.
+        """
         now = Signature.of(At(trash, row.stored).status())
         if (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns):
-            self._store.index.put_trash([row := as_local_change(row, now)])
+            row = as_local_change(row, now)
+            self._store.index.put_trash([row])
         self._outcome.trashed.append(row)
 
     def _is_new_folder(self, puts: list[Step]) -> bool:
@@ -399,10 +425,11 @@ class Updater:
         )
 
     def _put_new_folder(self, puts: list[Step], tree: Tree, staging: Staging) -> None:
+        """Assemble a new working copy inside the staging folder, and move it into place with one rename."""
         make_folder(At(staging.folder, NEW_TREE), 0o700)
         with Tree(staging.folder) as outer, Tree(outer.at(f"{NEW_TREE}/.").folder) as inner:
             for step in puts:
-                self._try(step, self._put, inner, -1)
+                self._run_step(step, self._put, inner, -1)
             self._sync(inner)
             rename_new(inner.at(self._copy.top), tree.at(self._copy.top))
         self._changed_folders = {""}
@@ -416,17 +443,19 @@ class Updater:
 
 
 def _move_to_trash(at: At, in_trash: At) -> None:
-    """Not `rename_new`: on some disks that links and then deletes, and would delete what the user saves in between."""
+    """Move an entry with a plain rename. The link-and-unlink fallback of `rename_new` could lose a concurrent
+    save.
+    """
     os.rename(at.name, in_trash.name, src_dir_fd=at.folder, dst_dir_fd=in_trash.folder)
 
 
 def _is_as_planned(at: At, row: TrashRow) -> bool:
-    """Whether something still looks as when it was planned for the trash. A local change goes there however it looks."""
+    """Whether an entry is unchanged since planning. A known local change is trashed in any case."""
     return row.reason is Reason.CHANGED or Signature.of(at.status()) == row.signature
 
 
 def _make_read_only(step: Step, tree: Tree) -> None:
-    """Also gives a file that has stayed the executable bit of the version."""
+    """Make a replica's file read-only, and set its executable bit as the version specifies."""
     if step.new is not None and step.new.entry is not None:
         at = tree.at(step.path)
         with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
@@ -440,11 +469,14 @@ def _set_executable(at: At, *, executable: bool) -> None:
     with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
         mode = stat.S_IMODE(os.fstat(file).st_mode)
         if executable != bool(mode & stat.S_IXUSR):
-            os.fchmod(file, mode | (mode & 0o444) >> 2 if executable else mode & ~0o111)
+            if executable:
+                os.fchmod(file, mode | (mode & 0o444) >> 2)
+            else:
+                os.fchmod(file, mode & ~0o111)
 
 
 def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
-    """Whether `top` has any file or link of a copy, with the same size, time and inode."""
+    """Whether `top` contains any entry of the working copy with a matching stat signature."""
     for path, row in store.index.each_row(copy):
         with suppress(OSError):
             if Signature.of(tree.at(top + path.removeprefix(copy.top)).status()) == row.signature:
@@ -453,34 +485,38 @@ def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
 
 
 def recover(copy: Copy, store: Store) -> None:
-    """End the journal of an update that was cut off: keep the rows of what has arrived, and end those of what has left.
+    """Reconcile the journal of an interrupted update with the disk, and clear it. Raises OSError.
 
-    Raises OSError."""
+    Entries that reached their path keep their new rows, and paths that are now empty lose theirs. New files
+    that were in transit return to the staging folder.
+    """
     pending = store.index.rows(copy, pending=True)
     if not pending:
         return
     staging = copy.update.staging if copy.update else ""
-    arrived: dict[str, Row | None] = {}
+    recovered: dict[str, Row | None] = {}
     trashed = [old for old in store.index.trash(str(copy.folder)) if old.path in pending]
     with Tree(copy.folder) as tree:
         for path, row in pending.items():
             try:
                 if Signature.of(tree.at(path).status()) == row.signature:
-                    arrived[path] = row
-                    arrived |= {each: Row(FOLDER, _NO_SIGNATURE) for each in _folders_above(path)}
+                    recovered[path] = row
+                    recovered |= {folder: Row(FOLDER, _NO_SIGNATURE) for folder in _folders_above(path)}
             except OSError as error:
-                if error.errno in _ABSENT:  # else it would look as if the user had deleted it
-                    arrived[path] = None
-            if staging and arrived.get(path) is None:
-                _take_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
-        for old in trashed:  # just before the exchange, the new file is in the trash
-            _take_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
-    _forget_unused(trashed, store)
-    store.index.change(copy, arrived)
+                if (
+                    error.errno in _NOT_FOUND_ERRORS
+                ):  # A row without its file would look like a deletion by the user.
+                    recovered[path] = None
+            if staging and recovered.get(path) is None:
+                _roll_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
+        for old in trashed:  # Just before the exchange in `_swap`, the new file is in the trash.
+            _roll_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
+    _discard_unused_trash(trashed, store)
+    store.index.change(copy, recovered)
 
 
-def _forget_unused(rows: Iterable[TrashRow], store: Store) -> None:
-    """Remove the places in the trash that an update prepared but did not fill."""
+def _discard_unused_trash(rows: Iterable[TrashRow], store: Store) -> None:
+    """Remove the trash rows and wrapper folders that an update prepared but did not use."""
     unused = [row for row in rows if not os.path.lexists(location(row))]
     for row in unused:
         for folder in location(row).parents[: row.stored.count("/")]:
@@ -490,8 +526,8 @@ def _forget_unused(rows: Iterable[TrashRow], store: Store) -> None:
         store.index.delete_trash(unused)
 
 
-def _take_back(tree: Tree, path: str, new: Row, staging: str) -> None:
-    """If a new file or link is at a path on its way, remove it there. A file returns to the staging folder."""
+def _roll_back(tree: Tree, path: str, new: Row, staging: str) -> None:
+    """Remove the new entry from an intermediate `path`, if it is there. A file returns to the staging folder."""
     try:
         at = tree.at(path)
         if Signature.of(at.status()) == new.signature:
@@ -500,7 +536,7 @@ def _take_back(tree: Tree, path: str, new: Row, staging: str) -> None:
                     rename_new(at, other.at(f"{staging}/{new.content.hex()}"))
             os.unlink(at.name, dir_fd=at.folder)
     except OSError as error:
-        if error.errno not in _OF_ONE_PATH:
+        if error.errno not in _PER_PATH_ERRORS:
             raise
 
 

@@ -17,12 +17,12 @@ def test_downloads_survive_an_unreliable_disk() -> None:
 DEFECTS = {
     "chunks are not hashed again": (
         Staging,
-        "_hash_again",
+        "_rehash",
         lambda _, __, chunks, ___: bytearray(len(chunks)),
     ),
     "all chunks are fetched again": (
         Staging,
-        "_hash_again",
+        "_rehash",
         lambda _, __, chunks, ___: bytearray([1] * len(chunks)),
     ),
     "nothing is synced": (Staging, "sync", lambda _: None),

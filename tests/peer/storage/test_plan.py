@@ -1,4 +1,4 @@
-"""The plan of an update, for any two versions and anything that the user has done in between."""
+"""Property tests of the update planner, for any two versions and any local changes in between."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def possible(content: Content) -> Content:
     return {
         path: data
         for path, data in content.items()
-        if not any(each.startswith(f"{path}/") for each in content)
+        if not any(other.startswith(f"{path}/") for other in content)
     }
 
 
@@ -35,7 +35,7 @@ def wanted(content: Content, selector: Selector = ALL) -> dict[str, Wanted]:
 
 
 def flat(content: Content) -> dict[str, bytes]:
-    return {path: each.content for path, each in wanted(content).items()}
+    return {path: item.content for path, item in wanted(content).items()}
 
 
 def plan_of(old: Content, disk: Content, new: Content, mode: Mode, selector: Selector = ALL) -> Plan:
@@ -50,7 +50,7 @@ def plan_of(old: Content, disk: Content, new: Content, mode: Mode, selector: Sel
 
 
 @given(old=contents, new=contents, mode=st.sampled_from(Mode))
-def test_an_untouched_copy_becomes_the_version_and_only_differences_are_touched(
+def test_unmodified_working_copy_reaches_the_version_with_minimal_steps(
     old: Content, new: Content, mode: Mode
 ) -> None:
     plan, disk, after = plan_of(old, old, new, mode), flat(old), flat(new)
@@ -67,18 +67,18 @@ def test_an_untouched_copy_becomes_the_version_and_only_differences_are_touched(
 
 
 @given(old=contents, disk=contents, new=contents, mode=st.sampled_from(Mode))
-def test_something_of_the_user_is_moved_only_by_replace_and_then_as_a_local_change(
+def test_local_changes_are_never_moved_by_sync_and_are_trashed_as_local_changes(
     old: Content, disk: Content, new: Content, mode: Mode
 ) -> None:
     plan, before, there, after = plan_of(old, disk, new, mode), flat(old), flat(disk), flat(new)
     assert len({step.path for step in plan.puts}) == len(plan.puts)
     for step in (*plan.drops, *plan.puts):
         if mode is Mode.MIRROR and step.path not in after and there[step.path] != before.get(step.path):
-            assert step.reason is Reason.CHANGED or there[step.path] == FOLDER  # which must be empty by then
+            assert step.reason is Reason.CHANGED or there[step.path] == FOLDER  # The folder is empty by then.
         elif step.old and there[step.path] != before.get(step.path):
             assert mode is not Mode.FOLLOW and step.reason is Reason.CHANGED and step.path in after
         if there.get(step.path, FOLDER) != FOLDER:
-            assert step.path in plan.obstacles  # for which a plain `get` refuses
+            assert step.path in plan.obstacles  # A plain `get` fails on obstacles.
 
 
 @given(old=contents, disk=contents, new=contents)
@@ -99,19 +99,19 @@ def test_a_mirror_has_the_version_and_nothing_else(old: Content, disk: Content, 
 
 
 @given(old=contents, disk=contents, new=contents)
-def test_a_follower_gets_each_change_of_the_group_or_is_told_why_not(
+def test_sync_applies_each_remote_change_or_reports_a_conflict(
     old: Content, disk: Content, new: Content
 ) -> None:
     plan, before = plan_of(old, disk, new, Mode.FOLLOW), flat(old)
     placed = {step.path for step in (*plan.keeps, *plan.puts)}
     for path, content in flat(new).items():
         if content == before.get(path):
-            assert path not in placed  # so a local change or deletion stays
+            assert path not in placed  # A local edit or deletion persists.
         else:
-            assert path in placed or any(f"{path}/".startswith(f"{each}/") for each in plan.conflicts)
+            assert path in placed or any(f"{path}/".startswith(f"{conflict}/") for conflict in plan.conflicts)
 
 
-def test_the_groups_file_is_put_beside_a_local_change() -> None:
+def test_remote_change_to_a_modified_file_creates_a_conflict_copy() -> None:
     plan = plan_of({"a.txt": b"old"}, {"a.txt": b"mine"}, {"a.txt": b"new"}, Mode.FOLLOW)
     assert [(step.path, step.new and step.new.content, step.old) for step in plan.puts] == [
         ("top/a.conflict.txt", hash_of(b"new"), None)
@@ -129,7 +129,7 @@ def test_a_selection_leaves_all_other_paths_alone() -> None:
 
 
 @given(st.text("aü.🐙", min_size=1, max_size=255).filter(lambda name: len(name.encode()) <= PART_BYTES_MAX))
-def test_the_name_beside_a_file_fits_on_a_disk(name: str) -> None:
-    for each in (name, (name * 255).encode()[:PART_BYTES_MAX].decode(errors="ignore")):
-        folder, _, other = beside(f"top/{each}").rpartition("/")
-        assert folder == "top" and other != each and len(other.encode()) <= PART_BYTES_MAX
+def test_conflict_copy_name_fits_the_length_limit(name: str) -> None:
+    for original in (name, (name * 255).encode()[:PART_BYTES_MAX].decode(errors="ignore")):
+        folder, _, other = beside(f"top/{original}").rpartition("/")
+        assert folder == "top" and other != original and len(other.encode()) <= PART_BYTES_MAX

@@ -1,4 +1,4 @@
-"""The scanner: which files of a folder are shared, and what it says about the others."""
+"""Tests of the scanner: which files are shared, and how the others are reported."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def shared(root: Path, *exclude: str, allow_secrets: tuple[str, ...] = ()) -> li
     return sorted(path.partition("/")[2] for path in found.files)
 
 
-def test_what_editors_and_systems_leave_behind_is_left_out(tmp_path: Path) -> None:
+def test_editor_and_system_files_are_ignored(tmp_path: Path) -> None:
     root = write(
         tmp_path / "photos", "a.jpg", ".DS_Store", "Thumbs.db", ".~lock.plan.odt#", "day1/.a.txt.swp", "Icon\r", "plan.txt~"
     )  # fmt: skip
@@ -54,20 +54,20 @@ def test_all_names_that_cannot_be_shared_are_listed_at_once(tmp_path: Path) -> N
     root = write(tmp_path / "linux", "aux.c", "xt_DSCP.c", "xt_dscp.c", "fine.c", "Sleep...", "a\\x2d")
     os.mkfifo(root / "в пути [1]")
     (root / "lib64").symlink_to(tmp_path)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         scan(root, ScanOptions())
-    assert refused.value.exit_code is Exit.USAGE
-    named = "\n".join(refused.value.details)
+    assert rejected.value.exit_code is Exit.USAGE
+    named = "\n".join(rejected.value.details)
     for name in ("lib64", "в пути"):
         assert name in named
     assert "fine.c" not in named
-    proposed = shlex.split(refused.value.hint.partition("add: ")[2])
+    proposed = shlex.split(rejected.value.hint.partition("add: ")[2])
     assert shared(root, *(option.removeprefix("--exclude=") for option in proposed)) == [
         "Sleep...", "a\\x2d", "aux.c", "fine.c", "xt_DSCP.c", "xt_dscp.c"
     ]  # fmt: skip
 
 
-def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
+def test_secrets_are_listed_and_must_be_allowed_explicitly(tmp_path: Path) -> None:
     key = b"-----BEGIN OPENSSH PRIVATE KEY-----\nabc"
     root = write(
         tmp_path / "project", "main.py", ".env", ".env.example", ".ssh/id_ed25519", ".git/config", "talk.key"
@@ -75,16 +75,16 @@ def test_secrets_are_named_and_need_consent(tmp_path: Path) -> None:
     write(root, "server.pem", data=key)
     write(root, "private.txt")
     (root / "private.txt").chmod(0o600)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         scan(root, ScanOptions())
-    assert refused.value.code == "secrets"
-    patterns = tuple(detail.partition(": ")[0] for detail in refused.value.details)
+    assert rejected.value.code == "secrets"
+    patterns = tuple(detail.partition(": ")[0] for detail in rejected.value.details)
     assert patterns == ("/.env", "/.git", "/.ssh", "/.ssh/id_ed25519", "/server.pem")
     assert len(shared(root, allow_secrets=patterns)) == 8
     assert shared(root, ".*", "*.pem", "private.txt") == ["main.py", "talk.key"]
 
 
-def test_names_in_messages_can_be_read(tmp_path: Path) -> None:
+def test_error_messages_keep_unicode_and_escape_control_characters(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="日本/夏休み"):
         scan(write(tmp_path / "日本", "夏休み/a\nb", "夏休み/ok"), ScanOptions())
     with pytest.raises(TrimaranError, match=r"a\\x1bb"):
@@ -99,7 +99,7 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
     settings = {"node_id": "n1", "http": "127.0.0.1:7000", "raft": "127.0.0.1:7100", "insecure": False}
     folder = init_first(node, settings, {}).folder
     shutil.copytree(node / "operator", tmp_path / "try/trackers/operator")  # as `tracker local` does
-    refused = {
+    rejected = {
         home.folder: home.folder,
         home.key_file: home.key_file,
         home.session_file: home.session_file,
@@ -112,7 +112,7 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
         tmp_path / "try/trackers": node,
         tmp_path / "try": home.folder,
     }
-    for path, named in refused.items():
+    for path, named in rejected.items():
         with pytest.raises(TrimaranError) as error:
             scan(path, ScanOptions())
         assert error.value.exit_code is Exit.USAGE, path
@@ -148,9 +148,9 @@ def test_links_that_stay_inside_are_shared_as_links(tmp_path: Path, dereference:
 def test_a_link_out_of_the_folder_needs_dereference(tmp_path: Path, target: str) -> None:
     write(tmp_path, "outside/file")
     root = write_content(tmp_path / "boat", {"in/up": "..", "out": target.format(tmp_path)})
-    with pytest.raises(TrimaranError, match="a link out of the folder") as refused:
+    with pytest.raises(TrimaranError, match="a link out of the folder") as rejected:
         scan(root, ScanOptions())
-    assert "--dereference" in refused.value.hint
+    assert "--dereference" in rejected.value.hint
     assert targets(root, ScanOptions(dereference=True)) == {"in/up": "..", "out/file": None}
 
 
@@ -177,12 +177,12 @@ def test_dereference_does_not_follow_every_link(tmp_path: Path, target: str, rea
         os.mkfifo(outer / "pipe")
     elif "secret" in reason:
         write(outer, target.removeprefix("../"))
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         scan(root, ScanOptions(dereference=True))
-    assert reason in "".join((refused.value.message, *refused.value.details))
+    assert reason in "".join((rejected.value.message, *rejected.value.details))
 
 
-def test_a_link_that_has_come_from_a_group_is_never_followed(ben: Receiver) -> None:
+def test_downloaded_link_is_never_dereferenced(ben: Receiver) -> None:
     ben.get({"sub/link": "../mine"})
     write(ben.target, "mine")
     options = ScanOptions(dereference=True, received_links=ben.store.index.received_links())
@@ -200,7 +200,7 @@ def test_an_open_database_is_shared_with_a_warning(tmp_path: Path, ending: str) 
     assert not scan(root / "closed.db", ScanOptions()).warnings
 
 
-async def test_the_manifest_of_a_folder_has_all_that_is_in_it(ben: Receiver, tmp_path: Path) -> None:
+async def test_manifest_of_a_folder_lists_all_its_entries(ben: Receiver, tmp_path: Path) -> None:
     content: Content = {
         "a/film": os.urandom(700_000),
         "a/empty": b"",

@@ -1,4 +1,4 @@
-"""The staging folder: only checked chunks are written, and what this peer has is not fetched."""
+"""Tests of staging: only verified chunks are written, and local content is reused instead of fetched."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def begin(ben: Receiver, shared: Shared) -> Staging:
     return ben.prepare(shared, ben.plan(shared, Mode.FOLLOW))
 
 
-def test_a_piece_with_a_wrong_chunk_is_not_written(ben: Receiver) -> None:
+def test_piece_with_a_corrupt_chunk_is_not_written(ben: Receiver) -> None:
     shared = Shared({"a": b"right", "b": b"right too"})
     staging = begin(ben, shared)
     with pytest.raises(WrongChunkError):
@@ -57,7 +57,7 @@ def test_after_a_kill_only_missing_and_damaged_chunks_are_fetched(ben: Receiver)
     assert ben.fetched_bytes == len(FILM) + shared.lists[0][0].length
 
 
-def test_an_insertion_a_new_name_and_a_copy_cost_only_the_chunks_around_the_insertion(ben: Receiver) -> None:
+def test_insertion_rename_and_duplicate_fetch_only_the_changed_chunks(ben: Receiver) -> None:
     ben.get({"film": FILM, "note": b"note"})
     ben.fetched_bytes = 0
     ben.get(after := {"cut": FILM[:999_999] + b"more" + FILM[999_999:], "a/note": b"note", "b/note": b"note"})
@@ -71,7 +71,7 @@ def test_an_earlier_version_comes_from_the_trash(ben: Receiver) -> None:
     assert (ben.content(), ben.fetched_bytes) == ({"film": FILM}, len(FILM) + 5)
 
 
-def test_a_newer_version_goes_on_with_an_unfinished_one(ben: Receiver) -> None:
+def test_newer_version_reuses_a_partial_download(ben: Receiver) -> None:
     begin(ben, first := Shared({"film": FILM}))
     ben.fetch(first, [0, 1, 2, 3])
     staging = begin(ben, second := Shared({"film": FILM + b"the end"}))
@@ -79,7 +79,7 @@ def test_a_newer_version_goes_on_with_an_unfinished_one(ben: Receiver) -> None:
     assert list(read_content(ben.staging_path)) == [second.manifest.files[0].file_hash.hex()]
 
 
-def test_a_file_that_changed_unnoticed_gives_only_its_right_chunks(ben: Receiver) -> None:
+def test_only_valid_chunks_are_reused_from_a_silently_modified_file(ben: Receiver) -> None:
     ben.get({"film": FILM})
     with (ben.target / "film").open("r+b") as file:
         file.write(b"damage")
@@ -91,7 +91,7 @@ def test_a_file_that_changed_unnoticed_gives_only_its_right_chunks(ben: Receiver
 
 
 @pytest.mark.parametrize("group", [GroupKey("other", 2), GroupKey(CREW.name, 2)])
-def test_nothing_is_taken_from_another_group(ben: Receiver, tmp_path: Path, group: GroupKey) -> None:
+def test_content_of_another_group_is_never_reused(ben: Receiver, tmp_path: Path, group: GroupKey) -> None:
     ben.get({"trashed": FILM[:500_000]})
     ben.get({"kept": FILM[500_000:1_000_000], "small": b"small"})
     begin(ben, unfinished := Shared({"staged": FILM[1_000_000:]}))
@@ -113,7 +113,7 @@ def test_long_runs_of_zeros_are_neither_fetched_nor_stored(ben: Receiver) -> Non
     assert ben.target.stat().st_blocks * 512 < 1 << 20
 
 
-def test_a_large_file_that_somebody_deleted_is_not_completed_without_its_chunks(ben: Receiver) -> None:
+def test_deleted_staged_file_is_not_completed_without_its_chunks(ben: Receiver) -> None:
     begin(ben, shared := Shared({"": FILM}))
     ben.fetch(shared, [0])
     (ben.staging_path / shared.manifest.files[0].file_hash.hex()).unlink()
@@ -123,7 +123,7 @@ def test_a_large_file_that_somebody_deleted_is_not_completed_without_its_chunks(
     assert ben.content() == shared.content
 
 
-def test_a_failed_sync_is_not_forgotten(ben: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fsync_error_is_permanent(ben: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_: int) -> None:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
@@ -136,7 +136,7 @@ def test_a_failed_sync_is_not_forgotten(ben: Receiver, monkeypatch: pytest.Monke
         staging.sync()
 
 
-def test_a_link_is_not_taken_for_the_staging_folder(ben: Receiver, tmp_path: Path) -> None:
+def test_symlink_is_rejected_as_the_staging_folder(ben: Receiver, tmp_path: Path) -> None:
     (tmp_path / "private").mkdir()
     ben.staging_path.symlink_to(tmp_path / "private")
     with pytest.raises(OSError):
@@ -144,16 +144,16 @@ def test_a_link_is_not_taken_for_the_staging_folder(ben: Receiver, tmp_path: Pat
     assert read_content(tmp_path / "private") == {}
 
 
-def test_a_lack_of_descriptors_is_not_taken_for_missing_content(
+def test_descriptor_exhaustion_is_not_treated_as_missing_content(
     ben: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: object, **__: object) -> int:
+    def fail_open(*_: object, **__: object) -> int:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     ben.get({"": b"text"})
     (entry,) = Shared({"": b"text"}).manifest.files
     with monkeypatch.context() as patched, pytest.raises(OSError):
-        patched.setattr(os, "open", refuse)
+        patched.setattr(os, "open", fail_open)
         ben.store.read_range(CREW, entry, 0, 4)
     ben.target.unlink()
     assert ben.store.read_range(CREW, entry, 0, 4) is None

@@ -1,4 +1,4 @@
-"""The trash: everything stays for 30 days, and only old versions of files that still exist may go earlier."""
+"""Tests of trash retention: entries stay for 30 days, and only old versions of existing files are evicted early."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def get_versions(ben: Receiver, *versions: bytes) -> None:
 @pytest.mark.parametrize(
     ("here", "trackers", "stays"), [(-9, -9, True), (9, -9, True), (-9, 9, True), (9, 9, False)]
 )
-def test_something_expires_only_when_both_clocks_say_so(
+def test_entry_expires_only_when_both_clocks_agree(
     ben: Receiver, monkeypatch: pytest.MonkeyPatch, here: int, trackers: int, stays: bool
 ) -> None:
     get_versions(ben, b"old", b"new")
@@ -38,7 +38,7 @@ def test_something_expires_only_when_both_clocks_say_so(
     assert ben.content() == {"file": b"new"}
 
 
-def test_a_write_through_a_file_that_was_still_open_begins_the_30_days_anew(ben: Receiver) -> None:
+def test_write_to_a_trashed_open_file_restarts_its_retention(ben: Receiver) -> None:
     get_versions(ben, b"old")
     with (ben.target / "file").open("ab") as file:
         get_versions(ben, b"new")
@@ -48,14 +48,14 @@ def test_a_write_through_a_file_that_was_still_open_begins_the_30_days_anew(ben:
     assert ben.trashed() == [b"old and mine"]
 
 
-def test_versions_in_between_go_first_then_the_oldest_then_the_newest(ben: Receiver) -> None:
+def test_eviction_order_is_intermediate_then_oldest_then_newest(ben: Receiver) -> None:
     get_versions(ben, b"1", b"2", b"3", b"4", b"5")
     for left in ([b"1", b"3", b"4"], [b"1", b"4"], [b"4"], []):
         assert ben.trash.make_room(CREW, ben.trash.rows(), 1) == BLOCK_BYTES
         assert ben.trashed() == left
 
 
-def test_what_may_be_the_last_of_its_kind_never_goes_early(ben: Receiver) -> None:
+def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
     before = {name: name.encode() for name in ("dropped", "edited", "emptied", "shared", "deleted", "plain")}
     ben.get(before)
     shared_here = replace(ben.store.index.rows(ben.copy)["boat/shared"], ctime_ns=1)
@@ -70,7 +70,7 @@ def test_what_may_be_the_last_of_its_kind_never_goes_early(ben: Receiver) -> Non
     assert set(ben.trashed()) == {b"dropped", b"my edit", b"emptied", b"shared", b"deleted"}
 
 
-def test_an_edit_that_kept_size_and_time_is_found_before_it_would_go_early(ben: Receiver) -> None:
+def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Receiver) -> None:
     get_versions(ben, b"old")
     (ben.target / "file").write_bytes(b"own")
     os.utime(ben.target / "file", ns=(10**18, 10**18))
@@ -79,7 +79,7 @@ def test_an_edit_that_kept_size_and_time_is_found_before_it_would_go_early(ben: 
     assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], Reason.CHANGED)
 
 
-def test_restoring_replaces_nothing(ben: Receiver) -> None:
+def test_restore_never_overwrites(ben: Receiver) -> None:
     get_versions(ben, b"old", b"new")
     (row,) = ben.trash.rows()
     with pytest.raises(FileExistsError):
@@ -88,9 +88,7 @@ def test_restoring_replaces_nothing(ben: Receiver) -> None:
     assert (ben.content(), ben.trash.rows()) == ({"file": b"new", "back/file": b"old"}, [])
 
 
-def test_what_the_user_deleted_is_forgotten_but_not_what_is_on_a_disk_that_is_away(
-    ben: Receiver, tmp_path: Path
-) -> None:
+def test_manual_deletion_removes_a_row_but_an_unmounted_disk_does_not(ben: Receiver, tmp_path: Path) -> None:
     get_versions(ben, b"1", b"2", b"3")
     location(ben.trash.rows()[0]).unlink()
     assert ben.trashed() == [b"2"]
@@ -100,7 +98,7 @@ def test_what_the_user_deleted_is_forgotten_but_not_what_is_on_a_disk_that_is_aw
     assert ben.trashed() == [b"2"]
 
 
-def test_deleting_a_link_leaves_what_it_points_to(ben: Receiver, tmp_path: Path) -> None:
+def test_deleting_a_link_keeps_its_target(ben: Receiver, tmp_path: Path) -> None:
     outside = write_content(tmp_path / "outside", {"file": b"mine"})
     write_content(ben.target, {"file": str(outside)})
     ben.get({"file": b"theirs"}, Mode.REPLACE)

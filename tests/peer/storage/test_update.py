@@ -1,4 +1,4 @@
-"""The update of a copy: wherever it is cut off or disturbed, each file is wholly old or new, and the user loses nothing."""
+"""Fault injection tests of `Updater`: after any interruption, each file is entirely old or new, and no data is lost."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ MINE: Content = {"edited": b"my edit", "mine": b"my file"}
 
 @pytest.fixture(params=["exchange", "no flags"])
 def renames(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Network disks know no flags for a rename. Real syncs would only take time here."""
+    """Run with and without rename flags, which network file systems lack. Disable fsync for speed."""
     monkeypatch.setattr(os, "fsync", lambda _: None)
     if request.param == "no flags":
         monkeypatch.setattr(atomic, "_rename", lambda *_: False)
@@ -75,7 +75,7 @@ def is_killed_in_update(ben: Receiver, content: Content, mode: Mode, number: int
     [(Mode.FOLLOW, "exchange"), (Mode.REPLACE, "exchange"), (Mode.FOLLOW, "no flags")],
     indirect=["renames"],
 )
-def test_a_kill_at_any_call_leaves_whole_files_and_loses_nothing(
+def test_crash_at_any_system_call_leaves_whole_files_and_loses_nothing(
     tmp_path: Path, mode: Mode, renames: str
 ) -> None:
     before, after = {**OLD, **MINE}, expected(mode)
@@ -169,7 +169,7 @@ def save_by_rename(path: Path) -> None:
 
 @pytest.mark.parametrize("save", [save_in_place, save_by_rename])
 @pytest.mark.parametrize("name", ["changed", "dropped", "added"])
-def test_what_the_user_saves_at_any_moment_is_kept(
+def test_concurrent_save_is_never_lost(
     tmp_path: Path, renames: str, name: str, save: Callable[[Path], None]
 ) -> None:
     for number, ben in receivers(tmp_path, {"changed": b"old", "dropped": b"dropped"}, {}):
@@ -210,11 +210,11 @@ def test_unchanged_files_and_folders_are_not_touched(ben: Receiver) -> None:
     assert [path.stat().st_ino for path in (ben.target, ben.target / "same")] == inodes
 
 
-def test_new_files_get_the_time_of_the_version_and_the_mode_of_the_umask(ben: Receiver) -> None:
+def test_new_files_get_the_manifest_mtime_and_respect_the_umask(ben: Receiver) -> None:
     ben.get({"bin/run.sh": b"same", "text": b"same"})
     found = [(ben.target / name).stat() for name in ("bin", "bin/run.sh", "text")]
-    assert [stat.S_IMODE(each.st_mode) for each in found] == [0o755, 0o755, 0o644]
-    assert [each.st_mtime_ns for each in found[1:]] == [10**18, 10**18]
+    assert [stat.S_IMODE(status.st_mode) for status in found] == [0o755, 0o755, 0o644]
+    assert [status.st_mtime_ns for status in found[1:]] == [10**18, 10**18]
 
 
 def test_nothing_is_dropped_while_files_are_missing(ben: Receiver) -> None:
@@ -227,7 +227,7 @@ def test_nothing_is_dropped_while_files_are_missing(ben: Receiver) -> None:
 
 
 @pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
-def test_a_folder_with_a_file_of_the_user_is_not_lost_to_a_file(ben: Receiver, mode: Mode) -> None:
+def test_replacing_a_folder_with_a_file_keeps_local_files(ben: Receiver, mode: Mode) -> None:
     ben.get({"sub/theirs": b"theirs"})
     write_content(ben.target, {"sub/mine": b"mine"})
     ben.get({"sub": b"file"}, mode)
@@ -255,14 +255,14 @@ def test_nothing_is_changed_through_a_link(
     assert read_content(outside) == {"changed": b"old", "dropped": b"dropped"}
 
 
-def test_a_link_of_one_version_is_no_way_for_the_files_of_the_next(ben: Receiver) -> None:
+def test_link_from_one_version_is_not_followed_by_the_next(ben: Receiver) -> None:
     ben.get({"real/file": b"real", "way": "real"})
     ben.get(after := {"real/file": b"real", "way/file": b"other"})
     assert ben.content() == after
 
 
-def test_a_folder_put_in_the_place_of_the_staging_folder_gets_no_bytes(ben: Receiver, tmp_path: Path) -> None:
-    """In a folder of a team, another user can rename the staging folder, and put links to private files in its place."""
+def test_swapped_staging_folder_is_neither_read_nor_written(ben: Receiver, tmp_path: Path) -> None:
+    """In a multi-user directory, another user can swap the staging folder for links to private files."""
     shared = Shared({"one": b"twice", "two": b"twice"})
     plan = ben.plan(shared, Mode.ADD)
     ben.prepare(shared, plan)
@@ -277,7 +277,7 @@ def test_a_folder_put_in_the_place_of_the_staging_folder_gets_no_bytes(ben: Rece
     assert ben.content() == shared.content
 
 
-def test_new_files_are_synced_before_they_get_their_names_and_their_folders_after(
+def test_files_are_synced_before_the_rename_and_folders_after(
     ben: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ben.get({"sub/changed": b"old"})
@@ -290,7 +290,7 @@ def test_new_files_are_synced_before_they_get_their_names_and_their_folders_afte
         assert ((ben.target / name).stat().st_ino, after) in synced
 
 
-def test_rename_new_refuses_an_existing_name(tmp_path: Path, renames: str) -> None:
+def test_rename_new_rejects_an_existing_name(tmp_path: Path, renames: str) -> None:
     content: Content = {"file": b"new", "other file": b"old", "folder": None, "other folder": None}
     with Tree(write_content(tmp_path, content)) as tree:
         for name in ("file", "folder"):
