@@ -1,1 +1,1 @@
-"""The decisions of a peer, without I/O: which piece to request from which peer, and which piece to send to whom."""
+"""Download and upload policy, without I/O: piece selection, peer selection, upload slots and rate limits."""

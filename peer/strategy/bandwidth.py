@@ -1,7 +1,8 @@
-"""Measured rates and round trips, and limits of rates.
+"""Bandwidth and round-trip estimators, and a token-bucket rate limiter.
 
-The peer's client and its uploads keep their limits with `RateLimiter`; the scheduler and the upload slots measure peers
-with the other classes. This module reads no clock and does not wait: callers pass the time, and wait.
+Downloads and uploads enforce their limits with `RateLimiter`. The scheduler and the upload slots measure
+peers with the other classes. Nothing here reads a clock or sleeps: callers pass `now` in monotonic seconds,
+and do any waiting.
 """
 
 from __future__ import annotations
@@ -11,58 +12,60 @@ from collections.abc import Sequence
 from typing import Final
 
 RATE_MEMORY_SECONDS: Final = 2.0
-SILENCE_SECONDS_MAX: Final = 4.0  # then the rate that users see is 0
+SILENCE_SECONDS_MAX: Final = 4.0  # After this long without data, the displayed rate is 0.
 LATENCY_MEMORY_SECONDS: Final = 10.0
 BURST_SECONDS: Final = 0.05
 BURST_BYTES_MIN: Final = 64 * 1024
 
 
 class RateMeter:
-    """The recent rate of a transfer: an average in which old bytes lose weight with the time constant `RATE_MEMORY_SECONDS`.
+    """An exponentially weighted moving average of a transfer rate, with time constant `RATE_MEMORY_SECONDS`.
 
-    Only time in which bytes are expected counts, from `busy` to `idle`. The average is therefore right from the first bytes on,
+    Only the time between `busy` and `idle` counts. The average is therefore accurate from the first bytes,
     and pauses between requests do not lower it.
     """
 
-    __slots__ = ("_bytes", "_last", "_seconds")
+    __slots__ = ("_bytes", "_seconds", "_updated_at")
 
     def __init__(self) -> None:
         self._bytes = 0.0
         self._seconds = 0.0
-        self._last: float | None = None  # up to when time is counted; None while idle
+        self._updated_at: float | None = (
+            None  # The time up to which the average is computed. None while idle.
+        )
 
     def busy(self, now: float) -> None:
-        """Start to count time: bytes are expected from now on."""
-        if self._last is None:
-            self._last = now
+        """Start counting time, because bytes are now expected."""
+        if self._updated_at is None:
+            self._updated_at = now
 
     def idle(self, now: float) -> None:
         """Stop counting time until `busy` is called again."""
         self.add(0, now)
-        self._last = None
+        self._updated_at = None
 
     def add(self, count: int, now: float) -> None:
         """Count `count` bytes that arrived since the last call."""
         self._bytes, self._seconds = self._decayed(now)
-        if self._last is not None and now > self._last:
-            self._last = now
+        if self._updated_at is not None and now > self._updated_at:
+            self._updated_at = now
         self._bytes += count
 
     def bytes_per_second(self, now: float) -> float:
-        """Return the rate; 0 before the first measurement. Silence lowers it while bytes are expected."""
-        carried_bytes, seconds = self._decayed(now)
-        return carried_bytes / seconds if seconds >= 1e-6 else 0.0
+        """Return the rate, or 0 before the first measurement. While busy, the rate decays if no bytes arrive."""
+        weighted_bytes, seconds = self._decayed(now)
+        return weighted_bytes / seconds if seconds >= 1e-6 else 0.0
 
     def _decayed(self, now: float) -> tuple[float, float]:
         """Return the weighted bytes and seconds as of `now`."""
-        if self._last is None or now <= self._last:
+        if self._updated_at is None or now <= self._updated_at:
             return self._bytes, self._seconds
-        kept = math.exp(-(now - self._last) / RATE_MEMORY_SECONDS)
-        return self._bytes * kept, self._seconds * kept + RATE_MEMORY_SECONDS * (1.0 - kept)
+        decay = math.exp(-(now - self._updated_at) / RATE_MEMORY_SECONDS)
+        return self._bytes * decay, self._seconds * decay + RATE_MEMORY_SECONDS * (1.0 - decay)
 
 
 class Latency:
-    """The shortest recent round trip. It shows how long the path takes when no data waits in queues (RTprop in BBR)."""
+    """The minimum recent round-trip time, which estimates the path delay without queueing (RTprop in BBR)."""
 
     __slots__ = ("_measured_at", "seconds")
 
@@ -80,9 +83,11 @@ class Latency:
 
 
 class Delivery:
-    """The highest recent rate of delivery (BtlBw in BBR): the bytes that arrived during a request, divided by its duration.
+    """The maximum recent delivery rate (BtlBw in BBR): the bytes received during a request, over its
+    duration.
 
-    When the number of open requests grows, this maximum follows within one round trip. An average would follow slowly.
+    When the pipeline deepens, a maximum adapts within one round trip, whereas an average would lag. The
+    caller adds received bytes to `total_bytes`.
     """
 
     __slots__ = ("_measured_at", "bytes_per_second", "total_bytes")
@@ -101,7 +106,7 @@ class Delivery:
 
 
 class ShownRate:
-    """The rate of uploads that `ps` and the page show. It begins anew after a pause."""
+    """The upload rate displayed by `ps` and the web UI. It resets after a pause."""
 
     def __init__(self) -> None:
         self._meter = RateMeter()
@@ -110,7 +115,8 @@ class ShownRate:
     def add(self, count: int, now: float) -> None:
         if now >= self._silent_at:
             self._meter = RateMeter()
-            self._meter.busy(now - BURST_SECONDS)  # otherwise the first bytes would have taken no time
+            # Backdate the start, or the first bytes would appear to take no time.
+            self._meter.busy(now - BURST_SECONDS)
         self._meter.add(count, now)
         self._silent_at = now + SILENCE_SECONDS_MAX
 
@@ -119,18 +125,18 @@ class ShownRate:
 
 
 class RateLimiter:
-    """A limit in bytes per second; 0 means no limit.
+    """A token bucket that limits bytes per second. A rate of 0 means unlimited.
 
-    The limiter is a token bucket that may go into debt. A transfer takes the bytes that it is about to move, and waits until
-    the debt is paid. Transfers that share a limiter get equal rates if they take equal amounts.
+    The bucket may go into debt: a transfer takes tokens for the bytes that it is about to move, and then
+    waits until the debt is repaid. Transfers that share a limiter get equal rates if they take equal amounts.
     """
 
-    __slots__ = ("_at", "_credit", "bytes_per_second")
+    __slots__ = ("_refilled_at", "_tokens", "bytes_per_second")
 
     def __init__(self, bytes_per_second: float = 0.0) -> None:
         self.bytes_per_second = bytes_per_second
-        self._credit = self._burst()
-        self._at: float | None = None
+        self._tokens = self._burst()
+        self._refilled_at: float | None = None
 
     def _burst(self) -> float:
         return max(BURST_BYTES_MIN, self.bytes_per_second * BURST_SECONDS)
@@ -139,20 +145,22 @@ class RateLimiter:
         """Change the limit. A debt remains, and is paid at the new rate."""
         self._refill(now)
         self.bytes_per_second = bytes_per_second
-        self._credit = min(self._credit, self._burst())
+        self._tokens = min(self._tokens, self._burst())
 
     def take(self, count: int, now: float) -> float:
         """Take `count` bytes. Return how many seconds to wait before they may be moved."""
         if not self.bytes_per_second:
             return 0.0
         self._refill(now)
-        self._credit -= count
-        return max(0.0, -self._credit / self.bytes_per_second)
+        self._tokens -= count
+        return max(0.0, -self._tokens / self.bytes_per_second)
 
     def _refill(self, now: float) -> None:
-        if self._at is not None and now > self._at:
-            self._credit = min(self._credit + (now - self._at) * self.bytes_per_second, self._burst())
-        self._at = now
+        if self._refilled_at is not None and now > self._refilled_at:
+            self._tokens = min(
+                self._tokens + (now - self._refilled_at) * self.bytes_per_second, self._burst()
+            )
+        self._refilled_at = now
 
 
 def take_all(limiters: Sequence[RateLimiter], count: int, now: float) -> float:

@@ -1,22 +1,21 @@
-"""The events and actions of a download: what its driver reports to the scheduler, and what the scheduler asks for.
+"""The interface of the download scheduler: the events that it consumes and the actions that it emits.
 
-The driver (`peer/download/driver.py`) has the sockets, the disk and the clock. It uses the scheduler like this:
+The scheduler is a sans-I/O state machine. `DownloadDriver` owns the sockets, the disk and the clock, and uses it like this:
 
     scheduler.feed(event, now)    for each event; True means that `actions` should be called soon
-    scheduler.actions(now)        once after several events; the driver performs the returned actions in their order
-    scheduler.wake_at             the driver calls `actions` at this time even if nothing happened; None: no need
+    scheduler.actions(now)        once after a batch of events; the driver executes the actions in order
+    scheduler.wake_at             when to call `actions` even without an event; None means no timer
 
-`now` is the time of any monotonic clock in seconds.
+`now` is a monotonic time in seconds.
 
-The scheduler gives each request a number. A request ends with exactly one of `PieceVerified`, `PieceWrong`,
-`PieceFailed` (events) or `CancelRequest` (action). The scheduler ignores events of requests that have ended. A request
-goes through these actions and events:
+The scheduler numbers its requests. A request ends with exactly one of the events `PieceVerified`, `PieceWrong` and
+`PieceFailed`, or with the action `CancelRequest`. Later events for that request are ignored. The life cycle is:
 
     RequestPiece -> [PieceStarted] -> BytesArrived* -> PieceArrived -> PieceVerified | PieceWrong
     RequestNext  ->  PieceStarted  -> BytesArrived* -> PieceArrived -> PieceVerified | PieceWrong
                  ->  PieceFailed(NOTHING_TO_CHOOSE)
 
-`PieceFailed` may come at any point. Sets of pieces are bit masks: bit i stands for piece i (`peer/bitfield.py`).
+`PieceFailed` may occur at any point.
 """
 
 from __future__ import annotations
@@ -30,21 +29,21 @@ from peer.bitfield import PieceSet
 
 
 class Failure(Enum):
-    """Why a request brought no piece."""
+    """Why a piece request failed. The comments give the corresponding HTTP status."""
 
     BUSY = "the peer is busy"  # 429; `retry_after_seconds` says when to try again
     NOTHING_TO_CHOOSE = "every wanted piece already has a copy elsewhere"  # 204 to `RequestNext`
-    REFUSED = "the peer refused the token"  # 401, 403
+    REFUSED = "the peer rejected the token"  # 401, 403
     NOT_HELD = "the peer does not have the piece"  # 404
-    PART_HELD = "the peer has only a part of the piece"  # the rest must come from another one
+    PART_HELD = "the peer has only a part of the piece"  # The rest must come from another peer.
     STALLED = "the peer stopped sending"
     DISCONNECTED = "the connection failed"
-    MALFORMED = "the answer does not follow the protocol"
-    LOCAL = "this peer has no memory or disk space"  # not a fault of the other peer
+    MALFORMED = "the response does not follow the protocol"
+    LOCAL = "this peer has no memory or disk space"  # The remote peer is not at fault.
 
 
 class Fault(Enum):
-    """What a peer did wrong, as reported to the trackers. The values are part of the trackers' API."""
+    """A peer's misbehavior, as reported to the trackers. The values are part of the tracker API."""
 
     BAD_PIECE = "bad_piece"
     UNREACHABLE = "unreachable"
@@ -52,27 +51,27 @@ class Fault(Enum):
 
 
 class WaitReason(Enum):
-    """Why a download waits. The values are shown to people."""
+    """Why a download is waiting. The values are shown to users."""
 
     NO_PEERS = "no peer of this file can be reached"
     NO_PEERS_NO_TRACKER = "no peer of this file can be reached, and no tracker answers; trying again"
     PIECES_MISSING = "the peers that can be reached do not have the missing pieces"
     BUSY = "all peers are busy"
-    REFUSED = "the peers refuse this peer's token"
-    TOKEN_EXPIRED = "the token has expired and no tracker can renew it; goes on when one returns"  # noqa: S105
+    REFUSED = "the peers reject this peer's token"
+    TOKEN_EXPIRED = "the token has expired and no tracker can renew it; resumes when one returns"  # noqa: S105
 
 
-# ---- events: what the driver reports -------------------------------------------------------------------------------
+# ---- Events, from the driver to the scheduler ----
 
 
 class PeerJoined(Struct, frozen=True, gc=False):
-    """A tracker or another peer named a peer of the swarm. The event may be repeated, for example with new addresses."""
+    """A tracker or peer exchange (PEX) reported a peer. The event may repeat, for example with new addresses."""
 
     peer_id: str
     addresses: tuple[str, ...]
-    complete: bool = False  # whether it is a seeder; a later connection tells this more reliably
-    unverified: bool = False  # only another peer named it: it may not exist, or have other addresses
-    named_by: str = ""  # the user whose peer named an unverified peer
+    complete: bool = False  # Whether it is a seeder. A later connection overrides this hint.
+    unverified: bool = False  # Known only from PEX, so the peer or its addresses may be fake.
+    named_by: str = ""  # The user whose peer reported this unverified peer.
 
 
 class PeerLeft(Struct, frozen=True, gc=False):
@@ -82,19 +81,19 @@ class PeerLeft(Struct, frozen=True, gc=False):
 
 
 class Connected(Struct, frozen=True, gc=False):
-    """A connection to a peer is open, whichever side opened it, and the peer said which pieces it has."""
+    """An incoming or outgoing connection is open, and the peer has sent its bitfield."""
 
     peer_id: str
     have: PieceSet
-    addresses: tuple[str, ...] = ()  # as the peer itself named them
+    addresses: tuple[str, ...] = ()  # As advertised by the peer itself.
 
 
 class Disconnected(Struct, frozen=True, gc=False):
     """A connection closed, or could not be opened after `Connect`."""
 
     peer_id: str
-    reached: bool = True  # False: no connection to the peer could be made
-    leaving: bool = False  # the peer said that it leaves the swarm: not a fault, and no reason to try again
+    reached: bool = True  # False if no connection could be established.
+    leaving: bool = False  # The peer left the swarm gracefully, so it is neither blamed nor retried.
 
 
 class Have(Struct, frozen=True, gc=False):
@@ -105,7 +104,7 @@ class Have(Struct, frozen=True, gc=False):
 
 
 class PieceStarted(Struct, frozen=True, gc=False):
-    """The first bytes of an answer arrived. `index` is the piece that the peer sends."""
+    """The first bytes of a response arrived. `index` is the piece that the peer is sending."""
 
     request: int
     index: int
@@ -132,7 +131,9 @@ class PieceVerified(Struct, frozen=True, gc=False):
 
 
 class PieceWrong(Struct, frozen=True, gc=False):
-    """A chunk of the piece has a wrong hash. No honest peer sends one."""
+    """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes
+    this.
+    """
 
     request: int
 
@@ -146,24 +147,28 @@ class PieceFailed(Struct, frozen=True, gc=False):
 
 
 class BudgetChanged(Struct, frozen=True, gc=False):
-    """The limits of this download changed. The scheduler needs the rate to tell a slow reader from a stalled peer."""
+    """The download's limits changed. The scheduler needs the rate to tell our own throttling from a stalled
+    peer.
+    """
 
-    pieces: int  # how many may be in memory at once, requested or being checked; at least 1
-    bytes_per_second: float = 0.0  # our own download limit; 0: none
+    pieces: int  # The maximum number of pieces in memory, whether requested or being verified.
+    bytes_per_second: float = 0.0  # The local download limit. 0 means unlimited.
 
 
 class Wanted(Struct, frozen=True, gc=False):
-    """Readers want these pieces now, in this order, and no others. A piece may be wanted again, for other chunks."""
+    """Streaming readers need exactly these pieces, in this order. A piece may be needed again for other
+    chunks.
+    """
 
     pieces: tuple[int, ...]
 
 
 class TrackersAway(Struct, frozen=True, gc=False):
-    """No tracker answers."""
+    """No tracker is reachable."""
 
 
 class TrackersBack(Struct, frozen=True, gc=False):
-    """A tracker answers again."""
+    """A tracker is reachable again."""
 
 
 class TokenExpired(Struct, frozen=True, gc=False):
@@ -195,7 +200,7 @@ Event: TypeAlias = (
 )
 
 
-# ---- actions: what the scheduler asks for --------------------------------------------------------------------------
+# ---- Actions, from the scheduler to the driver ----
 
 
 class Connect(Struct, frozen=True, gc=False):
@@ -210,9 +215,7 @@ class DropPeer(Struct, frozen=True, gc=False):
 
     peer_id: str
     reason: str
-    banned: bool = (
-        False  # it sent a wrong piece: this swarm accepts no connection from it, and sends it nothing
-    )
+    banned: bool = False  # It sent a corrupt piece, so this swarm neither accepts nor serves it.
 
 
 class RequestPiece(Struct, frozen=True, gc=False):
@@ -245,18 +248,18 @@ class PushHave(Struct, frozen=True, gc=False):
 
 
 class ReportPeer(Struct, frozen=True, gc=False):
-    """Report a peer to the trackers, as soon as one answers."""
+    """Report a peer to the trackers as soon as a tracker is reachable."""
 
     peer_id: str
     fault: Fault
 
 
 class FindPeers(Struct, frozen=True, gc=False):
-    """Ask the trackers for the peers of the swarm. The answers are reported as `PeerJoined`."""
+    """Ask the trackers for the swarm's peers. The results arrive as `PeerJoined`."""
 
 
 class Done(Struct, frozen=True, gc=False):
-    """Every piece is verified. The scheduler says this once."""
+    """Every piece is verified. The scheduler emits this action once."""
 
 
 Action: TypeAlias = (

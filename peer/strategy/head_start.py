@@ -1,60 +1,70 @@
-"""The head start of a first copy: in a crowd, a sharer sends each part once, and then gives the others time to pass it on.
+"""Flash-crowd protection: the publisher sends each part once, then briefly defers other requests for that
+part.
 
-The piece server (`sharing/server.py`) asks before it sends a piece, a manifest or chunk lists. Without this, the followers
-of a small change would all get it from the sharer before they had heard of each other.
+The delay lets the first receiver forward the part. Without it, all devices would fetch a small change from
+the publisher before they discover each other. The piece server calls `HeadStart.may_send` for each *part*: a
+piece, the manifest or the chunk lists.
 
-A part waits only after its first copy, and for seconds at most. So peers that cannot reach each other lose little, and so
-do those whose first receiver passes nothing on. Two downloaders never wait.
+The delay grows with the number of downloaders, up to `SECONDS_MAX`, so little is lost if peers cannot reach
+each other or the first receiver forwards nothing. With at most two downloaders there is no delay.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-MANIFEST: Final = -1  # parts besides the pieces, which have their index
+MANIFEST: Final = -1  # Pieces use their index as the part id. The other parts have negative ids.
 LISTS: Final = -2
 FEW_DOWNLOADERS: Final = 2
-SECONDS_PER_DOWNLOADER: Final = 0.5  # for each beyond the few: the more there are, the more copies are saved
+SECONDS_PER_DOWNLOADER: Final = 0.5  # Added for each downloader beyond `FEW_DOWNLOADERS`.
 SECONDS_MAX: Final = 8.0
-RETRY_AFTER_SECONDS: Final = 0.5  # not the whole wait: the downloader may want a piece that nobody has
-CROWD_SECONDS: Final = 10.0  # a downloader counts for so long after a request
+# Shorter than the delay, because the downloader may also need an unsent piece.
+RETRY_AFTER_SECONDS: Final = 0.5
+CROWD_SECONDS: Final = 10.0  # A downloader counts as active for this long after a request.
 _DOWNLOADERS_MAX: Final = FEW_DOWNLOADERS + round(SECONDS_MAX / SECONDS_PER_DOWNLOADER)
 
 
 class HeadStart:
-    """For one swarm. Downloaders are named by their `peer_id`."""
+    """The head-start state of one swarm. Downloaders are identified by `peer_id`."""
 
     __slots__ = ("_asked_at", "_first_copies", "_is_over", "_sent")
 
     def __init__(self) -> None:
         self._is_over = False
-        self._sent = 0  # a bit for each part
-        # Both have the oldest first.
-        self._asked_at: dict[str, float] = {}
-        self._first_copies: dict[int, tuple[str, float]] = {}  # of recent parts: to whom, and when
+        self._sent = 0  # A bitmask of the parts that were sent at least once.
+        # Both dictionaries are ordered oldest first.
+        self._asked_at: dict[str, float] = {}  # The time of each downloader's last request.
+        # Maps a recently sent part to its first receiver and send time.
+        self._first_copies: dict[int, tuple[str, float]] = {}
 
     def end(self) -> None:
-        """Let nobody wait any more. A peer that downloads the version is one of those that should pass it on."""
+        """Disable the delay permanently. A peer that downloads the version should forward it without delay."""
         self._is_over = True
 
     def count(self, downloader: str, now: float) -> None:
-        """Note a request."""
+        """Record that a downloader is active."""
         self._asked_at.pop(downloader, None)
         self._asked_at[downloader] = now
         if len(self._asked_at) > _DOWNLOADERS_MAX:
             del self._asked_at[next(iter(self._asked_at))]
 
     def may_send(self, downloader: str, part: int, now: float) -> bool:
-        """Note a request, and return whether to answer it now. If so, the part counts as sent."""
+        """Record a request, and return whether to serve it now. If so, the part counts as sent."""
         if self._is_over:
             return True
         self.count(downloader, now)
         copies = self._first_copies
-        while copies and copies[oldest := next(iter(copies))][1] + SECONDS_MAX <= now:
+        while copies:
+            oldest = next(iter(copies))
+            _, oldest_sent_at = copies[oldest]
+            if now < oldest_sent_at + SECONDS_MAX:
+                break
             del copies[oldest]
-        if not self._sent & (bit := 1 << part - LISTS):
+        bit = 1 << (part - LISTS)  # `LISTS` is the lowest part id.
+        if not self._sent & bit:
             self._sent |= bit
             copies[part] = downloader, now
         receiver, sent_at = copies.get(part, (downloader, now))
-        crowd = sum(now < asked_at + CROWD_SECONDS for asked_at in self._asked_at.values())
-        return receiver == downloader or now >= sent_at + (crowd - FEW_DOWNLOADERS) * SECONDS_PER_DOWNLOADER
+        downloaders = sum(now < asked_at + CROWD_SECONDS for asked_at in self._asked_at.values())
+        delay_seconds = (downloaders - FEW_DOWNLOADERS) * SECONDS_PER_DOWNLOADER
+        return receiver == downloader or now >= sent_at + delay_seconds

@@ -1,8 +1,9 @@
-"""The open requests of one download, by number and by piece.
+"""The table of a download's outstanding piece requests, indexed by request number and by piece.
 
-The scheduler (`scheduler.py`) keeps them, and the planner adds new ones. Two rules always hold. A piece is free exactly
-while it is missing and no open request names it. The `in_flight` count of a peer is the number of its open requests
-whose piece has not arrived completely.
+`PieceScheduler` owns the table, and `RequestPlanner` adds requests to it. It maintains two invariants:
+
+- A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
+- `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ from peer.strategy.request import Request, Stage
 
 
 class OpenRequests:
-    """Makes, follows and ends requests. Appends the actions for the driver to `actions`."""
+    """Creates, tracks and ends requests. It appends the resulting driver actions to the shared `actions`
+    list.
+    """
 
     def __init__(
         self, picker: PiecePicker, peers: PeerList, piece_bytes: int, size_bytes: int, actions: list[Action]
@@ -37,6 +40,7 @@ class OpenRequests:
         return len(self._by_number)
 
     def __iter__(self) -> Iterator[Request]:
+        """Iterate over a snapshot, oldest first, so that the caller may end requests meanwhile."""
         return iter(list(self._by_number.values()))
 
     def get(self, number: int) -> Request | None:
@@ -62,7 +66,7 @@ class OpenRequests:
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 
     def peer_chose(self, request: Request, index: int) -> None:
-        """Note which piece the peer chose for a `RequestNext`."""
+        """Record which piece the peer chose for a `RequestNext`."""
         length = self.piece_length(index)
         self._peers[request.peer_id].in_flight_bytes += length - request.length_bytes
         request.index = index
@@ -71,7 +75,7 @@ class OpenRequests:
         self._assign_piece(request, index)
 
     def bytes_arrived(self, request: Request, count: int, now: float) -> None:
-        """Count bytes of a piece."""
+        """Record `count` received bytes, and update the peer's rate estimates."""
         if request.stage is Stage.CHECKING:
             return
         request.mark_received(now)
@@ -83,7 +87,9 @@ class OpenRequests:
         source.delivery.total_bytes += count
 
     def piece_arrived(self, request: Request, now: float) -> None:
-        """Note that the whole piece has arrived. The peer can take another request while the driver checks the piece."""
+        """Record that a piece has fully arrived. The peer can take another request while the driver verifies
+        it.
+        """
         if request.stage is Stage.CHECKING:
             return
         self.bytes_arrived(request, request.length_bytes, now)
@@ -102,7 +108,7 @@ class OpenRequests:
     def end(self, request: Request, now: float) -> bool:
         """Remove a request. Its piece becomes free if it is still missing and not requested elsewhere.
 
-        Return False if the request had ended before.
+        Return False if the request has already ended.
         """
         if self._by_number.pop(request.number, None) is None:
             return False
@@ -128,7 +134,7 @@ class OpenRequests:
             last_received_at=now,
             wanted=wanted,
             peer_bytes_before=source.delivery.total_bytes,
-            # Not the very first request, which waits for a handshake.
+            # The very first request includes a TLS handshake, so it would overstate the latency.
             is_latency_probe=is_first and source.has_sent_piece,
         )
         self._next_number += 1

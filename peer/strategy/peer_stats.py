@@ -1,7 +1,7 @@
-"""One peer as a source of pieces: which pieces it has, how fast it sends them, and when to request again.
+"""Per-peer download state: the peer's bitfield, its measured speed, and its backoff timers.
 
-`peer_list.py` has one `SourcePeer` for each peer. The measurements decide how many requests the peer gets at once, when
-a piece from it would arrive, and how long the scheduler waits after a failure.
+`PeerList` holds one `SourcePeer` per peer. The measurements determine the request pipeline depth, the
+expected arrival time of a piece, and the stall timeouts. All times are monotonic seconds.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from peer.strategy.events import Fault
 from peer.strategy.request import Request
 
 PIPELINE_DEPTH_MAX: Final = 64
-MANY_CONNECTIONS: Final = 6  # with this many connections, a leecher always has other downloaders to send to
-BYTES_PER_CONNECTION_MIN: Final = 4 << 20  # in a crowd, a peer must send so much for each further connection
-ASSUMED_BYTES_PER_SECOND: Final = 64 * 1024.0  # of a peer that has not sent anything yet
+MANY_CONNECTIONS: Final = 6  # With this many connections, the swarm counts as large.
+BYTES_PER_CONNECTION_MIN: Final = 4 << 20  # In a large swarm, bytes to deliver per extra pipelined request.
+ASSUMED_BYTES_PER_SECOND: Final = 64 * 1024.0  # For a peer that has not delivered anything yet.
 STALL_SECONDS_MIN: Final = 3.0
-QUEUED_SECONDS_MIN: Final = 12.0  # before the first byte: the request may wait for an upload slot
+QUEUED_SECONDS_MIN: Final = 12.0  # The timeout for the first byte, which may wait for an upload slot.
 STALL_READ_BYTES: Final = 256 * 1024
 CONNECTION_RETRY_SECONDS: Final = 0.5
 CONNECTION_RETRY_SECONDS_MAX: Final = 30.0
@@ -39,32 +39,32 @@ class Contact(Enum):
 
 @dataclass(slots=True, eq=False)
 class SourcePeer:
-    """A peer that has pieces, or may have some later."""
+    """A remote peer as a current or potential source of pieces."""
 
     peer_id: str
-    addresses: tuple[str, ...] = ()  # as the trackers or the peer itself named them
-    unverified_addresses: tuple[str, ...] = ()  # as another peer named them last
-    is_listed: bool = False  # a tracker or another peer says that it is in the swarm
+    addresses: tuple[str, ...] = ()  # From the trackers or the peer itself.
+    unverified_addresses: tuple[str, ...] = ()  # From the latest PEX message.
+    is_listed: bool = False  # A tracker or PEX reports the peer as being in the swarm.
     contact: Contact = Contact.NONE
-    connect_failures: int = 0  # in a row
-    connect_at: float = 0.0  # no connection is opened before
+    connect_failures: int = 0  # Consecutive failures.
+    connect_at: float = 0.0  # The earliest time to connect again.
     is_leaving: bool = False
     have: PieceSet = 0
     is_complete: bool = False
-    can_choose: bool = True  # it may still answer `RequestNext` with a piece
+    can_choose: bool = True  # Whether `RequestNext` may still yield a piece.
     rate: RateMeter = field(default_factory=RateMeter)
     delivery: Delivery = field(default_factory=Delivery)
     latency: Latency = field(default_factory=Latency)
-    requests: dict[int, Request] = field(default_factory=dict)  # all open requests, by number
-    in_flight: int = 0  # open requests whose piece has not arrived completely
+    requests: dict[int, Request] = field(default_factory=dict)  # All open requests, by number.
+    in_flight: int = 0  # Open requests whose piece has not fully arrived.
     in_flight_bytes: int = 0
-    pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # lowered by failures, raised by each verified piece
+    pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # Lowered by failures, and raised by each verified piece.
     has_sent_piece: bool = False
-    failures: int = 0  # of requests, since the last verified piece
-    is_refusing: bool = False  # it did not accept our token
-    available_at: float = 0.0  # nothing is requested before
+    failures: int = 0  # Failed requests since the last verified piece.
+    is_refusing: bool = False  # The peer rejected our token.
+    available_at: float = 0.0  # The earliest time for the next request.
     reported: set[Fault] = field(default_factory=set)
-    received_bytes: int = 0  # in verified pieces
+    received_bytes: int = 0  # Counts only verified pieces.
 
     @property
     def is_connected(self) -> bool:
@@ -80,30 +80,31 @@ class SourcePeer:
         return self.is_connected and not self.is_leaving and now >= self.available_at
 
     def has_room(self, piece_bytes: int, connection_count: int) -> bool:
-        """Return whether one more request would make the download from this peer faster."""
+        """Return whether the peer's request pipeline has a free slot."""
         return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)
 
     def _pipeline_depth(self, piece_bytes: int, connection_count: int) -> int:
-        """Return how many requests keep the connection busy: twice the product of bandwidth and delay, plus one or two.
+        """Return the number of requests that keeps the peer busy: twice the bandwidth-delay product, plus one
+        or two.
 
-        The second extra request waits while the peer sends the first one. A leecher in a crowd does not get it: it sends
-        to other downloaders in between, and another peer may have the piece sooner. A peer that has not sent anything yet
-        gets one request.
+        The second extra request is queued while the peer sends the first. A leecher in a large swarm does not
+        get it, because it serves other downloaders in between and another peer may deliver sooner. A peer
+        that has not delivered a piece yet gets one request.
 
-        Each open request has its own connection. In a crowd most peers send only a few pieces, and further TLS handshakes
-        would cost more than these pieces. So there the depth grows with what the peer has sent.
+        Each open request needs its own connection. In a large swarm most peers send only a few pieces, which
+        does not repay extra TLS handshakes, so there the depth grows with the bytes delivered.
         """
         if not self.has_sent_piece:
             return 1
-        on_path = int(2.0 * self.latency.seconds * self.delivery.bytes_per_second / piece_bytes)
-        is_crowd = connection_count >= MANY_CONNECTIONS
-        if is_crowd:
-            on_path = min(on_path, self.received_bytes // BYTES_PER_CONNECTION_MIN)
-        extra = 1 if is_crowd and not self.is_complete else 2
-        return min(on_path + extra, self.pipeline_depth_max)
+        bdp_pieces = int(2.0 * self.latency.seconds * self.delivery.bytes_per_second / piece_bytes)
+        is_large_swarm = connection_count >= MANY_CONNECTIONS
+        if is_large_swarm:
+            bdp_pieces = min(bdp_pieces, self.received_bytes // BYTES_PER_CONNECTION_MIN)
+        extra = 1 if is_large_swarm and not self.is_complete else 2
+        return min(bdp_pieces + extra, self.pipeline_depth_max)
 
     def bytes_per_second(self, now: float) -> float:
-        """Return the measured rate, or a low assumption that falls with each failure."""
+        """Return the measured rate, or else a conservative default that shrinks with each failure."""
         measured = self.rate.bytes_per_second(now) if self.received_bytes else 0.0
         if measured > 0:
             return measured
@@ -114,10 +115,10 @@ class SourcePeer:
         return self.latency.seconds + (self.in_flight_bytes + length_bytes) / self.bytes_per_second(now)
 
     def silence_seconds_max(self, now: float, has_started: bool, own_limit_bytes_per_second: float) -> float:
-        """Return how long an answer may pause before its request counts as stalled.
+        """Return how long a response may be silent before its request counts as stalled.
 
-        The limit depends on the measured rate. `own_limit_bytes_per_second` is the request's share of our own download
-        limit; 0 without a limit.
+        The timeout scales with the measured rate. `own_limit_bytes_per_second` is the request's share of the
+        local download limit, or 0 without a limit.
         """
         rate = self.bytes_per_second(now) if self.received_bytes else 0.0
         if own_limit_bytes_per_second and (not rate or own_limit_bytes_per_second < rate):
@@ -129,7 +130,7 @@ class SourcePeer:
         return max(STALL_SECONDS_MIN, min(reading, 60.0))
 
     def request_failed(self, now: float, rng: random.Random, seconds_min: float = 0.0) -> None:
-        """Request nothing for a while; the pause doubles with each failure in a row."""
+        """Apply exponential backoff with jitter to further requests, and shrink the pipeline."""
         self.failures += 1
         pause = min(REQUEST_RETRY_SECONDS * 2 ** min(self.failures - 1, 8), REQUEST_RETRY_SECONDS_MAX)
         self.available_at = max(self.available_at, now + max(pause * (0.5 + rng.random()), seconds_min))
@@ -137,20 +138,24 @@ class SourcePeer:
         self.pipeline_depth_max = max(1, self.pipeline_depth_max // 2) if is_lowered else 2
 
     def answered_busy(self, now: float, rng: random.Random, retry_after_seconds: float) -> None:
-        """Request nothing until the time that the peer named, and then fewer pieces at once. This is not a failure."""
+        """Honor the peer's retry-after time, and cap the pipeline at its current depth. This is not a
+        failure.
+        """
         pause = min(max(retry_after_seconds, 0.02), 60.0)
         self.available_at = max(self.available_at, now + pause * (1.0 + 0.25 * rng.random()))
         self.pipeline_depth_max = max(1, self.in_flight)
 
     def piece_verified(self, length_bytes: int) -> None:
-        """Note that a piece from this peer was right."""
+        """Record a verified piece: reset the backoff, and let the pipeline grow by one."""
         self.failures = 0
         self.is_refusing = False
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)
         self.received_bytes += length_bytes
 
     def connection_failed(self, now: float, rng: random.Random) -> None:
-        """Set the time of the next attempt. It is random, so that the peers of a swarm do not all return at once."""
+        """Schedule the next attempt with exponential backoff. Jitter keeps a swarm from reconnecting all at
+        once.
+        """
         self.connect_failures += 1
         pause = min(
             CONNECTION_RETRY_SECONDS * 2 ** min(self.connect_failures - 1, 8), CONNECTION_RETRY_SECONDS_MAX

@@ -1,16 +1,14 @@
-"""The piece picker of one download: it knows which pieces are missing, requested and rare, and picks the next one.
+"""Rarest-first piece selection for one download, as in BitTorrent.
 
-The scheduler (`scheduler.py`) owns it, and its parts keep it up to date. The request planner (`request_planner.py`) asks
-it for each piece to request. The picker applies these rules in this order:
+`PieceScheduler` owns the picker, and `RequestPlanner` asks it for each piece to request. The rules are, in order:
 
-1. Pick only pieces that are missing, that the peer in question has, and that are not requested from any peer yet.
-2. Prefer the piece with the fewest copies among the connected peers. A rare piece is lost most easily, and other
-   downloaders need it most.
-3. Pick at random among equally rare pieces, so that downloaders do not all request the same one.
+1. Consider only *free* pieces (missing, and not requested from any peer) that the peer has.
+2. Prefer the piece that the fewest connected peers have. Rare pieces are the most easily lost and the most in demand.
+3. Break ties at random, so that downloaders do not all request the same piece.
 
-For readers, the order in which they want the pieces takes the place of rules 2 and 3.
+For streaming reads, the order given to `want` replaces rules 2 and 3.
 
-The picker updates its count of copies with each piece of news, so that a choice needs no loop over all pieces.
+Availability counts are updated incrementally, so a pick does not loop over all pieces.
 """
 
 from __future__ import annotations
@@ -21,15 +19,15 @@ from peer.bitfield import PieceCounts, PieceSet, any_of, full_mask, mask_of, wit
 
 
 class PiecePicker:
-    """The state of each piece of one download, and the number of its copies among the connected peers."""
+    """Tracks which pieces are present, requested or free, and their availability among the connected peers."""
 
     def __init__(self, pieces: int, have: PieceSet, rng: random.Random) -> None:
         self.pieces = pieces
         self._all = full_mask(pieces)
         self.have: PieceSet = have & self._all
-        self.free: PieceSet = self._all ^ self.have  # missing, and not requested from any peer
+        self.free: PieceSet = self._all ^ self.have  # Missing, and not requested from any peer.
         self.missing = pieces - self.have.bit_count()
-        self.order: tuple[int, ...] | None = None  # see `want`
+        self.order: tuple[int, ...] | None = None  # Set only for streaming reads; see `want`.
         self._copies = PieceCounts()
         self._rng = rng
 
@@ -45,7 +43,7 @@ class PiecePicker:
         return bool(self.have >> index & 1)
 
     def want(self, order: tuple[int, ...], requested: PieceSet) -> None:
-        """Let only these pieces be missing from now on, and pick them in this order."""
+        """Switch to streaming: treat only the pieces in `order` as missing, and pick them in that order."""
         wanted = mask_of(order)
         self.order, self.missing = order, len(order)
         self.have, self.free = without(self._all, wanted), without(wanted, requested)
@@ -73,17 +71,17 @@ class PiecePicker:
         return any_of(rarest, self._rng)
 
     def mark_requested(self, index: int) -> None:
-        """Note that a piece is requested from a peer: it is no longer free."""
+        """Record that a piece was requested, so that it is no longer free."""
         self.free = without(self.free, 1 << index)
 
     def release(self, index: int) -> None:
-        """Note that a piece is no longer requested from any peer: it is free again if it is still missing."""
+        """Record that a piece has no open request. It becomes free again if it is still missing."""
         bit = 1 << index
         if not (self.have | self.free) & bit:
             self.free ^= bit
 
     def add_piece(self, index: int) -> bool:
-        """Note that a piece is verified and written. Return False if it was already."""
+        """Record that a piece is verified and written. Return False if it was already present."""
         bit = 1 << index
         if self.have & bit:
             return False

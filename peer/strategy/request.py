@@ -1,7 +1,4 @@
-"""One request for a piece: to which peer, for which piece, and how much of the answer has arrived.
-
-The scheduler updates it, and `open_requests.py` keeps it while it is open.
-"""
+"""The state of one outstanding piece request. `OpenRequests` holds it, and the scheduler updates it."""
 
 from __future__ import annotations
 
@@ -12,45 +9,46 @@ from msgspec import Struct
 
 from peer.bitfield import PieceSet
 
-SLOWEST_BYTES_PER_SECOND: Final = 1024.0  # a slower answer counts as stalled
-SLOWNESS_GRACE_SECONDS: Final = 10.0  # the rate of an answer is not judged earlier
+SLOWEST_BYTES_PER_SECOND: Final = 1024.0  # A slower response counts as stalled.
+SLOWNESS_GRACE_SECONDS: Final = 10.0  # A response's rate is not judged before this time has passed.
 
 
 class Stage(Enum):
-    """How far a request is."""
+    """The progress of a request."""
 
-    REQUESTED = "requested"  # nothing of the answer has arrived
+    REQUESTED = "requested"  # No byte of the response has arrived.
     RECEIVING = "receiving"
-    CHECKING = "checking"  # the whole piece has arrived; the driver compares its hash
+    CHECKING = "checking"  # The whole piece has arrived, and the driver is verifying it.
 
 
 class Request(Struct, gc=False, eq=False):
-    """One request that has not ended. `index` is None until the peer has chosen a piece."""
+    """An open request. For a `RequestNext`, `index` is None until the peer has chosen a piece."""
 
     number: int
     peer_id: str
     index: int | None
     length_bytes: int
     requested_at: float
-    last_received_at: float  # the time of the request, until something arrives
-    started_at: float = 0.0  # when the answer began to arrive
-    wanted: PieceSet = 0  # the pieces from which the peer may choose
+    last_received_at: float  # Equals `requested_at` until data arrives.
+    started_at: float = 0.0  # When the first byte arrived.
+    wanted: PieceSet = 0  # The pieces from which the peer may choose.
     received_bytes: int = 0
     stage: Stage = Stage.REQUESTED
-    peer_bytes_before: int = 0  # what the peer had delivered in total when the request was made
-    is_latency_probe: bool = False  # the only request to its peer: its first byte measures the round trip
+    peer_bytes_before: int = 0  # The peer's `Delivery.total_bytes` when the request was made.
+    is_latency_probe: bool = False  # Nothing was queued ahead, so the first byte measures the round trip.
 
     def mark_received(self, now: float) -> None:
-        """Note that a part of the answer has arrived."""
+        """Record that part of the response has arrived."""
         self.last_received_at = now
         if self.stage is Stage.REQUESTED:
             self.stage = Stage.RECEIVING
             self.started_at = now
 
     def is_too_slow(self, now: float, own_limit_bytes_per_second: float) -> bool:
-        """Return whether the answer arrives so slowly that another peer should send the piece.
+        """Return whether the response is so slow that another peer should send the piece.
 
-        `own_limit_bytes_per_second` is this request's share of our own download limit; 0 without a limit.
+        `own_limit_bytes_per_second` is this request's share of the local download limit, or 0 without a
+        limit.
         """
         seconds = now - self.started_at
         if self.stage is not Stage.RECEIVING or seconds < SLOWNESS_GRACE_SECONDS:

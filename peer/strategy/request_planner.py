@@ -1,14 +1,12 @@
-"""The request planner of one download: it decides which piece to request from which peer.
+"""Decides which piece to request from which peer. `PieceScheduler` runs it whenever a pipeline may have a
+free slot.
 
-The scheduler (`scheduler.py`) calls it whenever peers may take further requests.
-
-- Peers that can take another request get one each, in the order in which they would finish it. Then those that can take
-  more get a second one, and so on.
-- A seeder is asked to choose the piece itself (`RequestNext`) while other peers are downloading too. It knows best which
-  piece it has not sent to anyone. All other peers are asked for the rarest piece that they have.
-- Endgame: when every missing piece is requested, idle peers are asked for pieces that other peers send slowly. The
-  first copy counts; the scheduler cancels the other requests.
-- The number of open requests is limited by memory, and by what the peers and our own download limit can use.
+- Requests are dealt round-robin to peers with a free slot, starting with the peer expected to finish first.
+- While other peers are also downloading, a seeder chooses the piece itself (`RequestNext`), because it knows
+  which pieces it has not yet sent. Other peers are asked for their rarest piece.
+- Endgame: once every missing piece is requested, idle peers are asked for overdue pieces. The first copy
+  wins, and the scheduler cancels the other requests.
+- Open requests are limited by the memory budget, the measured bandwidth and the local download limit.
 """
 
 from __future__ import annotations
@@ -22,15 +20,16 @@ from peer.strategy.peer_stats import SourcePeer
 from peer.strategy.piece_picker import PiecePicker
 from peer.strategy.request import Request, Stage
 
-COPIES_REQUESTED_MAX: Final = 3  # of one piece, during the endgame
-# A piece is overdue after this multiple of the time that an idle peer would need for it.
-# Copies are not free: each cancelled request closes a connection, and the next request needs a new TLS handshake.
+COPIES_REQUESTED_MAX: Final = 3  # Concurrent requests for one piece during the endgame.
+# A piece is overdue after this multiple of the time that an idle peer would need for it. Duplicates are
+# costly: a cancelled request closes its connection, and the next request needs a new TLS handshake.
 OVERDUE_FACTOR: Final = 3.0
-OVERDUE_SECONDS_MAX: Final = 2.0  # also for an idle peer whose rate is not known
-REQUEST_AHEAD_SECONDS: Final = 0.25  # of the rate of all peers together
+OVERDUE_SECONDS_MAX: Final = 2.0  # This cap also covers an idle peer whose rate is unknown.
+REQUEST_AHEAD_SECONDS: Final = 0.25  # Seconds of data to keep requested, at the total download rate.
 REQUEST_AHEAD_PIECES_MIN: Final = 16
-LIMITED_AHEAD_SECONDS: Final = 2.0  # of our own download limit
-# Of our own download limit, for each request. Senders end a transfer that is read at about half of this rate.
+LIMITED_AHEAD_SECONDS: Final = 2.0  # Seconds of data to keep requested, at the local download limit.
+# Each request must get this much of the local download limit. Senders abort a transfer that is read at about
+# half this rate.
 BYTES_PER_SECOND_PER_REQUEST_MIN: Final = 16384.0
 SILENCE_SECONDS_MIN: Final = 1.0
 
@@ -51,8 +50,8 @@ class RequestPlanner:
         self._requests = requests
         self._piece_bytes = piece_bytes
         self._budget_pieces = max(1, budget_pieces)
-        self._limit_bytes_per_second = 0.0  # our own download limit; 0: none
-        self._ahead_pieces = 0  # as many requests as keep all connections busy
+        self._limit_bytes_per_second = 0.0  # The local download limit. 0 means unlimited.
+        self._ahead_pieces = 0  # The number of requests that keeps all connections busy.
 
     def set_budget(self, pieces: int, bytes_per_second: float) -> None:
         """Change the limits of memory and of the download rate. With 0 pieces, no further request is made."""
@@ -61,13 +60,15 @@ class RequestPlanner:
         self._peers.add_all_candidates()
 
     def measure(self, now: float) -> None:
-        """Measure how many requests keep the connections to all peers busy."""
+        """Update the estimate of how many requests keep all connections busy."""
         latency = max((source.latency.seconds for source in self._peers.connected()), default=0.0)
         ahead_bytes = self._peers.bytes_per_second(now) * (REQUEST_AHEAD_SECONDS + 2 * latency)
         self._ahead_pieces = int(ahead_bytes / self._piece_bytes)
 
     def stalled_requests(self, now: float) -> Iterator[Request]:
-        """Find requests whose answer pauses too long or arrives too slowly. The caller may end them during the iteration."""
+        """Yield the requests that are silent for too long or too slow. The caller may end them while
+        iterating.
+        """
         limit_share = self._limit_bytes_per_second / max(1, len(self._requests))
         for request in self._requests:
             if request.stage is Stage.CHECKING:
@@ -83,16 +84,17 @@ class RequestPlanner:
 
     def make_requests(self, now: float) -> None:
         """Request pieces from all peers that can take another request."""
-        sources = self._sources_with_room(now)
+        sources = self._ready_sources(now)
         if not self._budget_pieces:
             return
         if sources and self._picker.free:
             sources.sort(key=lambda source: (source.finish_seconds(now, self._piece_bytes), source.peer_id))
             self._request_free_pieces(sources, now)
         if not self._picker.free and not self._limit_bytes_per_second:
-            self._request_second_copies(now)
+            self._request_duplicates(now)
 
-    def _sources_with_room(self, now: float) -> list[SourcePeer]:
+    def _ready_sources(self, now: float) -> list[SourcePeer]:
+        """Consume the candidate set, and return the connected peers that can take a request now."""
         candidates, self._peers.candidates = self._peers.candidates, set()
         sources = []
         for peer_id in candidates:
@@ -100,28 +102,29 @@ class RequestPlanner:
             if source is None or not source.is_connected:
                 continue
             if source.available_at > now:
-                self._peers.candidates.add(peer_id)  # until it is available
+                self._peers.candidates.add(peer_id)  # Keep the peer as a candidate until its backoff ends.
             elif source.has_room(self._piece_bytes, self._peers.connection_count):
                 sources.append(source)
         return sources
 
     def _request_free_pieces(self, sources: list[SourcePeer], now: float) -> None:
-        """Make one request to each source in turn, until no source has room or the limit of requests is reached."""
+        """Deal requests round-robin until every pipeline is full or the total limit is reached."""
         limit = self._requests_max()
-        has_leechers = self._picker.order is None and self._peers.has_leechers()  # readers choose themselves
+        # Streaming reads need specific pieces, so they never let the seeder choose.
+        has_leechers = self._picker.order is None and self._peers.has_leechers()
         while sources:
-            with_room: list[SourcePeer] = []
+            still_ready: list[SourcePeer] = []
             for source in sources:
                 if len(self._requests) >= limit:
-                    self._peers.candidates.update(each.peer_id for each in sources)
+                    self._peers.candidates.update(waiting.peer_id for waiting in sources)
                     return
                 is_requested = self._request_from(source, has_leechers, now)
                 if is_requested and source.has_room(self._piece_bytes, self._peers.connection_count):
-                    with_room.append(source)
-            sources = with_room
+                    still_ready.append(source)
+            sources = still_ready
 
     def _requests_max(self) -> int:
-        """Return how many requests may be open. More would wait at the peers, and take memory without any gain."""
+        """Return the limit on open requests. More would only queue at the peers and use memory."""
         useful = max(2 * self._peers.connection_count, REQUEST_AHEAD_PIECES_MIN, self._ahead_pieces)
         limit = min(self._budget_pieces, useful)
         if self._limit_bytes_per_second:
@@ -146,24 +149,29 @@ class RequestPlanner:
         self._requests.request_piece(source, index, now)
         return True
 
-    def _request_second_copies(self, now: float) -> None:
+    def _request_duplicates(self, now: float) -> None:
         """Endgame: request from each idle peer a piece that is overdue at another peer."""
         for source in self._peers.sources.values():
             if not source.is_available(now) or source.in_flight:
                 continue
             seconds = min(OVERDUE_FACTOR * source.finish_seconds(now, self._piece_bytes), OVERDUE_SECONDS_MAX)
-            for request in self._requests:  # the oldest first
+            for request in self._requests:  # Oldest first.
                 if request.requested_at > now - seconds:
                     break
-                if request.index is not None and self._may_send_copy(source, request.index, now - seconds):
+                if request.index is not None and self._may_request_duplicate(
+                    source, request.index, now - seconds
+                ):
                     self._requests.request_piece(source, request.index, now)
                     break
 
-    def _may_send_copy(self, source: SourcePeer, index: int, requested_before: float) -> bool:
-        copies = self._requests.for_piece(index)
+    def _may_request_duplicate(self, source: SourcePeer, index: int, requested_before: float) -> bool:
+        duplicates = self._requests.for_piece(index)
         return (
             bool(source.have >> index & 1)
-            and len(copies) < COPIES_REQUESTED_MAX
-            and all(copy.requested_at <= requested_before for copy in copies)
-            and all(copy.peer_id != source.peer_id and copy.stage is not Stage.CHECKING for copy in copies)
+            and len(duplicates) < COPIES_REQUESTED_MAX
+            and all(request.requested_at <= requested_before for request in duplicates)
+            and all(
+                request.peer_id != source.peer_id and request.stage is not Stage.CHECKING
+                for request in duplicates
+            )
         )

@@ -1,17 +1,17 @@
-"""The scheduler of one download: it receives events, and returns the actions that the download needs next.
+"""The download scheduler: a sans-I/O state machine that turns events into the actions a download needs next.
 
-The scheduler does no I/O and reads no clock. Its driver (`peer/download/driver.py`) reports what happened and performs the
-actions; `events.py` defines both. The tests simulate swarms of hundreds of schedulers on a simulated clock.
+`DownloadDriver` feeds it events and executes its actions. It does no I/O and reads no clock, so the tests can
+simulate swarms of hundreds of schedulers.
 
-This module handles the events, and decides what follows from a failure:
+This module dispatches events and handles failures:
 
-- The piece of a failed request is free again at once, and another peer may get the request.
-- A peer that sent a wrong piece is banned from the swarm. If it found the damage on its own disk, only the piece is
-  taken from another peer.
-- The download continues with the known peers while no tracker answers.
+- The piece of a failed request becomes free at once, so another peer can be asked for it.
+- A peer that sends a corrupt piece is banned from the swarm. A peer that detects the damage itself and omits
+  the data is not, and the piece is fetched elsewhere.
+- While the trackers are unreachable, the download continues with the known peers.
 
-The rest has modules of its own: `request_planner.py` decides which piece to request from which peer, `open_requests.py` keeps
-the requests, `peer_list.py` the peers and their connections, `piece_picker.py` the state of the pieces.
+`RequestPlanner` assigns pieces to peers, `OpenRequests` tracks the requests, `PeerList` manages the peers and
+connections, and `PiecePicker` tracks the pieces.
 """
 
 from __future__ import annotations
@@ -31,31 +31,33 @@ from peer.strategy.piece_picker import PiecePicker
 from peer.strategy.request import Request, Stage
 from peer.strategy.request_planner import RequestPlanner
 
-CHECK_SECONDS: Final = 0.25  # between searches for stalled requests
+CHECK_SECONDS: Final = 0.25  # The interval between checks for stalled requests.
 FIND_PEERS_SECONDS: Final = 2.0
 FIND_PEERS_SECONDS_MAX: Final = 30.0
 REPORT_AFTER_STALLS: Final = 2
 REPORT_AFTER_DISCONNECTS: Final = 6
 DROP_AFTER_MALFORMED_ANSWERS: Final = 3
-REFUSED_SECONDS_MIN: Final = 1.0  # before a peer that refused, or answered nonsense, gets another request
+REFUSED_SECONDS_MIN: Final = 1.0  # The minimum backoff after a rejection or a malformed response.
 LOCAL_FAILURE_SECONDS: Final = 0.5
-# A download that ends sooner opens no connections. In a crowd, each peer that completes the file would get many
-# from downloads that are about to end.
+# A download that will finish within this time opens no new connections. In a large swarm, each new seeder
+# would otherwise be flooded by downloads that are nearly done.
 CONNECTION_SECONDS_MIN: Final = 2.0
-# Connected peers may have no missing piece for so long before other peers replace them. In a new crowd, all have none.
+# How long all connected peers may lack the needed pieces before they start being replaced. In a new swarm,
+# every peer lacks them at first.
 USELESS_SECONDS_MAX: Final = 2.0
-# After so long without a piece, a download looks for other peers, whatever the connected ones promise.
-# Single bytes do not count: a hostile peer could send one now and then.
+# After this long without a verified piece, the download looks for other peers, whatever the connected peers
+# advertise. Partial data does not count, because a hostile peer could trickle bytes.
 STARVED_SECONDS: Final = 10.0
-# These events alone rarely allow a new request. The driver need not call `actions` after each of them.
+# These events rarely enable a new request, so the driver need not call `actions` after each.
 MINOR_EVENTS: Final = frozenset({ev.BytesArrived, ev.PieceStarted, ev.Have})
 
 
 class PieceScheduler:
-    """One download.
+    """The scheduler of one download.
 
-    `pieces`, `piece_bytes` and `size_bytes` come from the manifest. `have` is the set of verified pieces on disk.
-    `budget_pieces` limits the pieces in memory. `rng` decides between equal choices; each peer needs its own.
+    `pieces`, `piece_bytes` and `size_bytes` come from the manifest. `have` is the set of verified pieces on
+    disk. `budget_pieces` limits the pieces in memory. `rng` breaks ties, and must be seeded differently on
+    each peer.
     """
 
     def __init__(
@@ -70,29 +72,29 @@ class PieceScheduler:
         rng: random.Random | None = None,
     ) -> None:
         self._piece_bytes = piece_bytes
-        self._rng = rng or random.Random()  # noqa: S311 - decides between equal choices, hides nothing
+        self._rng = rng or random.Random()  # noqa: S311 - only breaks ties
         self._actions: list[Action] = []
         self.picker = PiecePicker(pieces, have, self._rng)
         self.peers = PeerList(peer_id, self.picker, self._rng, self._actions)
         self.requests = OpenRequests(self.picker, self.peers, piece_bytes, size_bytes, self._actions)
         self._planner = RequestPlanner(self.picker, self.peers, self.requests, piece_bytes, budget_pieces)
-        self._unannounced: PieceSet = 0  # new pieces that the other peers have not been told of
+        self._unannounced: PieceSet = 0  # Verified pieces that have not been announced yet.
         self._check_at = 0.0
         self._find_peers_at = 0.0
         self._find_peers_seconds = FIND_PEERS_SECONDS
-        self._paused_until = 0.0  # after a failure of our own disk or memory
-        self._progress = RateMeter()  # of verified pieces
-        self._progress_at = 0.0  # when the latest piece was verified
-        self._replace_connections_at: float | None = None  # while no connected peer has a missing piece
-        self._starved_at: float | None = None  # None: there is a new piece, or the download has just begun
+        self._paused_until = 0.0  # Requests pause after a local disk or memory failure.
+        self._progress = RateMeter()  # The rate of verified bytes.
+        self._progress_at = 0.0  # When the latest piece was verified.
+        self._replace_connections_at: float | None = None  # Set while no connected peer has a needed piece.
+        self._starved_at: float | None = None  # The deadline for the next piece. None restarts the timer.
         self._replace_idle_at = 0.0
         self._has_valid_token = True
         self._has_tracker = True
-        self.wait_reason: WaitReason | None = None  # why no request is open
+        self.wait_reason: WaitReason | None = None  # Why no request is open.
         self._is_done_reported = False
-        self.wake_at: float | None = 0.0  # when to call `actions` even if nothing happens; None: no need
-        self.received_bytes = 0  # in verified pieces
-        self.duplicate_pieces = 0  # pieces that a peer sent, or began to send, although they were here
+        self.wake_at: float | None = 0.0  # When to call `actions` even without an event. None means no timer.
+        self.received_bytes = 0  # Counts only verified pieces.
+        self.duplicate_pieces = 0  # Pieces that a peer sent, or started to send, redundantly.
         self._handlers: dict[type[Any], Callable[[Any, float], None]] = {
             ev.PeerJoined: self.peers.peer_joined,
             ev.PeerLeft: self.peers.peer_left,
@@ -113,7 +115,7 @@ class PieceScheduler:
             ev.TokenRenewed: self._on_token_renewed,
         }
 
-    # ---- what the driver calls -------------------------------------------------------------------------------
+    # ---- The driver's interface ----
 
     def feed(self, event: Event, now: float) -> bool:
         """Handle one event. Return True if `actions` should be called now; otherwise `wake_at` is soon enough."""
@@ -124,7 +126,7 @@ class PieceScheduler:
         )
 
     def actions(self, now: float) -> list[Action]:
-        """Return what to do now, in this order, and set `wake_at`."""
+        """Return the actions to execute now, in order, and update `wake_at`."""
         if not self.picker.is_complete:
             self._check_requests(now)
             if self._has_valid_token:
@@ -158,19 +160,19 @@ class PieceScheduler:
 
     @property
     def has_listed_peers(self) -> bool:
-        """Whether the trackers or other peers have named a peer of the swarm that has not left it."""
+        """Whether the trackers or PEX currently list any peer in the swarm."""
         return any(source.is_listed for source in self.peers.sources.values())
 
     def addresses_of(self, peer_id: str) -> tuple[str, ...]:
-        """Return the addresses at which a peer may answer, the most reliable first; none for an unknown peer."""
+        """Return a peer's addresses, most reliable first. The result is empty for an unknown peer."""
         source = self.peers.get(peer_id)
         return source.all_addresses if source is not None else ()
 
     def bytes_per_second(self, now: float) -> float:
-        """Return the rate at which all peers together send to us."""
+        """Return the total download rate from all peers."""
         return self.peers.bytes_per_second(now)
 
-    # ---- events: connections ---------------------------------------------------------------------------------
+    # ---- Connection events ----
 
     def _on_connected(self, event: ev.Connected, now: float) -> None:
         self.peers.on_connected(event, now)
@@ -180,7 +182,7 @@ class PieceScheduler:
         source = self.peers.get(event.peer_id)
         if source is not None and event.leaving:
             for request in list(source.requests.values()):
-                if request.stage is Stage.REQUESTED:  # answers that have begun may still arrive completely
+                if request.stage is Stage.REQUESTED:  # A response that has started may still complete.
                     self.requests.cancel(request, now)
         self.peers.on_disconnected(event, now)
 
@@ -191,7 +193,7 @@ class PieceScheduler:
         if source.has_room(self._piece_bytes, self.peers.connection_count):
             self.peers.candidates.add(source.peer_id)
 
-    # ---- events: requests ------------------------------------------------------------------------------------
+    # ---- Request events ----
 
     def _on_piece_started(self, event: ev.PieceStarted, now: float) -> None:
         request = self.requests.get(event.request)
@@ -204,18 +206,20 @@ class PieceScheduler:
         request.mark_received(now)
         if request.index == event.index:
             return
-        if request.index is not None or event.index < 0 or not request.wanted >> event.index & 1:
+        may_choose = request.index is None and event.index >= 0 and request.wanted >> event.index & 1
+        if not may_choose:
             self.requests.cancel(request, now)
-            self._malformed_answer(source, now)
+            self._on_malformed_response(source, now)
         elif self._is_duplicate(event.index):
             self.duplicate_pieces += 1
             self.requests.cancel(request, now)
         else:
-            self._cancel_requests_for(event.index, now)  # at other peers, which have not begun to answer
+            # None of the other requests for this piece has started to arrive.
+            self._cancel_requests_for(event.index, now)
             self.requests.peer_chose(request, event.index)
 
     def _is_duplicate(self, index: int) -> bool:
-        """Return whether a piece is here, or arriving from another peer."""
+        """Return whether a piece is already present, or is arriving from another peer."""
         return self.picker.has(index) or any(
             request.stage is not Stage.REQUESTED for request in self.requests.for_piece(index)
         )
@@ -290,14 +294,14 @@ class PieceScheduler:
                 if source.failures == REPORT_AFTER_DISCONNECTS:
                     self.peers.report(source, Fault.UNREACHABLE)
             case Failure.MALFORMED:
-                self._malformed_answer(source, now)
+                self._on_malformed_response(source, now)
             case Failure.LOCAL:
                 self._paused_until = max(self._paused_until, now + LOCAL_FAILURE_SECONDS)
 
-    def _malformed_answer(self, source: SourcePeer, now: float) -> None:
+    def _on_malformed_response(self, source: SourcePeer, now: float) -> None:
         source.request_failed(now, self._rng, REFUSED_SECONDS_MIN)
         if source.failures >= DROP_AFTER_MALFORMED_ANSWERS:
-            self._drop_peer(source, now, "its answers do not follow the protocol")
+            self._drop_peer(source, now, "its responses do not follow the protocol")
 
     def _request_stalled(self, source: SourcePeer, now: float) -> None:
         source.request_failed(now, self._rng)
@@ -309,17 +313,16 @@ class PieceScheduler:
             self.requests.cancel(request, now)
         self.peers.drop(source, now, reason, banned=banned)
 
-    # ---- events: limits, trackers, token ---------------------------------------------------------------------
+    # ---- Budget, tracker and token events ----
 
     def _on_budget_changed(self, event: ev.BudgetChanged, now: float) -> None:
         self._planner.set_budget(event.pieces, event.bytes_per_second)
 
     def _on_wanted(self, event: ev.Wanted, now: float) -> None:
-        self.picker.want(
-            event.pieces, mask_of(each.index for each in self.requests if each.index is not None)
-        )
+        requested = mask_of(request.index for request in self.requests if request.index is not None)
+        self.picker.want(event.pieces, requested)
         for request in self.requests:
-            # A piece that has arrived is still checked, so that a liar is found out.
+            # A piece that has arrived is still verified, so that a malicious sender is detected.
             if request.index not in event.pieces and request.stage is not Stage.CHECKING:
                 self.requests.cancel(request, now)
         self.peers.add_all_candidates()
@@ -345,7 +348,7 @@ class PieceScheduler:
         self.peers.connect_at = now
         self.peers.add_all_candidates()
 
-    # ---- parts of `actions` ----------------------------------------------------------------------------------
+    # ---- Steps of `actions` ----
 
     def _check_requests(self, now: float) -> None:
         """Cancel stalled requests, a few times each second."""
@@ -360,23 +363,27 @@ class PieceScheduler:
     def _open_connections(self, now: float) -> None:
         if self.peers.connect_at is None or self.peers.connect_at > now:
             return
-        is_moving = self.peers.connection_count and now - self._progress_at < CONNECTION_SECONDS_MIN
+        is_progressing = self.peers.connection_count and now - self._progress_at < CONNECTION_SECONDS_MIN
         missing_bytes = self.picker.missing * self._piece_bytes
         ends_soon = missing_bytes < self._progress.bytes_per_second(now) * CONNECTION_SECONDS_MIN
-        if is_moving and ends_soon and self.picker.order is None:
-            self.peers.connect_at = now + CHECK_SECONDS  # the download may become slower
+        if is_progressing and ends_soon and self.picker.order is None:
+            self.peers.connect_at = now + CHECK_SECONDS  # Check again later, in case the download slows down.
         else:
             self.peers.open_connections(now)
 
     def _report_done(self) -> None:
         self.wait_reason = None
-        if not self._is_done_reported and self.picker.order is None:  # readers may want more
+        # A streaming read is never done, because it may ask for more pieces.
+        if not self._is_done_reported and self.picker.order is None:
             self._is_done_reported = True
             self._actions.append(ev.Done())
 
     def _find_peers_if_needed(self, now: float) -> None:
-        """Find out why no request is open. Look for more peers while there is a reason, only one is connected, or
-        no piece arrives."""
+        """Update `wait_reason`, and replace unhelpful connections.
+
+        Ask the trackers for peers, with backoff, while the download is waiting, is starved, or has fewer than
+        two connections.
+        """
         self.wait_reason = None if len(self.requests) else self._find_wait_reason()
         if self.wait_reason is not WaitReason.PIECES_MISSING:
             self._replace_connections_at = None

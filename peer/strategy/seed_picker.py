@@ -1,14 +1,13 @@
-"""The seed picker: it chooses which piece to send when a downloader leaves the choice to us (`RequestNext`).
+"""Seeder-side piece selection for `RequestNext`, with the same goal as BitTorrent's super-seeding (BEP 16).
 
-The piece server (`sharing/server.py`) calls `pick` for each such request. When downloaders pick pieces themselves,
-several request the same piece before they hear of each other's copies. A single seeder then uploads a fifth more than
-the file before every piece has a copy. The seed picker avoids this: it chooses a piece that no other peer has, and that
-is not being sent to any other peer.
+Downloaders that choose for themselves often request the same piece before they learn of each other's copies.
+A lone seeder then uploads about 20% more than the file before every piece has a copy. To avoid that, the
+piece server calls `SeedPicker.pick`, which chooses a piece that no leecher has or is currently receiving.
 
-A send counts as a copy until its deadline. If the downloader does not announce the piece by then, the send no longer
-counts, so a slow or lying downloader uses no piece up. Each seeder chooses at random in its own way, so that two
-seeders do not send the same pieces. When every wanted piece already has a copy elsewhere, the seed picker chooses none,
-and the downloader picks by itself.
+An upload counts as a copy until its deadline. If the downloader has not announced the piece by then, the
+piece becomes eligible again, so a slow or lying downloader cannot monopolize it. Each seeder has its own
+random seed, so seeders tend to send different pieces. If every wanted piece has a copy elsewhere, `pick`
+returns None and the downloader chooses.
 """
 
 from __future__ import annotations
@@ -30,27 +29,28 @@ class _Send(Struct):
     downloader: str
     index: int
     deadline: float
-    is_unconfirmed: bool = True  # the downloader has not announced the piece
+    is_unconfirmed: bool = True  # The upload still counts: it was not confirmed, failed or expired.
 
 
 class SeedPicker:
-    """The choices for one swarm. Downloaders are named by their `peer_id`.
+    """Chooses pieces to seed in one swarm. Downloaders are identified by `peer_id`.
 
-    The swarm connections report what other peers have (`peer_*`), and the piece server reports its sends (`send_*`).
-    A choice among 4,096 pieces takes about 10 µs, for any number of downloaders.
+    The swarm connections report what other peers have (`peer_*`), and the piece server reports its uploads
+    (`send_*`). A choice among 4,096 pieces takes about 10 µs, regardless of the number of downloaders.
     """
 
     def __init__(self, peer_id: str, manifest_id: str, pieces: int, have: PieceSet) -> None:
         self._all = full_mask(pieces)
         self._have = have
-        self._known: dict[str, PieceSet] = {}  # the pieces of each connected peer
-        self._counted: dict[str, PieceSet] = {}  # the same, without peers that connected as seeders
-        self._copies = PieceCounts()  # of `_counted` and `_sends`
-        self._sends: dict[str, dict[int, _Send]] = {}  # by downloader and piece
-        self._deadlines: list[tuple[float, int, _Send]] = []
-        self._sequence = 0
+        self._known: dict[str, PieceSet] = {}  # The pieces of each connected peer.
+        # Like `_known`, but empty for peers that connected as seeders.
+        self._counted: dict[str, PieceSet] = {}
+        self._copies = PieceCounts()  # Counts the copies in `_counted` and `_sends`.
+        self._sends: dict[str, dict[int, _Send]] = {}  # Unconfirmed uploads, by downloader and piece.
+        self._deadlines: list[tuple[float, int, _Send]] = []  # A min-heap with lazy deletion.
+        self._sequence = 0  # Breaks ties in the heap.
         seed = hashlib.sha256(f"{peer_id}/{manifest_id}".encode()).digest()
-        self._rng = random.Random(seed)  # noqa: S311 - decides between equal choices, hides nothing
+        self._rng = random.Random(seed)  # noqa: S311 - only breaks ties
 
     def add_own_pieces(self, pieces: PieceSet) -> None:
         """Add pieces that can be sent from now on."""
@@ -61,7 +61,7 @@ class SeedPicker:
         self._have = without(self._have, pieces)
 
     def peer_connected(self, peer_id: str, have: PieceSet) -> None:
-        """Set the pieces of a connected peer. This replaces what an earlier connection said."""
+        """Set the pieces of a connected peer, replacing those from an earlier connection."""
         self.peer_disconnected(peer_id)
         self._known[peer_id] = have
         counted = 0 if have == self._all else have
@@ -79,7 +79,8 @@ class SeedPicker:
         self._known[peer_id] = known | new
         self._counted[peer_id] |= new
         self._copies.add(new)
-        for send in [send for index, send in self._sends.get(peer_id, {}).items() if new >> index & 1]:
+        confirmed = [send for index, send in self._sends.get(peer_id, {}).items() if new >> index & 1]
+        for send in confirmed:
             self._remove(send)
 
     def peer_disconnected(self, peer_id: str) -> None:
@@ -98,8 +99,10 @@ class SeedPicker:
         return any_of(candidates, self._rng) if candidates else None
 
     def send_started(self, downloader: str, index: int, now: float, expected_seconds: float) -> None:
-        """Count a send as a copy, for four times as long as it should take. Report requests by index, too."""
-        self._remove_expired(now)  # `pick` may never be called, if downloaders request all pieces by index
+        """Count an upload as a copy for four times its expected duration. Call this for requests by index
+        too.
+        """
+        self._remove_expired(now)  # `pick` is never called if downloaders request every piece by index.
         if index in self._sends.get(downloader, ()) or self._known.get(downloader, 0) >> index & 1:
             return
         seconds = min(max(4 * expected_seconds, UNCONFIRMED_SECONDS_MIN), UNCONFIRMED_SECONDS_MAX)

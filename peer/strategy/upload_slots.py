@@ -1,14 +1,13 @@
-"""The upload slots of a peer: how many pieces it sends at once, to whom, and who waits.
+"""Upload slots with fair queueing: limits concurrent piece uploads, and decides who is served next.
 
-The piece server (`sharing/server.py`) requests a slot before it sends a piece. A downloader is another peer. It gets one
-slot at a time, however many connections it opens. Eight downloaders are served at once: each piece then arrives soon and
-can be passed on, and one slow reader does not delay the others. Further requests wait in a queue, in which downloaders
-take turns. When the queue is full, the answer is "busy", with an estimate of when to try again; only a user without a
-waiting request may still join it.
+The piece server requests a slot before it sends a piece. Each *downloader* (a remote peer) gets one slot at a
+time, however many connections it opens. With eight slots, each piece arrives quickly enough to be forwarded,
+and one slow reader does not block the others. Further requests wait in a round-robin queue. If the queue is
+full, the result is `Busy` with a retry estimate, except for a user who has no waiting request yet.
 
-A user may have many peers. While other users are served or wait, all peers of one user together get one slot at a time.
-So nobody gets more of the bandwidth by starting more peers. An access key stands for a fleet, and gets half of the slots.
-A user who took more slots while alone can be preempted; see `ticket_to_preempt`.
+Fairness is per user, so running more peers gains no bandwidth: while other users compete, all peers of a user
+share one slot. An access key represents a fleet of machines, and gets half of the slots. A user who took more
+slots while alone can be preempted; see `ticket_to_preempt`.
 """
 
 from __future__ import annotations
@@ -32,14 +31,15 @@ class Busy(Struct, frozen=True):
     """The queue is full: the downloader should try again later."""
 
     retry_after_seconds: float
-    queue: int  # how many requests wait
+    queue: int  # The number of waiting requests.
 
 
 class UploadSlots:
-    """The slots and the queue of one peer, for all its swarms.
+    """The upload slots and queue of this peer, shared by all its swarms.
 
-    Each request has a ticket: any number that the caller has not used before. `request` grants the slot at once, or a later
-    `release` of another ticket does. The caller releases every ticket that it does not need any more, granted or waiting.
+    The caller identifies each request by a unique *ticket* number. The slot is granted either by `request`,
+    or later by the `release` of another ticket. The caller must release every ticket, whether granted or
+    waiting.
     """
 
     def __init__(
@@ -52,18 +52,19 @@ class UploadSlots:
         self._slots = slots
         self._queue_max = queue_max
         self._queue_per_downloader_max = queue_per_downloader_max
-        self._tickets: dict[int, tuple[str, str]] = {}  # user and downloader, granted or waiting
-        self._tickets_of: Counter[str] = Counter()  # by user, granted or waiting
-        self._granted_to: Counter[str] = Counter()  # by user
-        self._sending: dict[str, tuple[int, float]] = {}  # by downloader: its granted ticket, and since when
-        self._waiting: dict[str, deque[int]] = {}  # by downloader, in the order of their turns
-        self._seconds_per_send = 0.0
+        self._tickets: dict[int, tuple[str, str]] = {}  # Maps every live ticket to its (user, downloader).
+        self._tickets_of: Counter[str] = Counter()  # Granted and waiting tickets per user.
+        self._granted_to: Counter[str] = Counter()  # Granted tickets per user.
+        # Maps a downloader to its granted ticket and start time.
+        self._sending: dict[str, tuple[int, float]] = {}
+        self._waiting: dict[str, deque[int]] = {}  # Waiting tickets per downloader, in round-robin order.
+        self._seconds_per_send = 0.0  # An exponential moving average of the upload duration.
         self._rate = RateMeter()
 
     def request(self, downloader: str, ticket: int, now: float, *, user: str | None = None) -> bool | Busy:
         """Return True if the slot is granted, False if the ticket waits for one, or `Busy` if the queue is full.
 
-        `user` is the downloader's user; without it, the downloader counts as one.
+        Without `user`, the downloader counts as a user of its own.
         """
         user = user or downloader
         may_start = self._may_start(user, downloader)
@@ -81,7 +82,7 @@ class UploadSlots:
         return may_start
 
     def release(self, ticket: int, now: float) -> list[int]:
-        """Give a slot back, or leave the queue. Return the waiting tickets that get a slot now."""
+        """Release a slot or leave the queue. Return the waiting tickets that are granted as a result."""
         if ticket not in self._tickets:
             return []
         user, downloader = self._tickets.pop(ticket)
@@ -101,9 +102,9 @@ class UploadSlots:
         return self._grant_free_slots(now)
 
     def ticket_to_preempt(self, user: str) -> int | None:
-        """Return the upload to abort for a waiting user who has no slot: the oldest of the user with the most slots.
+        """Return the upload to abort for a waiting `user`: the oldest upload of the user with the most slots.
 
-        Return None if `user` has a slot, or if nobody has more than one.
+        Return None if `user` already has a slot, or if no user has more than one.
         """
         largest_holder = max(self._granted_to, key=self._granted_to.__getitem__, default=user)
         if self._granted_to[user] or self._granted_to[largest_holder] <= 1:
@@ -137,8 +138,9 @@ class UploadSlots:
         return min(max(expected, RETRY_AFTER_SECONDS_MIN), RETRY_AFTER_SECONDS_MAX)
 
     def _may_start(self, user: str, downloader: str) -> bool:
-        """Return whether a downloader may get a slot now. A user may have several only while no other user has a
-        ticket."""
+        """Return whether a downloader may get a slot now. A user may exceed the fair share only without
+        competition.
+        """
         is_free = len(self._sending) < self._slots and downloader not in self._sending
         share = max(1, self._slots // 2) if is_key_user(user) else 1
         return is_free and (self._granted_to[user] < share or len(self._tickets_of) == 1)
@@ -162,7 +164,8 @@ class UploadSlots:
                 granted.append(queue.popleft())
                 self._start(downloader, granted[-1], now)
                 if queue:
-                    self._waiting[downloader] = queue  # the downloader's next turn is after all others
+                    # Reinserting moves the downloader to the back of the rotation.
+                    self._waiting[downloader] = queue
         return granted
 
 

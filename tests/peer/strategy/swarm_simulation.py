@@ -1,14 +1,14 @@
-"""A simulated swarm: hundreds of peers in one process, on a clock that jumps from event to event.
+"""A deterministic discrete-event simulation of a swarm with hundreds of peers.
 
 Each peer has the product's `PieceScheduler`, `Swarm`, `PeerExchange`, `UploadSlots` and `ConnectionSlots`, with the product's
 limits. The simulation replaces the rest:
 
 - the network: each peer has an upload rate, a download rate and a delay, and divides its rates evenly among its transfers;
-- the tracker: it names a sample of the peers to one that asks, tells all of the first few peers and seeders, issues tokens,
+- the tracker: it returns peer samples, notifies everyone of the first few peers and seeders, issues tokens,
   and may be down;
-- TLS handshakes and the check of hashes, which take a fixed time;
+- TLS handshakes and hash verification, which take a fixed time;
 - the manifest, which has no size;
-- faults: peers may fail, never answer, or send wrong pieces.
+- faults: peers may fail, never answer, or send corrupt pieces.
 
 No data is sent. A piece is only a number. The same seed gives the same run, so nothing here may depend on the order of a set.
 """
@@ -57,18 +57,18 @@ TOKEN_RETRY_SECONDS = 10.0  # while no tracker answers
 
 @dataclass(eq=False, slots=True)
 class Line:
-    """A TLS connection. It carries a swarm connection, or one request at a time."""
+    """A TLS connection, which carries either a control connection or one piece request at a time."""
 
     caller: SimPeer
     server: SimPeer
-    then: Callable[[Line | None], None]  # is called after the handshake; with None if it failed
+    then: Callable[[Line | None], None]  # Called after the handshake, with None on failure.
     flow: Flow | None = None
     is_link: bool = False
 
 
 @dataclass(eq=False, slots=True)
 class Link:
-    """One end of a swarm connection, in place of a `SwarmConnection`."""
+    """One end of a control connection. It stands in for `SwarmConnection`."""
 
     own: SimPeer
     other: SimPeer
@@ -86,7 +86,7 @@ class Link:
 
 @dataclass(eq=False, slots=True)
 class Flow:
-    """One request, and the transfer that answers it."""
+    """One piece request and its transfer."""
 
     asker: SimPeer
     server: SimPeer
@@ -105,7 +105,7 @@ class Flow:
 
 @dataclass(eq=False)
 class SimPeer:
-    """One peer. `up` and `down` are in bytes per second. `delay` is the time in seconds to the middle of the network."""
+    """A simulated peer. `up` and `down` are in bytes per second. `delay` is its one-way latency to the network core."""
 
     sim: Swarm
     name: str
@@ -113,8 +113,8 @@ class SimPeer:
     down: float
     delay: float
     have: int
-    liar: bool = False  # sends wrong bytes
-    mute: bool = False  # accepts requests, never answers
+    liar: bool = False  # Sends corrupt pieces.
+    mute: bool = False  # Accepts requests but never responds.
     confirms: bool = True  # announces its pieces
     queue: UploadSlots = field(default_factory=UploadSlots)
     alive: bool = True
@@ -142,7 +142,9 @@ class SimPeer:
     drive_planned: bool = False
     wake_at: float | None = None
     token_until: float = float("inf")
-    planned_news: set[float] = field(default_factory=set)  # the delays
+    pending_announcements: set[float] = field(
+        default_factory=set
+    )  # The delays of the scheduled announcements.
     frames: int = 0  # sent `have` frames
 
     def __post_init__(self) -> None:
@@ -182,8 +184,10 @@ class Swarm:
         listing_seconds: float = 0.0,
         handshake_seconds: float = 0.0,
     ) -> None:
-        """Tokens are valid for `token_seconds`; 0: for ever. The tracker lists a new peer after `listing_seconds`.
-        A peer accepts one connection in `handshake_seconds`."""
+        """Tokens last `token_seconds` (0 means forever). The tracker lists a new peer after `listing_seconds`.
+
+        A peer takes `handshake_seconds` to accept each connection.
+        """
         self.size_bytes = size_bytes
         self.piece_bytes = piece_bytes or piece_bytes_for(size_bytes)
         self.pieces = -(-size_bytes // self.piece_bytes)
@@ -193,13 +197,13 @@ class Swarm:
         self.listing_seconds = listing_seconds
         self.handshake_seconds = handshake_seconds
         self.all_pieces = full_mask(self.pieces)
-        self.samples = 0  # that the tracker gave
+        self.samples = 0  # The number of peer samples that the tracker returned.
         self.rng = random.Random(seed)
         self.now = 0.0
         self.peers: dict[str, SimPeer] = {}
         self.tracker_up = True
         self.events = 0
-        self.late_bytes = 0.0  # sent to peers whose token had expired
+        self.late_bytes = 0.0  # Bytes sent to peers whose token had expired
         self.unfinished = 0  # running peers that lack pieces
         self._heap: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
         self._leechers: list[SimPeer] = []
@@ -284,7 +288,7 @@ class Swarm:
                 self._tell(other, [peer])
 
     def _sample(self) -> list[SimPeer]:
-        """As `SwarmSamples`: half are seeders, if there are so many."""
+        """Model `SwarmSamples`: half of the sample are seeders, if there are enough."""
         if not self.tracker_up:
             return []
         self.samples += 1
@@ -294,7 +298,7 @@ class Swarm:
         return seeders + self.rng.sample(self._leechers, count)
 
     def _tell(self, peer: SimPeer, others: list[SimPeer]) -> None:
-        """As `PeerDiscovery.add_peers`."""
+        """Model `PeerDiscovery.add_peers`."""
         if len(others) >= SWARM_SAMPLE_PEERS:
             peer.sample_seconds = min(2 * peer.sample_seconds, SAMPLE_SECONDS_MAX) or SAMPLE_SECONDS
             peer.sample_due_at = self.now + peer.sample_seconds
@@ -302,7 +306,7 @@ class Swarm:
             self._feed(peer, ev.PeerJoined(other.name, ADDRESSES, other.complete))
 
     def _find_peers(self, peer: SimPeer) -> None:
-        """As `PeerDiscovery.find`."""
+        """Model `PeerDiscovery.find`."""
         has_source = peer.download.wait_reason in (None, ev.WaitReason.BUSY, ev.WaitReason.REFUSED)
         if peer.sample_seconds:
             if self.now < peer.sample_due_at:
@@ -320,7 +324,7 @@ class Swarm:
             self.at(peer.asked_tracker_at, lambda: peer.complete or self._tell(peer, self._sample()))
 
     def _fetch_manifest(self, peer: SimPeer, sample: list[SimPeer]) -> None:
-        """As `Fetcher`, but it asks one peer at a time, and keeps its first sample."""
+        """Model `Fetcher`, but ask one peer at a time and keep the first sample."""
         sample = list(dict.fromkeys(sample + peer.heard_of))
         self.rng.shuffle(sample)
         left = iter(asking_order(sample))  # type: ignore[arg-type]
@@ -343,7 +347,7 @@ class Swarm:
         ask_next()
 
     def _start(self, peer: SimPeer, answered: SimPeer | None, sample: list[SimPeer]) -> None:
-        """As `DownloadRunner`. `answered` has sent the manifest."""
+        """Model `DownloadRunner`. `answered` is the peer that sent the manifest."""
         peer.is_started = True
         if not peer.complete:
             peer.state.head_start.end()
@@ -362,7 +366,7 @@ class Swarm:
             self.at(self.now + MAINTENANCE_SECONDS * self.rng.uniform(0.8, 1.2), self._maintain, peer)
 
     def _renew(self, peer: SimPeer) -> None:
-        """Give a peer a new token, and renew it after half of its time. While the tracker is down, try again regularly."""
+        """Issue a token, and renew it at half its lifetime. While the tracker is down, retry periodically."""
         if not peer.alive:
             return
         if not self.tracker_up:
@@ -449,8 +453,8 @@ class Swarm:
                 case ev.PushHave():
                     peer.state.add_pieces(action.pieces)
                     if peer.confirms:
-                        for delay in sorted({URGENT_SECONDS, LATER_SECONDS} - peer.planned_news):
-                            peer.planned_news.add(delay)
+                        for delay in sorted({URGENT_SECONDS, LATER_SECONDS} - peer.pending_announcements):
+                            peer.pending_announcements.add(delay)
                             self.at(self.now + delay, self._announce_pieces, peer, delay)
                 case ev.Connect():
                     self._open(peer, self.peers[action.peer_id])
@@ -496,7 +500,7 @@ class Swarm:
             self.at(self.now + self.handshake_seconds, self._shake_hands, server)
 
     def _prove(self, line: Line) -> None:
-        """All peers are of one user."""
+        """Take an authenticated connection slot, which may evict another connection. All peers belong to one user."""
         line.server.accepted.release(line)
         loser = line.server.accepted.take(line, "user/links" if line.is_link else "user")
         if loser is None:
@@ -567,7 +571,7 @@ class Swarm:
                 peer.exchange.introduce_second_seeder(peer.state, link)  # type: ignore[arg-type]
 
     def _announce_pieces(self, peer: SimPeer, delay: float) -> None:
-        peer.planned_news.remove(delay)
+        peer.pending_announcements.remove(delay)
         have, links = peer.state.have, list(peer.connections.values())
         for link in links if delay == LATER_SECONDS else urgent_peers(have, self.all_pieces, links):
             if new := without(have, link.announced):
@@ -639,7 +643,7 @@ class Swarm:
     def _refuse(self, flow: Flow, failure: Failure, retry_after_seconds: float = 0.0) -> None:
         flow.state = "over"
         self._answer(flow, ev.PieceFailed(flow.request, failure, retry_after_seconds))
-        # As an event: hundreds of requests may wait, and a call for each would nest.
+        # Schedule an event, because direct calls would recurse once per waiting request.
         self.at(self.now, self._slot_free, flow)
 
     def _begin(self, flow: Flow) -> None:
@@ -672,7 +676,7 @@ class Swarm:
             self.at(self.now + PROGRESS_SECONDS, self._progress, flow)
 
     def _share(self, changed: Flow) -> None:
-        """Divide the rates of both peers again after a transfer began, ended or changed."""
+        """Recompute both peers' bandwidth shares after a transfer starts, ends or changes."""
         touched = changed.server.sending
         if changed.asker.down < UNLIMITED:
             touched = touched + changed.asker.receiving
@@ -695,7 +699,7 @@ class Swarm:
             return
         server.sent_at = None
         if server.sending:
-            flow = min(server.sending, key=lambda each: each.ends_at)
+            flow = min(server.sending, key=lambda sending: sending.ends_at)
             if flow.ends_at <= self.now:
                 self._sent(flow)
             else:
@@ -768,7 +772,7 @@ class Swarm:
     # ---- results ----------------------------------------------------------------------------------------
 
     def finish_seconds(self, share: float = 1.0) -> float:
-        """Return when this share of the running peers had the whole file."""
+        """Return the time at which this fraction of the running peers had the whole file."""
         times = sorted(peer.done_at or 0.0 for peer in self.peers.values() if peer.alive)
         return times[math.ceil(share * len(times)) - 1]
 

@@ -1,4 +1,4 @@
-"""Measured rates and round trips, and rate limits."""
+"""Tests of the bandwidth and latency estimators and the rate limiter."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_several_limits_apply_together_and_change_at_once() -> None:
     assert slow.take(1 << 40, 0.0) == 0.0
 
 
-def test_a_measured_rate_is_right_from_the_first_sample_and_follows_changes() -> None:
+def test_rate_meter_is_accurate_from_the_first_sample_and_adapts() -> None:
     rate = RateMeter()
     rate.busy(0.0)
     rate.add(1_000_000, 0.1)
@@ -57,7 +57,7 @@ def test_latency_is_the_recent_minimum_and_delivery_the_recent_maximum() -> None
     assert delivery.bytes_per_second == 0.25e6
 
 
-def test_the_rate_of_sent_bytes_falls_to_zero_and_a_pause_does_not_lower_the_next_one() -> None:
+def test_displayed_rate_drops_to_zero_and_resets_after_a_pause() -> None:
     sent = ShownRate()
     assert sent.bytes_per_second(0) == 0
     for start in (0, 100):

@@ -1,4 +1,4 @@
-"""Sets of pieces, their counts, and the piece picker agree with naive models."""
+"""Tests that compare bitfields, availability counts and the piece picker with naive models."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from peer.strategy.piece_picker import PiecePicker
 
 
 @given(st.sets(st.integers(0, 200)))
-def test_masks_and_the_wire(indices: set[int]) -> None:
+def test_bitfield_round_trips_in_bep_3_order(indices: set[int]) -> None:
     mask = mask_of(indices)
     assert indices_of(mask) == sorted(indices)
     wire = to_wire(mask, 201)
@@ -33,12 +33,12 @@ def test_masks_and_the_wire(indices: set[int]) -> None:
 
 
 @pytest.mark.parametrize("wire", [b"", b"\0", b"\0\0\0", b"\0\x40"])
-def test_a_bitmap_that_does_not_fit_is_refused(wire: bytes) -> None:
+def test_bitfield_of_the_wrong_size_is_rejected(wire: bytes) -> None:
     with pytest.raises(BitfieldError):
         from_wire(wire, 9)
 
 
-def test_any_of_is_even() -> None:
+def test_any_of_is_uniform() -> None:
     rng = random.Random(1)
     mask = mask_of([0, 1, 2, 50, 99])
     seen = Counter(any_of(mask, rng) for _ in range(5000))
@@ -50,7 +50,7 @@ def test_any_of_is_even() -> None:
     st.lists(st.tuples(st.booleans(), st.integers(0, (1 << 20) - 1)), max_size=30),
     st.integers(1, (1 << 20) - 1),
 )
-def test_counts_against_a_counter(steps: list[tuple[bool, int]], among: int) -> None:
+def test_piece_counts_match_a_naive_counter(steps: list[tuple[bool, int]], among: int) -> None:
     counts, naive = PieceCounts(), Counter[int]()
     held: list[int] = []
     for add, mask in steps:
@@ -69,7 +69,7 @@ def test_counts_against_a_counter(steps: list[tuple[bool, int]], among: int) -> 
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 11)), max_size=80))
-def test_the_picker_against_sets(steps: list[tuple[int, int]]) -> None:
+def test_piece_picker_matches_a_set_model(steps: list[tuple[int, int]]) -> None:
     picker = PiecePicker(12, 0b1, random.Random(3))
     have, asked = {0}, set[int]()
     for what, index in steps:

@@ -1,4 +1,4 @@
-"""The scheduler of a download: its rules one by one, and any order of events."""
+"""Tests of the download scheduler: each rule in isolation, and invariants under arbitrary event orders."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def deliver(download: PieceScheduler, request: int, index: int, now: float) -> N
 
 
 def check_invariants(download: PieceScheduler, open_requests: dict[int, ev.Action]) -> None:
-    """Compare the counters with a new count of the requests, pieces and connections."""
+    """Check the scheduler's incremental counters against a recount of the requests, pieces and connections."""
     picker = download.picker
     asked = 0
     for request in download.requests:
@@ -220,7 +220,7 @@ def test_a_seeder_chooses_pieces_only_while_other_peers_download() -> None:
     assert of(ev.RequestPiece, crowded.actions(0.1)), "after 204, pieces are requested by index"
 
 
-def test_a_peer_that_sends_a_wrong_piece_is_banned_and_another_gets_the_request() -> None:
+def test_peer_that_sends_a_corrupt_piece_is_banned_and_the_piece_is_reassigned() -> None:
     download = scheduler(1)
     download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
@@ -277,7 +277,7 @@ def test_a_busy_peer_gets_no_request_while_others_do() -> None:
     assert download.wait_reason is None
 
 
-def test_a_busy_peer_gets_a_request_after_the_time_that_it_named() -> None:
+def test_busy_peer_is_retried_after_its_retry_after_time() -> None:
     download = scheduler(1)
     download.feed(ev.Connected("a", 1), 0.0)
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
@@ -324,7 +324,7 @@ def test_in_the_endgame_a_piece_is_requested_twice_and_the_slower_request_is_can
     assert ev.CancelRequest(loser) in actions
     download.feed(
         ev.PieceVerified(loser, help_asked.index), 17.1
-    )  # an event of an ended request changes nothing
+    )  # A late event for an ended request is ignored.
     assert download.picker.missing == 1
 
 
@@ -426,7 +426,7 @@ def test_a_waiting_download_has_a_reason_and_continues_when_the_reason_ends() ->
     assert download.wait_reason is None
 
 
-def test_in_a_crowd_a_peer_that_does_not_answer_is_not_reported() -> None:
+def test_unreachable_peer_is_not_reported_in_a_large_swarm() -> None:
     download = scheduler()
     for number in range(CROWD_PEERS):
         download.feed(ev.PeerJoined(f"peer{number}", ("x",), complete=not number), 0.0)
@@ -438,7 +438,7 @@ def test_in_a_crowd_a_peer_that_does_not_answer_is_not_reported() -> None:
             download.feed(ev.Disconnected(attempt.peer_id, reached=False), now)
 
 
-def test_an_unreachable_peer_is_tried_less_and_less_often_and_reported_once() -> None:
+def test_unreachable_peer_is_retried_with_backoff_and_reported_once() -> None:
     download = scheduler(1)
     download.feed(ev.PeerJoined("a", ("x",)), 0.0)
     now, tries, reports = 0.0, [], []
@@ -456,7 +456,7 @@ def test_an_unreachable_peer_is_tried_less_and_less_often_and_reported_once() ->
     assert reports == [ev.ReportPeer("a", Fault.UNREACHABLE)]
 
 
-def test_invented_peers_use_limited_memory_and_do_not_hide_real_peers() -> None:
+def test_fake_pex_peers_use_bounded_memory_and_do_not_hide_real_peers() -> None:
     download = scheduler(1)
     for number in range(3 * UNVERIFIED_PEERS_MAX):
         download.feed(ev.PeerJoined(f"invented{number}", ("x",), True, unverified=True), 0.0)
@@ -477,7 +477,7 @@ def test_invented_peers_use_limited_memory_and_do_not_hide_real_peers() -> None:
         now = max(download.wake_at, now + 0.1)
 
 
-def test_the_invented_peers_of_one_user_leave_room_for_those_that_others_name() -> None:
+def test_fake_pex_peers_of_one_user_do_not_evict_those_of_other_users() -> None:
     download = scheduler(1)
     download.feed(ev.PeerJoined("early", ("x",), True, unverified=True, named_by="ana"), 0.0)
     for number in range(2 * UNVERIFIED_PEERS_MAX):
@@ -487,7 +487,7 @@ def test_the_invented_peers_of_one_user_leave_room_for_those_that_others_name() 
     assert len(download.peers.sources) == UNVERIFIED_PEERS_MAX
 
 
-def test_a_peer_that_a_tracker_names_does_not_count_as_unverified() -> None:
+def test_peer_listed_by_a_tracker_is_not_unverified() -> None:
     download = scheduler(1)
     for _ in range(2):
         for number in range(UNVERIFIED_PEERS_MAX):
@@ -497,7 +497,7 @@ def test_a_peer_that_a_tracker_names_does_not_count_as_unverified() -> None:
     assert download.addresses_of("b")
 
 
-def test_what_a_peer_says_of_another_replaces_no_address_of_it() -> None:
+def test_pex_never_overrides_a_verified_address() -> None:
     download = scheduler()
     download.feed(ev.PeerJoined("ana", ("real",), True), 0.0)
     download.feed(ev.PeerJoined("ana", ("invented",), False, unverified=True), 0.0)
@@ -508,7 +508,7 @@ def test_what_a_peer_says_of_another_replaces_no_address_of_it() -> None:
     assert download.addresses_of("ana") == ("moved", "invented again")
 
 
-def test_a_peer_that_only_others_name_is_tried_where_they_said_last() -> None:
+def test_pex_only_peer_uses_its_latest_reported_address() -> None:
     download = scheduler()
     download.feed(ev.PeerJoined("ana", ("invented",), True, unverified=True), 0.0)
     download.feed(ev.PeerJoined("ana", ("real",), True, unverified=True), 0.0)
@@ -551,7 +551,7 @@ def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> No
     assert [a.peer_id for a in actions if isinstance(a, ev.RequestPiece | ev.RequestNext)] == ["b"]
 
 
-def test_no_second_copy_is_requested_before_the_first_is_overdue() -> None:
+def test_no_endgame_duplicate_is_requested_before_the_piece_is_overdue() -> None:
     download = scheduler(1)
     for peer in "ab":
         download.feed(ev.Connected(peer, 1), 0.0)
@@ -581,8 +581,8 @@ def test_a_download_with_many_connections_opens_further_ones_one_at_a_time() -> 
 
 @pytest.mark.parametrize("connections", [CONNECTIONS_MAX, 256])
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_seeders_that_send_nothing_hold_no_download(is_silent: bool, connections: int) -> None:
-    """They take all connections, and answer that they are busy, or not at all."""
+def test_idle_seeders_cannot_block_a_download(is_silent: bool, connections: int) -> None:
+    """The seeders occupy all connections, and either respond with "busy" or never respond."""
     download = scheduler()
     for number in range(connections):
         download.feed(ev.Connected(f"idle{number}", full_mask(16), ("idle:1",)), 0.0)
@@ -597,8 +597,8 @@ def test_seeders_that_send_nothing_hold_no_download(is_silent: bool, connections
     assert [action.peer_id for action in of(ev.Connect, seen)] == ["true"]
 
 
-def test_a_download_leaves_room_for_later_peers_until_it_has_its_first_pieces() -> None:
-    """When each newcomer of a crowd opened six connections, some of the last were left with one."""
+def test_download_opens_fewer_connections_until_it_has_its_first_pieces() -> None:
+    """When every newcomer opened six connections, some of the last arrivals got only one."""
     download = scheduler(1000)
     download.feed(ev.Connected("seeder", full_mask(1000)), 0.0)
     requests = of(ev.RequestPiece, download.actions(0.0))

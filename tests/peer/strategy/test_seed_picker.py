@@ -63,7 +63,7 @@ def test_a_failed_send_stops_counting_and_copies_of_seeders_do_not_count() -> No
     assert picker.pick("b", 0b11, 0.0) == 1
 
 
-def test_only_pieces_are_picked_that_we_have_and_the_downloader_wants_and_lacks() -> None:
+def test_picks_only_local_pieces_that_the_downloader_wants_and_lacks() -> None:
     picker = SeedPicker("s", "m", 8, 0b00001111)
     picker.peer_connected("a", 0b00000001)
     seen = {picker.pick("a", 0b11110111, 0.0) for _ in range(50)}

@@ -1,7 +1,8 @@
-"""Whole swarms on a simulated network (`swarm_simulation.py`).
+"""Tests of whole swarms on a simulated network.
 
-Several tests compare the time of a download with the shortest possible time (`Swarm.bound_seconds`). `make campaign NAME=swarm` sets
-TRIMARAN_SWARM=long: it adds fleets of 500 and 3,000 peers, prints their figures, and repeats the others with more random seeds.
+Several tests compare the download time with its theoretical lower bound (`Swarm.bound_seconds`).
+`make campaign NAME=swarm` sets TRIMARAN_SWARM=long, which uses fleets of 500 and 3,000 peers, prints their results,
+and runs more random seeds.
 """
 
 from __future__ import annotations
@@ -194,7 +195,7 @@ def test_without_a_seeder_a_download_says_why_it_waits_and_continues_when_one_jo
     assert swarm.run_until_done(200)
 
 
-def test_a_peer_that_sends_wrong_pieces_is_banned_by_each_peer_that_got_one() -> None:
+def test_peer_that_sends_corrupt_pieces_is_banned_by_each_receiver() -> None:
     swarm = Swarm(32 * MIB)
     crowd(swarm, 10, 5e6)
     liar = swarm.add("liar", up=50e6, have=full_mask(swarm.pieces), liar=True)
@@ -236,14 +237,16 @@ def test_downloads_complete_beside_peers_that_never_announce_their_pieces() -> N
     assert swarm.run_until_done(60)
 
 
-TOKEN_SECONDS = 1800.0  # as trackers give them
+TOKEN_SECONDS = 1800.0  # The trackers' token lifetime.
 
 
 @pytest.mark.parametrize("minutes", [10, pytest.param(60, marks=pytest.mark.long)])
 @pytest.mark.slow
 def test_downloads_continue_without_trackers_until_their_tokens_expire(minutes: int) -> None:
-    """A peer that knows one other peer finds the rest through it. Ten minutes without trackers delay no download. In an hour all
-    tokens expire: then every download waits, and continues when a tracker answers."""
+    """A peer that knows one other peer finds the rest by PEX, and a ten-minute outage delays no download.
+
+    Within an hour all tokens expire, so every download waits until a tracker is back.
+    """
     up = 1e6
     size = int((minutes + 5) * 60 * up)  # no download can end before the trackers return
     swarm = Swarm(size, piece_bytes=4 * MIB, token_seconds=TOKEN_SECONDS)
@@ -276,9 +279,9 @@ def test_downloads_complete_while_many_peers_join_and_leave() -> None:
     swarm = Swarm(16 * MIB, seed=4)
     crowd(swarm, 10, 5e6)
     for number in range(60):
-        swarm.at(0.1 * number, lambda name=f"guest{number}": swarm.add(name, up=5e6))
+        swarm.at(0.1 * number, lambda name=f"visitor{number}": swarm.add(name, up=5e6))
 
-        def leave(name: str = f"guest{number}", graceful: bool = bool(number % 2)) -> None:
+        def leave(name: str = f"visitor{number}", graceful: bool = bool(number % 2)) -> None:
             swarm.kill(swarm.peers[name], graceful=graceful)
 
         if number % 3:
@@ -302,7 +305,7 @@ FLEET_SEEDS = range(3) if LONG else range(1)
 
 
 def fleet(peers: int, seed: int, changed_pieces: int = 256) -> Swarm:
-    """Return a fleet that has begun to get a version of 256 pieces. Its peers begin within a second, without the manifest."""
+    """Return a fleet that is downloading a 256-piece version. Its peers start within a second, without the manifest."""
     swarm = Swarm(1024 * MIB, seed=seed, listing_seconds=0.1, handshake_seconds=0.005)
     assert swarm.pieces == 256
     swarm.add_seeder("seeder", up=LINE_BYTES_PER_SECOND)
@@ -317,13 +320,13 @@ def fleet(peers: int, seed: int, changed_pieces: int = 256) -> Swarm:
 
 
 def copies_sent(swarm: Swarm, changed_pieces: int = 256) -> float:
-    """Pieces that the sharer sent only in part count too."""
+    """Return how many copies of the change the publisher sent, including partly sent pieces."""
     return len(swarm.peers["seeder"].sent) / changed_pieces
 
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", FLEET_SEEDS)
-def test_a_fleet_ends_within_one_and_a_half_times_the_bound(seed: int) -> None:
+def test_fleet_finishes_within_one_and_a_half_times_the_lower_bound(seed: int) -> None:
     swarm = fleet(500 if LONG else 50, seed)
     assert swarm.run_until_done(60)
     last, most = (swarm.finish_seconds(share) / swarm.bound_seconds() for share in (1.0, 0.99))
@@ -335,14 +338,14 @@ def test_a_fleet_ends_within_one_and_a_half_times_the_bound(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("changed_pieces", [4, 32])
-def test_the_sharer_sends_a_change_to_16_followers_about_once(changed_pieces: int, seed: int) -> None:
+def test_publisher_uploads_a_change_about_once_for_16_devices(changed_pieces: int, seed: int) -> None:
     swarm = fleet(16, seed, changed_pieces)
     assert swarm.run_until_done(5)
     assert copies_sent(swarm, changed_pieces) <= 1.5
 
 
 @pytest.mark.timeout(1200)
-def test_a_fleet_that_is_too_large_for_its_sharer_gets_a_change_and_reports_nobody() -> None:
+def test_fleet_that_overloads_the_publisher_completes_without_fault_reports() -> None:
     peers = 3000 if LONG else 300
     swarm = fleet(peers, 0, changed_pieces=4)
     assert swarm.run_until_done(10)
@@ -355,10 +358,10 @@ def test_a_fleet_that_is_too_large_for_its_sharer_gets_a_change_and_reports_nobo
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_island_of_peers_that_the_sharer_has_refused_finds_the_others(
+def test_isolated_clique_rejected_by_the_publisher_finds_other_peers(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each of the island has all the connections that it wants, and none of them leads to a piece."""
+    """Each peer of the clique has all the connections that it wants, but none of them leads to a piece."""
     monkeypatch.setattr("peer.swarm.swarm.CONNECTIONS_PER_SWARM_MAX", 9)
     swarm = Swarm(16 * MIB, seed=seed)
     crowd(swarm, 9, 1e6)
@@ -368,13 +371,13 @@ def test_an_island_of_peers_that_the_sharer_has_refused_finds_the_others(
     for peer, other in permutations(island, 2):
         peer.download.feed(PeerJoined(other.name, ("x",)), swarm.now)
     swarm.run(lambda: False, 2.0)
-    assert all(set(peer.connections) == {each.name for each in island} - {peer.name} for peer in island)
+    assert all(set(peer.connections) == {member.name for member in island} - {peer.name} for peer in island)
     swarm.tracker(True)
     assert swarm.run(lambda: all(peer.download.have for peer in island), 16), "before the others are complete"
     assert swarm.run_until_done(60)
 
 
-def test_followers_that_cannot_pass_pieces_on_wait_only_for_the_head_start() -> None:
+def test_peers_that_cannot_forward_pieces_wait_only_for_the_head_start() -> None:
     swarm = Swarm(4 * MIB)
     swarm.add_seeder("seeder", up=1e9)
     for number in range(20):

@@ -22,7 +22,7 @@ def test_downloaders_take_turns() -> None:
     assert order.index(7) <= 1
 
 
-def test_a_full_queue_answers_busy_and_estimates_when_to_try_again() -> None:
+def test_full_queue_returns_busy_with_a_retry_estimate() -> None:
     slots = UploadSlots(slots=1, queue_max=3, queue_per_downloader_max=2)
     assert slots.request("a", 1, 0.0) is True
     assert slots.release(1, 2.0) == []  # a send takes two seconds
@@ -33,7 +33,7 @@ def test_a_full_queue_answers_busy_and_estimates_when_to_try_again() -> None:
     assert slots.request("b", 6, 2.0) is False
     busy = slots.request("b", 7, 2.0)
     assert isinstance(busy, Busy)
-    assert busy.retry_after_seconds == 8.0  # three wait, and then it
+    assert busy.retry_after_seconds == 8.0  # Three queued requests plus this one, at two seconds each.
 
 
 def test_a_full_queue_still_takes_the_first_request_of_a_user() -> None:
@@ -87,7 +87,7 @@ def test_no_ticket_is_lost_and_no_slot_is_given_twice(steps: list[tuple[bool, in
         assert (slots.sending, slots.queued) == (len(sending), len(waiting))
 
 
-def test_the_computers_of_an_access_key_get_half_of_the_slots_while_others_download() -> None:
+def test_devices_of_an_access_key_get_half_of_the_slots_under_contention() -> None:
     slots = UploadSlots()
     assert slots.request("ben", 100, 0.0) is True
     assert (
