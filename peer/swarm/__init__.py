@@ -1,1 +1,1 @@
-"""The swarm of one version of a shared file: its peers, the connections and requests between them, and who may take part."""
+"""The peer-to-peer protocol: swarm state, control connections, piece transfer and token authorization."""

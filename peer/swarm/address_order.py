@@ -1,8 +1,7 @@
-"""The order in which to try the addresses of a peer. `client.py` and `connections.py` ask for it before they connect.
+"""Happy Eyeballs (RFC 8305, section 5) for a peer's addresses, used before opening any connection to a peer.
 
-A peer behind a router names its private address first, and its relay last. From outside, the private address never
-answers, and waiting for it would take seconds. So the addresses are probed by TCP, each a little after the one before
-(as in RFC 8305, section 5).
+A peer behind NAT advertises its private address first and its relay last. From outside, connecting to the
+private address would take seconds to time out, so the addresses are probed with staggered TCP connections.
 """
 
 from __future__ import annotations
@@ -13,11 +12,11 @@ from typing import Final
 
 from cluster.api.network.addresses import host_and_port
 
-HEAD_START_SECONDS: Final = 0.3  # of an address over the next one
+HEAD_START_SECONDS: Final = 0.3  # The delay before the next address is probed.
 
 
 async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> list[str]:
-    """Return all addresses: first the one that accepts a connection first, then the others in their order."""
+    """Return all addresses, with the first to accept a connection moved to the front."""
     if len(addresses) < 2:
         return list(addresses)
     probes: dict[asyncio.Task[bool], str] = {}
@@ -26,7 +25,8 @@ async def answering_first(addresses: Sequence[str], *, is_encrypted: bool) -> li
             probes[asyncio.create_task(_accepts(address, is_encrypted))] = address
             running = [probe for probe in probes if not probe.done()]
             await asyncio.wait(running, timeout=HEAD_START_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-            if answering := [each for probe, each in probes.items() if probe.done() and probe.result()]:
+            answering = [probed for probe, probed in probes.items() if probe.done() and probe.result()]
+            if answering:
                 return list(dict.fromkeys([*answering, *addresses]))
         return list(addresses)
     finally:

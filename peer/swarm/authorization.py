@@ -1,8 +1,8 @@
-"""The authorizer: it decides whether another peer's token gives it the right to a file, without asking a tracker.
+"""Authorizes other peers offline, by verifying their tracker-signed tokens.
 
-The piece server and the swarm connections call `check` with each token. The authorizer uses the keys, revocations
-and quarantines that this peer knows. `tracker/group_watch.py` keeps them up to date. A token is valid until it expires,
-whether or not a tracker answers.
+The piece server and the swarm connections call `Authorizer.check` for each token. It uses the signing keys,
+revocations and bans that this peer has learned from its watch on the trackers. A token stays valid until it
+expires or is revoked, even while the trackers are unreachable.
 """
 
 from __future__ import annotations
@@ -14,12 +14,15 @@ from collections.abc import Callable, Iterable
 
 from cluster.api.tokens import Claims, Revocations, TokenError, TokenFault, VerifyingKey, verify_token
 
-_KNOWN_TOKENS_MAX = 4096
+_VERIFIED_TOKENS_MAX = 4096
 
 
 class AccessRefusedError(Exception):
-    """The request is refused. Status 401: there is no valid token. 403: the token belongs to another peer or group, or its right
-    was withdrawn."""
+    """A peer's request is rejected.
+
+    `status` is 401 for a missing or invalid token, and 403 if the token is for another peer or group, or was
+    revoked.
+    """
 
     def __init__(self, status: int, code: str, message: str) -> None:
         super().__init__(message)
@@ -29,24 +32,26 @@ class AccessRefusedError(Exception):
 
 
 class Authorizer:
-    """The cluster's keys and revocations that this peer knows. Use it only on the event loop."""
+    """Verifies tokens against the known signing keys, revocations and bans. Use it only on the event loop."""
 
     def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self.keys: dict[str, VerifyingKey] = {}
         self.revocations = Revocations()
-        self.quarantined: dict[str, frozenset[str]] = {}  # group -> peer ids
-        self.on_unknown_key: Callable[[], None] = lambda: None  # called for a token that names an unknown key
+        self.quarantined: dict[str, frozenset[str]] = {}  # Banned peer ids, by group.
+        # Called when a token names an unknown signing key.
+        self.on_unknown_key: Callable[[], None] = lambda: None
         self._wall_ms = wall_ms
-        self._known: OrderedDict[str, Claims] = OrderedDict()  # by token
-        self._held: dict[str, asyncio.Event] = {}  # by group
-        self._held_until: dict[str, asyncio.Event] = {}  # by group; see `hold_until`
+        # A FIFO cache of tokens with a verified signature.
+        self._verified: OrderedDict[str, Claims] = OrderedDict()
+        self._held: dict[str, asyncio.Event] = {}  # By group; see `hold`.
+        self._held_until: dict[str, asyncio.Event] = {}  # By group; see `hold_until`.
 
     def hold(self, group: str) -> None:
-        """Let the requests of a group wait: rights may have ended while this peer did not watch it."""
+        """Block a group's requests until `release`, because this peer may have missed revocations."""
         self._held.setdefault(group, asyncio.Event())
 
     def release(self, group: str) -> None:
-        """The trackers have listed the group's revocations, or they cannot be asked."""
+        """Unblock a group's requests, once its revocations are current or the trackers prove unreachable."""
         if (held := self._held.pop(group, None)) is not None:
             held.set()
 
@@ -55,7 +60,7 @@ class Authorizer:
             self.release(group)
 
     def hold_until(self, group: str, done: asyncio.Event) -> None:
-        """Let the requests of a group wait for `done` as well, also after `release`."""
+        """Also block a group's requests until `done` is set, independently of `release`."""
         self._held_until[group] = done
 
     async def wait_while_held(self, group: str) -> None:
@@ -64,20 +69,20 @@ class Authorizer:
                 await held.wait()
 
     def set_keys(self, keys: Iterable[VerifyingKey]) -> None:
-        """Replace the keys, and forget which tokens were valid."""
+        """Replace the signing keys, and clear the cache of verified tokens."""
         self.keys = {key.key_id: key for key in keys}
-        self._known.clear()
+        self._verified.clear()
 
     def check(self, token: str | None, peer_id: str | None, group: str | None = None) -> Claims:
         """Return the claims of a valid token. Raises AccessRefusedError.
 
-        `peer_id` is the peer that TLS identified; None without TLS. `group` is the group that the token must be for, if any. Call
-        `allows` with the claims to check the right to one version of a file.
+        `peer_id` is the peer that TLS authenticated, or None without TLS. If `group` is given, the token must
+        be for that group. To check access to a specific version, pass the claims to `allows`.
         """
         if not token:
             raise AccessRefusedError(401, "no-token", "A token for the group is needed.")
         now_ms = self._wall_ms()
-        claims = self._known.get(token)
+        claims = self._verified.get(token)
         if claims is None:
             try:
                 claims = verify_token(token, self.keys, now_ms)
@@ -85,9 +90,9 @@ class Authorizer:
                 if error.fault is TokenFault.KEY_UNKNOWN:
                     self.on_unknown_key()
                 raise AccessRefusedError(401, f"token-{error.fault.value}", str(error)) from error
-            self._known[token] = claims
-            if len(self._known) > _KNOWN_TOKENS_MAX:
-                self._known.popitem(last=False)
+            self._verified[token] = claims
+            if len(self._verified) > _VERIFIED_TOKENS_MAX:
+                self._verified.popitem(last=False)
         key = self.keys.get(claims.key_id)
         if claims.expires_at_ms <= now_ms or key is None or not _is_valid(key, now_ms):
             raise AccessRefusedError(401, "token-expired", "The token has expired.")
@@ -96,7 +101,7 @@ class Authorizer:
         if group is not None and claims.group != group:
             raise AccessRefusedError(403, "token-other_group", "The token is for another group.")
         if not self.allows(claims):
-            raise AccessRefusedError(403, "withdrawn", "The right was withdrawn.")
+            raise AccessRefusedError(403, "withdrawn", "Access was revoked.")
         return claims
 
     def allows(self, claims: Claims, manifest_id: str | None = None) -> bool:

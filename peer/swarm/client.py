@@ -1,8 +1,8 @@
-"""The HTTP client for requests to other peers. It receives the body of an answer directly into the caller's buffer.
+"""A minimal HTTP/1.1 client for fetching pieces, manifests and chunk lists from other peers.
 
-The client keeps connections open between requests, and remembers at which address each peer answered. The TLS handshake proves
-that the right peer answers before the client sends its token. `download/driver.py` requests pieces, and
-`sharing/fetcher.py` manifests and chunk lists.
+Unlike a general-purpose client, it receives the response body directly into the caller's buffer. It pools
+keep-alive connections, and remembers each peer's working address. The TLS handshake authenticates the peer
+before the token is sent.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from peer.swarm.address_order import answering_first
 from peer.swarm.connection_errors import connection_failure
 
 CONNECT_SECONDS: Final = 5.0
-SILENCE_SECONDS_MAX: Final = 15.0  # a busy peer answers 429 sooner
-REMEMBERED_SECONDS: Final = 60.0  # then a better address than the last one gets another chance
+SILENCE_SECONDS_MAX: Final = 15.0  # A busy peer responds with 429 sooner than this.
+REMEMBERED_SECONDS: Final = 60.0  # After this long, all addresses are probed again for a better one.
 HEAD_BYTES_MAX: Final = 16 << 10
 ERROR_BODY_BYTES_MAX: Final = 8 << 10
-READ_SECONDS: Final = 0.25  # of the rate limit, in one read
+READ_SECONDS: Final = 0.25  # Under a rate limit, one read covers at most this much time.
 READ_BYTES_MIN: Final = 1 << 10
 
 
 class FetchError(Exception):
-    """A request failed: there was no answer, or none that can be used."""
+    """A request got no response, or an unusable one. `failure` classifies the cause for the scheduler."""
 
     def __init__(self, failure: Failure, message: str = "", retry_after_seconds: float = 0.0) -> None:
         super().__init__(message or failure.value)
@@ -40,14 +40,14 @@ class FetchError(Exception):
 
 
 class Endpoint(Struct, frozen=True):
-    """A peer, and the URLs at which it may answer."""
+    """A peer and its candidate URLs."""
 
     peer_id: str
     addresses: tuple[str, ...]
 
 
 class Response(Struct):
-    """The answer of a peer. `piece` is the index of the piece in the body, if the peer names one."""
+    """A peer's response. `length` is the body's size, and `piece` is the `Trimaran-Piece` header, if present."""
 
     status: int
     length: int
@@ -59,8 +59,8 @@ class Response(Struct):
 class Request(Struct, frozen=True):
     """A GET request, or a POST request if there is a `body`.
 
-    `buffer` receives the head of an answer with status 200, and returns the buffer for its body. It may raise FetchError.
-    `on_received` is called with the number of bytes whenever some arrive. The `limiters` limit the rate of the answer.
+    `buffer` is called with the headers of a 200 response, and returns the buffer for the body or raises
+    FetchError. `on_received` is called with the byte count of each read. `limiters` throttle the response.
     """
 
     path: str
@@ -71,7 +71,7 @@ class Request(Struct, frozen=True):
     limiters: Sequence[RateLimiter] = ()
 
     def encoded(self) -> bytes:
-        """Return the request in the form of HTTP/1.1."""
+        """Return the request in HTTP/1.1 wire format."""
         head = f"{self.path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {self.token}\r\n"
         if self.body is None:
             return f"GET {head}\r\n".encode()
@@ -79,31 +79,31 @@ class Request(Struct, frozen=True):
 
 
 class PieceConnection(asyncio.BufferedProtocol):
-    """A connection to one peer, for one request at a time.
+    """A connection to one peer that carries one request at a time.
 
-    asyncio writes arriving bytes into the buffer that `get_buffer` returns: first the buffer for heads, then the caller's buffer
-    for the body.
+    asyncio writes incoming bytes into the buffer from `get_buffer`: first the header buffer, then the
+    caller's body buffer.
     """
 
     transport: asyncio.Transport
 
     def __init__(self, idle: list[PieceConnection]) -> None:
-        self.address = ""  # the URL that was dialled
+        self.address = ""  # The URL that was dialed.
         self._loop = asyncio.get_running_loop()
-        self._idle = idle  # the peer's connections without a request; this one adds and removes itself
+        self._idle = idle  # The peer's pool of idle connections. This connection adds and removes itself.
         self._head = memoryview(bytearray(HEAD_BYTES_MAX))
-        self._space = self._head  # the part of the current buffer that is still empty
-        self._request: Request | None = None  # until its answer is complete
-        self._answer: Response | None = None  # from the end of its head on
+        self._unfilled = self._head  # The unfilled part of the current buffer.
+        self._request: Request | None = None  # Set until the response is complete.
+        self._response: Response | None = None  # Set once the headers are parsed.
 
     async def request(self, request: Request) -> Response:
-        """Send a request, and return the complete answer. Raises FetchError.
+        """Send a request, and return the complete response. Raises FetchError.
 
         If the request fails or is cancelled, the connection is closed.
         """
         if self.transport.is_closing():
             raise FetchError(Failure.DISCONNECTED, "the connection ended")
-        self._request, self._answer = request, None
+        self._request, self._response = request, None
         self._complete: asyncio.Future[None] = self._loop.create_future()
         self._stalled_at = self._loop.time() + SILENCE_SECONDS_MAX
         self._check_silence()
@@ -115,42 +115,47 @@ class PieceConnection(asyncio.BufferedProtocol):
             raise
         finally:
             self._silence_timer.cancel()
-        answer, self._answer = self._answer, None
-        assert answer is not None
+        response, self._response = self._response, None
+        assert response is not None
         self._idle.append(self)
-        return answer
+        return response
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Return where to write the next bytes. With a rate limit, return only room for a short time: a large read would be
-        followed by a long pause, in which the peer seems to have stopped sending."""
+        """Return the buffer for the next read.
+
+        Under a rate limit, reads are kept small. A large read would be followed by a long pause, which would
+        look like a stall.
+        """
         limiters = self._request.limiters if self._request is not None else ()
-        rate = min((each.bytes_per_second for each in limiters if each.bytes_per_second), default=0.0)
+        rate = min(
+            (limiter.bytes_per_second for limiter in limiters if limiter.bytes_per_second), default=0.0
+        )
         if not rate:
-            return self._space
-        return self._space[: max(READ_BYTES_MIN, int(rate * READ_SECONDS))]
+            return self._unfilled
+        return self._unfilled[: max(READ_BYTES_MIN, int(rate * READ_SECONDS))]
 
     def buffer_updated(self, count: int) -> None:
-        if self._request is None:  # the peer sends without a request
+        if self._request is None:  # The peer sent unsolicited data.
             self.transport.abort()
             return
-        self._space = self._space[count:]
-        if self._answer is None:
+        self._unfilled = self._unfilled[count:]
+        if self._response is None:
             try:
                 self._read_head(self._request)
-            except FetchError as fault:
-                self._fail(fault.failure, str(fault))
+            except FetchError as error:
+                self._fail(error.failure, str(error))
                 return
         self._request.on_received(count)
         pause = take_all(self._request.limiters, count, self._loop.time())
         self._stalled_at = self._loop.time() + pause + SILENCE_SECONDS_MAX
         if pause:
             self.transport.pause_reading()
-            self._loop.call_later(pause, self._continue)
+            self._loop.call_later(pause, self._resume)
         else:
-            self._continue()
+            self._resume()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._fail(Failure.DISCONNECTED, connection_failure(error) if error else "the connection ended")
@@ -158,32 +163,32 @@ class PieceConnection(asyncio.BufferedProtocol):
             self._idle.remove(self)
 
     def _read_head(self, request: Request) -> None:
-        """Parse the head of the answer if it is complete. Bytes after it are the start of the body."""
-        received = bytes(self._head[: len(self._head) - len(self._space)])
+        """Parse the response headers once they are complete. Any bytes after them start the body."""
+        received = bytes(self._head[: len(self._head) - len(self._unfilled)])
         head, end, body_start = received.partition(b"\r\n\r\n")
         if end:
-            answer = _parse_head(head)
-            if answer.status == 200:
-                answer.body = request.buffer(answer)
-            elif answer.length <= ERROR_BODY_BYTES_MAX:
-                answer.body = memoryview(bytearray(answer.length))
-            if not len(body_start) <= len(answer.body) == answer.length:
+            response = _parse_head(head)
+            if response.status == 200:
+                response.body = request.buffer(response)
+            elif response.length <= ERROR_BODY_BYTES_MAX:
+                response.body = memoryview(bytearray(response.length))
+            if len(response.body) != response.length or len(body_start) > response.length:
                 raise FetchError(Failure.MALFORMED, "the body does not have the requested length")
-            answer.body[: len(body_start)] = body_start
-            self._answer, self._space = answer, answer.body[len(body_start) :]
-        elif not self._space:
-            raise FetchError(Failure.MALFORMED, "the head of the answer is too long")
+            response.body[: len(body_start)] = body_start
+            self._response, self._unfilled = response, response.body[len(body_start) :]
+        elif not self._unfilled:
+            raise FetchError(Failure.MALFORMED, "the response headers are too long")
 
-    def _continue(self) -> None:
-        """Read on, and finish the request if its answer is complete."""
+    def _resume(self) -> None:
+        """Resume reading, and finish the request if its response is complete."""
         self.transport.resume_reading()
-        if self._answer is not None and not self._space:
-            self._request, self._space = None, self._head
+        if self._response is not None and not self._unfilled:
+            self._request, self._unfilled = None, self._head
             if not self._complete.done():
                 self._complete.set_result(None)
 
     def _check_silence(self) -> None:
-        """Fail the request if nothing has arrived for too long. Otherwise check again when that could be so."""
+        """Fail the request if the stall deadline has passed. Otherwise check again at the deadline."""
         if self._loop.time() >= self._stalled_at:
             self._fail(Failure.STALLED)
         else:
@@ -197,7 +202,7 @@ class PieceConnection(asyncio.BufferedProtocol):
 
 
 def _parse_head(head: bytes) -> Response:
-    """Return the answer without its body. Raises FetchError."""
+    """Parse the status line and headers into a `Response` without a body. Raises FetchError."""
     first, *lines = head.decode("latin-1").split("\r\n")
     headers = {name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     try:
@@ -212,29 +217,30 @@ def _parse_head(head: bytes) -> Response:
 
 
 class PeerClient:
-    """The connections to all peers."""
+    """A connection pool for all peers. `tls` returns the client's TLS context, and is None for plain HTTP."""
 
     def __init__(self, *, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
         self._tls = tls
-        self._last_address: dict[str, tuple[str, float]] = {}  # by peer_id: where it answers, and since when
-        self._idle: defaultdict[str, list[PieceConnection]] = defaultdict(list)  # by peer_id
+        # Maps a peer id to its working address and when that was found.
+        self._last_address: dict[str, tuple[str, float]] = {}
+        self._idle: defaultdict[str, list[PieceConnection]] = defaultdict(list)  # By peer id.
 
     async def request(self, endpoint: Endpoint, request: Request) -> Response:
-        """Send a request to a peer, and return its answer. Raises FetchError."""
+        """Send a request to a peer, and return its response. Raises FetchError."""
         idle = self._idle[endpoint.peer_id]
-        # After a move of the peer, each of its old connections would be silent until its time is up.
+        # If the peer changed address, each of its old connections would hang until the timeout.
         while idle and idle[-1].address not in endpoint.addresses:
             idle.pop().transport.abort()
         connection = idle.pop() if idle else await self._connect(endpoint)
         return await connection.request(request)
 
     async def _connect(self, endpoint: Endpoint) -> PieceConnection:
-        """Connect to the first address at which the right peer answers. Try the last good address first."""
+        """Connect to the first address that reaches the right peer, starting with the last working address."""
         failures: list[str] = []
         now = asyncio.get_running_loop().time()
         last_address, found_at = self._last_address.get(endpoint.peer_id, ("", now))
         if last_address in endpoint.addresses and now < found_at + REMEMBERED_SECONDS:
-            addresses = sorted(endpoint.addresses, key=lambda each: each != last_address)
+            addresses = sorted(endpoint.addresses, key=lambda address: address != last_address)
         else:
             addresses = await answering_first(endpoint.addresses, is_encrypted=self._tls is not None)
             found_at = now

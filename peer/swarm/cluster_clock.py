@@ -1,7 +1,7 @@
-"""The cluster clock: this machine's clock, corrected by the trackers' clock where it is wrong.
+"""A wall clock that corrects for skew between this device and the trackers.
 
-Tokens expire by the trackers' clock. With this clock, a peer can judge them on a machine whose own
-clock is hours off: the authorizer checks the tokens of other peers with it, and the credentials those of this peer.
+Tokens expire by the trackers' clock. With this correction, a device whose clock is hours off can still judge
+its own tokens and those of other peers.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from trimaran.formatting import format_count
 
 log = logging.getLogger("trimaran.peer.clock")
 
+# Each entry is (smallest difference that uses the unit, length of the unit, name), in milliseconds.
 _UNITS: Final = (
     (2 * 86_400_000, 86_400_000, "day"),
     (2 * 3_600_000, 3_600_000, "hour"),
@@ -24,21 +25,26 @@ _UNITS: Final = (
 
 
 class ClusterClock:
+    """The trackers' time, as estimated from the timestamps passed to `compare`."""
+
     def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self._wall_ms = wall_ms
-        self.ahead_ms = 0  # this machine's clock against the trackers'; 0 while the difference is small
-        self._offset_seconds: float | None = None  # of the trackers' clock against the monotonic one
+        self.ahead_ms = 0  # Local time minus tracker time, or 0 while the skew is small.
+        self._offset_seconds: float | None = None  # Tracker time minus the local monotonic time.
 
     def now_ms(self) -> int:
+        """Return the local Unix time in milliseconds, corrected for skew."""
         return self._wall_ms() - self.ahead_ms
 
     def trackers_seconds(self) -> float | None:
-        """Return the trackers' Unix time, which setting this machine's clock does not change; None until one has told it.
-        After the machine has slept, it may be behind."""
+        """Return the trackers' Unix time, or None before the first `compare`.
+
+        Changes to the system clock do not affect it, but it may lag after the device has been suspended.
+        """
         return None if self._offset_seconds is None else time.monotonic() + self._offset_seconds
 
     def compare(self, tracker_ms: int) -> None:
-        """Correct this clock by the time that a tracker has just sent."""
+        """Update the skew from a timestamp that a tracker has just sent, and warn if the skew is new."""
         self._offset_seconds = tracker_ms / 1000 - time.monotonic()
         ahead_ms = self._wall_ms() - tracker_ms
         if abs(ahead_ms) < SKEW_MS // 2:
@@ -46,15 +52,15 @@ class ClusterClock:
         is_known = abs(ahead_ms - self.ahead_ms) < SKEW_MS // 2
         self.ahead_ms = ahead_ms
         if self.error and not is_known:
-            log.warning("%s; set it right", self.error)
+            log.warning("%s; correct the system time", self.error)
 
     @property
     def error(self) -> str:
-        """How wrong this machine's clock is, in words; "" if it is right."""
+        """A user-facing description of the skew, or "" if it is negligible."""
         if not self.ahead_ms:
             return ""
         difference_ms = abs(self.ahead_ms)
         unit_ms, unit = next((ms, name) for least_ms, ms, name in _UNITS if difference_ms >= least_ms)
         direction = "ahead of" if self.ahead_ms > 0 else "behind"
         difference = format_count(max(1, round(difference_ms / unit_ms)), unit)
-        return f"this computer's clock is {difference} {direction} the trackers' clock"
+        return f"this device's clock is {difference} {direction} the trackers' clock"

@@ -1,6 +1,7 @@
-"""One end of a swarm connection: it sends frames in order, without making the caller wait for a slow reader.
+"""One WebSocket control connection to a peer, with a bounded send queue and flood protection.
 
-`connections.py` creates a `SwarmConnection` for each peer of a swarm, and sends the news about pieces on it.
+`SwarmConnections` creates one per peer and swarm. Sending only enqueues a frame, so a slow peer never blocks
+the caller.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from peer.swarm.messages import Hello
 
 FRAMES_WAITING_MAX: Final = 512
 CLOSE_SECONDS: Final = 1.0
-# Of another peer, pings included. Trimaran sends at most 50 a second, and after a pause at most `FRAMES_WAITING_MAX` more.
+# The limit on incoming messages, including pings. Trimaran sends at most 50 per second, plus a burst of
+# `FRAMES_WAITING_MAX` after a pause.
 MESSAGES_PER_SECOND_MAX: Final = 100
 MESSAGES_AT_ONCE_MAX: Final = 2 * FRAMES_WAITING_MAX
 
@@ -30,7 +32,7 @@ class FloodError(Exception):
 
 
 class SwarmConnection:
-    """One end of a connection to another peer. `have` is the set of pieces that the other peer announced."""
+    """The local end of a connection. `have` is the set of pieces that the remote peer has announced."""
 
     def __init__(
         self, socket: WebSocket, claims: Claims, hello: Hello, have: PieceSet, *, is_outgoing: bool
@@ -41,26 +43,30 @@ class SwarmConnection:
         self.claims = claims
         self.addresses = tuple(hello.addresses)
         self.have = have
-        self.announced: PieceSet = 0  # the pieces of this peer that the other peer has been told of
-        self.is_outgoing = is_outgoing  # this peer opened the connection
-        self.is_leaving = False  # one of the two peers ends the connection on purpose
-        self.is_introduced = False  # other peers of the swarm have been told of this one
+        self.announced: PieceSet = 0  # The local pieces that were announced to the remote peer.
+        self.is_outgoing = is_outgoing  # This peer opened the connection.
+        self.is_leaving = False  # One side is closing the connection deliberately.
+        self.is_introduced = False  # The remote peer was advertised to other peers by PEX.
         self.is_closed = False
         self._socket = socket
         self._frames: asyncio.Queue[bytes] = asyncio.Queue(FRAMES_WAITING_MAX)
-        self._messages = 0.0  # received, beyond those that the rate allowed
+        self._bucket_level = 0.0  # A leaky bucket that counts incoming messages.
         self._counted_at = 0.0
         self._writer = asyncio.create_task(self._write())
 
     def send(self, frame: bytes) -> None:
-        """Queue an encoded frame. If too many frames wait, close the connection: the other peer would act on old news."""
+        """Queue an encoded frame. If the queue is full, close the connection, because the peer's view is too
+        stale.
+        """
         try:
             self._frames.put_nowait(frame)
         except asyncio.QueueFull:
             self.close()
 
     async def received_frames(self) -> AsyncIterator[bytes]:
-        """Yield the encoded frames of the other peer until the connection ends, and answer its pings. Raises FloodError."""
+        """Yield the peer's encoded frames until the connection ends, and respond to its pings. Raises
+        FloodError.
+        """
         async for message in self._socket:
             self._count_message()
             if message.type is aiohttp.WSMsgType.PING:
@@ -72,9 +78,11 @@ class SwarmConnection:
 
     def _count_message(self) -> None:
         now = asyncio.get_running_loop().time()
-        self._messages = max(0.0, self._messages - (now - self._counted_at) * MESSAGES_PER_SECOND_MAX) + 1
+        self._bucket_level = (
+            max(0.0, self._bucket_level - (now - self._counted_at) * MESSAGES_PER_SECOND_MAX) + 1
+        )
         self._counted_at = now
-        if self._messages > MESSAGES_AT_ONCE_MAX:
+        if self._bucket_level > MESSAGES_AT_ONCE_MAX:
             raise FloodError
 
     def close(self) -> None:
@@ -95,7 +103,7 @@ class SwarmConnection:
             self.close()
 
 
-_closing: set[asyncio.Task[None]] = set()  # asyncio itself keeps no strong reference to a task
+_closing: set[asyncio.Task[None]] = set()  # asyncio keeps only weak references to tasks.
 
 
 async def close_socket(socket: WebSocket) -> None:

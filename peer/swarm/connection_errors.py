@@ -1,7 +1,4 @@
-"""The reasons why a connection to another peer failed, in words for the user.
-
-`client.py` and `connections.py` connect to peers. Downloads show the reasons while they wait.
-"""
+"""Turns peer connection errors into user-facing explanations, which a waiting download displays."""
 
 from __future__ import annotations
 
@@ -13,23 +10,24 @@ import aiohttp
 
 from cluster.api.certificates import DATE_ERRORS
 
-WRONG_CLOCK: Final = (
-    "its certificate is not valid by this computer's clock, so one of the two clocks is wrong"
-)
+WRONG_CLOCK: Final = "its certificate is not valid by this device's clock, so one of the two clocks is wrong"
 
 
 def connection_failure(error: Exception) -> str:
-    """Return the reason as the end of a sentence about the other peer."""
+    """Return why a connection failed, as a clause in which "it" is the remote peer."""
     cause = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     if isinstance(cause, ssl.SSLCertVerificationError):
-        code = getattr(cause, "verify_code", 0)  # 0: the certificate is valid, but belongs to another peer
+        # A code of 0 means that the certificate is valid but belongs to another peer.
+        code = getattr(cause, "verify_code", 0)
         if not code:
             return "another peer answers there"
-        return WRONG_CLOCK if code in DATE_ERRORS else f"its certificate is refused ({cause.verify_message})"
+        if code in DATE_ERRORS:
+            return WRONG_CLOCK
+        return f"its certificate was rejected ({cause.verify_message})"
     if isinstance(cause, ssl.SSLError):
         if "EXPIRED" in (cause.reason or ""):
-            return "it takes this peer's certificate for expired, so one of the two clocks is wrong"
-        return f"it refuses this peer's certificate ({cause.reason or cause})"
+            return "it considers this peer's certificate expired, so one of the two clocks is wrong"
+        return f"it rejects this peer's certificate ({cause.reason or cause})"
     if isinstance(cause, aiohttp.WSServerHandshakeError):
         return refusal(cause.status)
     if isinstance(cause, ConnectionRefusedError):
@@ -42,12 +40,12 @@ def connection_failure(error: Exception) -> str:
 
 
 def refusal(status: int) -> str:
-    """Return the reason for an answer with this HTTP status."""
+    """Return the explanation for an HTTP error status from a peer."""
     match status:
         case 401:
             return "it does not accept this peer's token; perhaps its clock is wrong"
         case 403:
-            return "it refuses this peer, whose right was withdrawn or which is in quarantine"
+            return "it rejects this peer, which is banned or whose access was revoked"
         case 404 | 410:
             return "it does not share the file any more"
         case 409 | 429:
@@ -55,4 +53,4 @@ def refusal(status: int) -> str:
         case 503:
             return "it needs a new token from a tracker, or is stopping"
         case _:
-            return f"its answer is not understood (status {status})"
+            return f"its response is not understood (status {status})"

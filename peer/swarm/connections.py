@@ -1,10 +1,11 @@
-"""The swarm connections of this peer: WebSockets on which two peers of a swarm tell each other which pieces they have.
+"""Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
-The engine (`session/engine.py`) owns `SwarmConnections`, and receives its events. Downloads open connections, the piece
-server passes on incoming ones, and the share catalog closes them. Pieces have connections of their own (`client.py`).
+The engine owns `SwarmConnections` and receives its events. Downloads open connections, the piece server hands
+over incoming ones, and the catalog closes them. Piece data travels separately, through `PeerClient`.
 
-Two peers have one connection in each swarm that they share. Either of them may open it. Both then send a `hello` frame
-with a token for the group, and close the connection if the other's token is not valid. `messages.py` defines the frames.
+Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
+with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here
+runs on the event loop.
 """
 
 from __future__ import annotations
@@ -53,15 +54,15 @@ log = logging.getLogger("trimaran.peer.swarm")
 
 CONNECT_SECONDS: Final = 5.0
 HELLO_SECONDS: Final = 5.0
-GOODBYE_SECONDS: Final = 0.1  # between the `gone` frame and the end of the connection
-STOP_SECONDS: Final = 0.3  # for all connections to end when this peer stops
-PING_SECONDS: Final = 20.0  # aiohttp closes a connection if the answer to a ping takes half as long
+GOODBYE_SECONDS: Final = 0.1  # The delay between sending a `gone` frame and closing.
+STOP_SECONDS: Final = 0.3  # How long shutdown waits for connections to close.
+PING_SECONDS: Final = 20.0  # aiohttp closes the connection if the pong takes half this long.
 MAINTENANCE_SECONDS: Final = 10.0
-SEEDER_CONNECTIONS_MAX: Final = 64  # connections between two seeders, in all swarms together
+SEEDER_CONNECTIONS_MAX: Final = 64  # The limit on seeder-to-seeder connections, across all swarms.
 
 
 class ConnectionEvents(Protocol):
-    """The receiver of news from connections. The methods run on the event loop, and must neither block nor raise."""
+    """Receives connection events. The methods run on the event loop, and must neither block nor raise."""
 
     def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None: ...
     def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None: ...
@@ -74,7 +75,11 @@ class PeerRefusedError(Exception):
 
 
 class SwarmConnections:
-    """All connections of this peer, in all swarms."""
+    """All control connections of this peer.
+
+    `token(group)` returns this peer's current token, or None. `addresses()` returns the addresses to
+    advertise. `tls()` returns the client's TLS context.
+    """
 
     def __init__(
         self,
@@ -96,12 +101,16 @@ class SwarmConnections:
         self._tls = tls
         self._peer_exchange = PeerExchange(
             lambda *call: asyncio.get_running_loop().call_later(*call),
-            random.Random(),  # noqa: S311 - chooses whom to name, hides nothing
+            random.Random(),  # noqa: S311 - only samples peers
         )
+        # Pending attempts, by swarm and peer id.
         self._opening: dict[tuple[Swarm, str], asyncio.Task[None]] = {}
-        self._with_connections: dict[Swarm, None] = {}  # few, however many files this peer has
-        self._readers: set[asyncio.Task[None]] = set()  # of the connections that this peer opened
-        self._planned_news: set[tuple[Swarm, float]] = set()  # each with its delay in seconds
+        # Only swarms with open connections, so that maintenance skips idle swarms.
+        self._active_swarms: dict[Swarm, None] = {}
+        self._readers: set[asyncio.Task[None]] = set()  # The read loops of outgoing connections.
+        self._scheduled_announcements: set[tuple[Swarm, float]] = (
+            set()
+        )  # Pairs of swarm and delay in seconds.
         self._http: aiohttp.ClientSession | None = None
         self._maintenance: asyncio.Task[None] | None = None
 
@@ -117,7 +126,7 @@ class SwarmConnections:
         self._maintenance = asyncio.create_task(self._maintain())
 
     async def stop(self) -> None:
-        """Say goodbye on all connections, and end them."""
+        """Send `gone` on all connections, and close them."""
         if self._maintenance is not None:
             self._maintenance.cancel()
         for swarm in self._connected_swarms():
@@ -131,13 +140,15 @@ class SwarmConnections:
             await self._http.close()
 
     def _connected_swarms(self) -> list[Swarm]:
-        """Without those that were removed: their connections are saying goodbye."""
-        return [swarm for swarm in self._with_connections if self._swarms.get(swarm.key) is swarm]
+        """Return the swarms with connections, except removed swarms, whose connections are already closing."""
+        return [swarm for swarm in self._active_swarms if self._swarms.get(swarm.key) is swarm]
 
-    # --- opening connections --------------------------------------------------------------------
+    # --- Outgoing connections ---
 
     def open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
-        """Start to connect. The result is `on_connected`, also for an existing connection, or `on_disconnected`."""
+        """Start connecting. The result is `on_connected`, also for an existing connection, or
+        `on_disconnected`.
+        """
         key = (swarm, endpoint.peer_id)
         if key in self._opening or endpoint.peer_id == self._peer_id:
             return
@@ -176,7 +187,8 @@ class SwarmConnections:
         token = self._token(group)
         if token is None or self._http is None:
             raise PeerRefusedError("this peer has no token for the group")
-        host_and_port(address, is_encrypted=self._tls is not None)  # raises ValueError for any other URL
+        # This only validates the URL, and raises ValueError.
+        host_and_port(address, is_encrypted=self._tls is not None)
         socket = await self._http.ws_connect(
             address + swarm_path(swarm.manifest_id, "link"),
             headers={"Authorization": f"Bearer {token}"},
@@ -185,14 +197,14 @@ class SwarmConnections:
             max_msg_size=frame_bytes_max(swarm.pieces),
             compress=0,
             heartbeat=PING_SECONDS,
-            autoping=False,  # `SwarmConnection` answers and counts pings
+            autoping=False,  # `SwarmConnection` handles pings, so that they count towards the flood limit.
         )
-        return await self._greet(swarm, socket, peer_id, group, token, is_outgoing=True)
+        return await self._handshake(swarm, socket, peer_id, group, token, is_outgoing=True)
 
-    # --- accepting connections ------------------------------------------------------------------
+    # --- Incoming connections ---
 
     async def accept(self, request: web.BaseRequest, swarm: Swarm, claims: Claims) -> web.StreamResponse:
-        """Answer a request for a connection, and return when the connection has ended. The caller has checked the token."""
+        """Serve an incoming connection until it ends. The caller has verified the token."""
         peer_id = claims.peer_id
         if self._is_redundant(swarm, peer_id, is_outgoing=False):
             return web.Response(status=409, text="this peer is already connected to you")
@@ -212,7 +224,9 @@ class SwarmConnections:
         try:
             await socket.prepare(request)
             with suppress(PeerRefusedError, TimeoutError, ConnectionError):
-                connection = await self._greet(swarm, socket, peer_id, claims.group, token, is_outgoing=False)
+                connection = await self._handshake(
+                    swarm, socket, peer_id, claims.group, token, is_outgoing=False
+                )
         finally:
             swarm.accepting.pop(peer_id, None)
         if connection is not None:
@@ -220,9 +234,9 @@ class SwarmConnections:
             await self._read(swarm, connection)
         return socket
 
-    # --- greeting: the same on both sides -------------------------------------------------------
+    # --- The handshake, which is the same on both sides ---
 
-    async def _greet(
+    async def _handshake(
         self, swarm: Swarm, socket: WebSocket, peer_id: str, group: str, token: str, *, is_outgoing: bool
     ) -> SwarmConnection:
         """Send our `hello`, check the other peer's, and add the connection to the swarm.
@@ -238,7 +252,7 @@ class SwarmConnections:
             claims, have = self._check_hello(swarm, hello, peer_id, group)
             if self._is_redundant(swarm, peer_id, is_outgoing=is_outgoing):
                 raise PeerRefusedError("there is a connection to this peer already")
-            if without(announced, swarm.have):  # `reopen` closes only connections that are open
+            if without(announced, swarm.have):  # `reopen` misses connections that are still in the handshake.
                 raise PeerRefusedError("this peer has lost pieces since it sent its hello")
         except BaseException:
             await close_socket(socket)
@@ -246,12 +260,12 @@ class SwarmConnections:
         connection = SwarmConnection(socket, claims, hello, have, is_outgoing=is_outgoing)
         self._add(swarm, connection)
         connection.announced = announced
-        _send_have(swarm, connection)  # pieces that were verified during the greeting
+        _send_have(swarm, connection)  # Announce pieces that were verified during the handshake.
         self._events.on_connected(swarm, connection)
         return connection
 
     def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str, group: str) -> tuple[Claims, PieceSet]:
-        """Return the rights and the pieces of the other peer. Raises PeerRefusedError if it may not take part."""
+        """Return the remote peer's claims and pieces. Raises PeerRefusedError if it may not join."""
         if hello.peer_id != peer_id:
             raise PeerRefusedError("another peer answered")
         if peer_id in swarm.banned:
@@ -262,7 +276,7 @@ class SwarmConnections:
         except (AccessRefusedError, BitfieldError) as error:
             raise PeerRefusedError(str(error)) from error
         if not self._authorizer.allows(claims, swarm.manifest_id):
-            raise PeerRefusedError("the peer's right was withdrawn")
+            raise PeerRefusedError("the peer's access was revoked")
         return claims, have
 
     def _is_redundant(self, swarm: Swarm, peer_id: str, *, is_outgoing: bool) -> bool:
@@ -274,17 +288,18 @@ class SwarmConnections:
         existing = swarm.connections.get(peer_id)
         if existing is None or existing.is_outgoing is is_outgoing:
             return False
-        return (self._peer_id < peer_id) is not is_outgoing
+        opened_by_lower_id = is_outgoing == (self._peer_id < peer_id)
+        return not opened_by_lower_id
 
     def _add(self, swarm: Swarm, connection: SwarmConnection) -> None:
         existing = swarm.connections.get(connection.peer_id)
         swarm.connections[connection.peer_id] = connection
-        self._with_connections[swarm] = None
+        self._active_swarms[swarm] = None
         if existing is not None:
             existing.close()
         swarm.seed_picker.peer_connected(connection.peer_id, connection.have)
 
-    # --- receiving ------------------------------------------------------------------------------
+    # --- Receiving ---
 
     async def _read(self, swarm: Swarm, connection: SwarmConnection) -> None:
         """Handle the frames of a connection until it ends. A frame that breaks the protocol ends it."""
@@ -302,7 +317,7 @@ class SwarmConnections:
             if swarm.connections.get(peer_id) is connection:
                 del swarm.connections[peer_id]
                 if not swarm.connections:
-                    del self._with_connections[swarm]
+                    del self._active_swarms[swarm]
                 swarm.seed_picker.peer_disconnected(peer_id)
                 self._events.on_disconnected(swarm, peer_id, reached=True, leaving=connection.is_leaving)
 
@@ -325,17 +340,17 @@ class SwarmConnections:
         else:
             raise FrameError("a second hello")
 
-    # --- sending --------------------------------------------------------------------------------
+    # --- Sending ---
 
     def push_have(self, swarm: Swarm) -> None:
-        """Announce the new pieces of a swarm: to some connected peers at once, to all others later."""
+        """Schedule `have` frames for new pieces: promptly for peers that need them, and batched for the rest."""
         for delay in (URGENT_SECONDS, LATER_SECONDS):
-            if (swarm, delay) not in self._planned_news:
-                self._planned_news.add((swarm, delay))
+            if (swarm, delay) not in self._scheduled_announcements:
+                self._scheduled_announcements.add((swarm, delay))
                 asyncio.get_running_loop().call_later(delay, self._announce, swarm, delay)
 
     def _announce(self, swarm: Swarm, delay: float) -> None:
-        self._planned_news.remove((swarm, delay))
+        self._scheduled_announcements.remove((swarm, delay))
         connections = list(swarm.connections.values())
         if delay == URGENT_SECONDS:
             connections = urgent_peers(swarm.have, swarm.all_pieces, connections)
@@ -353,18 +368,20 @@ class SwarmConnections:
                 if connection.group == group:
                     connection.send(frame)
 
-    # --- closing --------------------------------------------------------------------------------
+    # --- Closing ---
 
     def leave_swarm(self, swarm: Swarm, reason: str) -> None:
-        """Say goodbye on the connections of a swarm, and close them."""
+        """Send `gone` on a swarm's connections, and close them shortly afterwards."""
         frame = encode(GoneFrame(reason[:200]))
         for connection in list(swarm.connections.values()):
             connection.send(frame)
             asyncio.get_running_loop().call_later(GOODBYE_SECONDS, connection.close)
 
     def reopen(self, swarm: Swarm) -> None:
-        """Close the connections of a swarm without a goodbye. The others connect again, and learn which pieces this peer
-        has now: a connection can only announce new pieces."""
+        """Close a swarm's connections without `gone`, so that peers reconnect and receive a new bitfield.
+
+        This is needed after losing pieces, because a `have` frame can only add pieces.
+        """
         for connection in list(swarm.connections.values()):
             connection.close()
 
@@ -376,7 +393,7 @@ class SwarmConnections:
             connection.close()
 
     def close_unauthorized(self) -> None:
-        """Close the connections to peers that no longer have the right to the file, or are banned."""
+        """Close the connections to peers that are banned or no longer authorized."""
         for swarm in self._connected_swarms():
             for connection in list(swarm.connections.values()):
                 if (
@@ -390,8 +407,8 @@ class SwarmConnections:
     def _close_seeder_connections(self) -> None:
         """Close the oldest connections between two seeders if there are too many.
 
-        Seeders need nothing from each other. They only tell newcomers of each other. Without this limit, two peers would keep a
-        connection for every file that they ever exchanged.
+        Seeders need no pieces from each other, and stay connected only to advertise each other by PEX. Without this
+        limit, two peers would keep a connection for every file that they ever exchanged.
         """
         seeder_connections = [
             connection
@@ -421,8 +438,9 @@ def _send_have(swarm: Swarm, connection: SwarmConnection) -> None:
 async def _refuse_redirects(
     request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Raise PeerRefusedError if a peer answers a request with a redirect. aiohttp would follow it to any server, and
-    `ws_connect` has no option against that."""
+    """Raise PeerRefusedError for a redirect. aiohttp would follow it anywhere, and `ws_connect` cannot
+    disable that.
+    """
     response = await handler(request)
     if 300 <= response.status < 400:
         response.close()

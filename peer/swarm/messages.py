@@ -1,8 +1,8 @@
-"""The messages between two peers: the paths of requests, and the frames of a connection (`docs/reference/peer-protocol.md`).
+"""The peer wire protocol: request paths, request bodies, and the frames of a control connection.
 
-`connections.py` sends and receives the frames; `download/` and the piece server use the paths. A frame is a msgpack array
-that begins with the frame's name. The types below also limit the size of each field. A peer closes the connection when it
-receives a frame that does not match them.
+A frame is a msgpack array whose first element is its tag. The type annotations also limit the size of each
+field, and a peer closes the connection on a frame that violates them. The peer protocol reference has the
+full specification.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from state_machine import limits
 
 PEX_PEERS_MAX: Final = 64
 INDICES_MAX: Final = 4096
-RANGES_MAX: Final = 4096  # in the request for a piece
-LISTS_MAX: Final = 4096  # in one request
+RANGES_MAX: Final = 4096  # Per piece request.
+LISTS_MAX: Final = 4096  # Chunk lists per request.
 
 # The manifest_id is followed by "manifest", "lists", "pieces/INDEX", "next" or "link".
 SWARM_PATH: Final = re.compile(r"/v2/swarms/([0-9a-f]{64})/([a-z]+)(?:/([0-9]{1,8}))?")
@@ -36,7 +36,7 @@ _Addresses = Annotated[list[_Address], Meta(max_length=limits.ADDRESSES_PER_PEER
 
 
 class Hello(Struct, frozen=True, tag="hello", array_like=True):
-    """The first frame of each peer. `have` is a bitmap of its pieces, `token` proves its right to the file."""
+    """The handshake frame. `have` is the sender's bitfield, and `token` proves its access to the group."""
 
     peer_id: PeerId
     token: Annotated[str, Meta(max_length=2048)]
@@ -86,7 +86,7 @@ _decoder = msgspec.msgpack.Decoder(Frame)
 
 
 class FrameError(ValueError):
-    """The received bytes are not a frame, or not one that may come now."""
+    """The received bytes are not a valid frame, or the frame is not allowed at this point."""
 
 
 def encode(frame: Frame) -> bytes:
@@ -127,13 +127,15 @@ def frame_bytes_max(pieces: int) -> int:
 
 
 _Count = Annotated[int, Meta(ge=0, le=limits.FILE_SIZE_BYTES_MAX)]
-Range: TypeAlias = tuple[_Count, _Count]  # from, and to before, in the joined files of a version
+# A half-open byte range [start, end) in a version's concatenated files.
+Range: TypeAlias = tuple[_Count, _Count]
 
 
 class PieceBody(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that begin in them are wanted.
+    """The body of `POST .../pieces/INDEX`. With `ranges`, only the chunks that start in them are requested.
 
-    `compress` is True if the link is the limit, False if the answer must not be compressed, and else None.
+    `compress` is True if bandwidth is the bottleneck, False to forbid compression, and None to let the sender
+    decide.
     """
 
     ranges: Annotated[list[Range], Meta(max_length=RANGES_MAX)] | None = None
@@ -141,8 +143,11 @@ class PieceBody(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of `POST .../next`. `want` is a bitmap of the pieces from which the other peer may choose. If it chooses
-    one of the bitmap `in_part`, it only names it, and is then asked for the chunks."""
+    """The body of `POST .../next`, which lets the sender choose a piece from the bitfield `want`.
+
+    `in_part` is the bitfield of pieces that are only partly needed. If the sender chooses one of those, it
+    returns just the index, and the requester then asks for the specific chunks.
+    """
 
     want: bytes
     in_part: bytes
@@ -150,7 +155,10 @@ class NextBody(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ListsBody(Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of `POST .../lists`: the numbers of files in the manifest. The answer has the chunk lists of the first
-    ones, as a msgpack array; an empty one where the peer has none."""
+    """The body of `POST .../lists`. `files` holds file numbers in the manifest.
+
+    The response is a msgpack array with the chunk lists of a prefix of `files`. An entry is empty if the peer
+    lacks that list.
+    """
 
     files: Annotated[list[_Count], Meta(min_length=1, max_length=LISTS_MAX)]

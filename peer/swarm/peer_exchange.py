@@ -1,7 +1,7 @@
-"""Peer exchange: connected peers tell each other of further peers of the same swarm and group.
+"""Peer exchange (PEX, similar to BEP 11): connected peers tell each other about more peers in the same swarm.
 
-`connections.py` calls it for each new connection, and regularly for newcomers. A downloader can so find other peers while no
-tracker answers.
+This lets a downloader find peers while the trackers are unreachable. `SwarmConnections` calls it for each
+incoming connection, and periodically to advertise newcomers.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from peer.swarm.connection import SwarmConnection
 from peer.swarm.messages import PEX_PEERS_MAX, PexFrame, PexPeer, encode
 from peer.swarm.swarm import Swarm
 
-WELCOME_SECONDS: Final = 0.5  # many newcomers may come at once, and should hear of each other
-INTRODUCTIONS_MAX: Final = 8  # how many peers are told of the newcomers
+WELCOME_SECONDS: Final = 0.5  # Peers that arrive together are batched, so that they learn of each other.
+INTRODUCTIONS_MAX: Final = 8  # The number of existing peers that are told about newcomers.
 
 
 class PeerExchange:
-    """Sends `pex` frames on the connections of this peer. `call_later` is that of the event loop, or of a simulation."""
+    """Sends `pex` frames. `call_later` comes from the event loop or from a simulation."""
 
     def __init__(self, call_later: Callable[..., object], rng: random.Random) -> None:
         self._call_later = call_later
@@ -27,7 +27,7 @@ class PeerExchange:
         self._newcomers: dict[Swarm, list[SwarmConnection]] = {}
 
     def welcome(self, swarm: Swarm, connection: SwarmConnection) -> None:
-        """Tell a newcomer soon which peers are connected."""
+        """Schedule a list of the connected peers to be sent to a newcomer."""
         newcomers = self._newcomers.setdefault(swarm, [])
         newcomers.append(connection)
         if len(newcomers) == 1:
@@ -40,7 +40,7 @@ class PeerExchange:
                 newcomer.send(self._pex_frame(swarm, others))
 
     def introduce_second_seeder(self, swarm: Swarm, seeder: SwarmConnection) -> None:
-        """Tell all leechers at once of the first complete copy besides this peer's, because this peer may now leave."""
+        """Advertise the first other seeder to all leechers immediately, because this seeder may now leave."""
         others = [connection for connection in swarm.connections.values() if connection is not seeder]
         if swarm.is_complete and all(connection.have != swarm.all_pieces for connection in others):
             frame = self._pex_frame(swarm, [seeder])
@@ -48,8 +48,10 @@ class PeerExchange:
                 connection.send(frame)
 
     def introduce_newcomers(self, swarm: Swarm) -> None:
-        """Tell some of the other peers of those that connected since the last call. Newcomers look for peers themselves, so
-        this need not happen at once."""
+        """Advertise the peers that connected since the last call to a random sample of the other peers.
+
+        This is not urgent, because newcomers look for peers themselves.
+        """
         connections = list(swarm.connections.values())
         if newcomers := [connection for connection in connections if not connection.is_introduced]:
             others = [connection for connection in connections if connection.is_introduced]
@@ -62,6 +64,7 @@ class PeerExchange:
     def _pex_frame(self, swarm: Swarm, connections: Sequence[SwarmConnection]) -> bytes:
         chosen = self._rng.sample(connections, min(len(connections), PEX_PEERS_MAX))
         peers = [
-            PexPeer(each.peer_id, list(each.addresses), each.have == swarm.all_pieces) for each in chosen
+            PexPeer(connection.peer_id, list(connection.addresses), connection.have == swarm.all_pieces)
+            for connection in chosen
         ]
         return encode(PexFrame(peers))

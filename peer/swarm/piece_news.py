@@ -1,7 +1,7 @@
-"""The news about pieces: when a peer tells a connected peer of its new pieces.
+"""Decides which peers get a `have` announcement promptly, and which get it later in a batch.
 
-`connections.py` sends the news by this rule. In a crowd, a message on each connection for each piece would take a fifth of
-the processor time. So only a peer that can use the news gets it at once. All others get it later, in one message.
+In a large swarm, one message per connection and piece would take a fifth of the CPU time. `SwarmConnections`
+therefore announces promptly only to the peers that can act on it.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final, Protocol, TypeVar
 
 from peer.bitfield import PieceSet, without
 
-URGENT_SECONDS: Final = 0.02  # pieces that are verified within this time are announced together
-LATER_SECONDS: Final = 0.25  # the last pieces of a download may wait this long
-CHOICE_PIECES: Final = 2  # a peer that can request so many pieces here does not need more yet
+URGENT_SECONDS: Final = 0.02  # Pieces that are verified within this window are announced together.
+LATER_SECONDS: Final = 0.25  # The batching delay for all other peers.
+CHOICE_PIECES: Final = 2  # A peer that already knows of this many needed pieces here can wait.
 
 
 class ConnectedPeer(Protocol):
@@ -21,22 +21,22 @@ class ConnectedPeer(Protocol):
 
     @property
     def have(self) -> PieceSet:
-        """Its pieces."""
+        """The remote peer's pieces."""
 
     @property
     def announced(self) -> PieceSet:
-        """Those of our pieces that it has been told of."""
+        """The local pieces that were announced to the remote peer."""
 
 
 _Peer = TypeVar("_Peer", bound=ConnectedPeer)
 
 
 def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -> list[_Peer]:
-    """Return the connected peers that need the news of our new pieces now.
+    """Return the connected peers that need our new pieces announced now.
 
-    - A leecher needs it if it lacks a new piece, and knows of few others to request here.
-    - A seeder needs it if there is another seeder. Otherwise both would send the same pieces into the swarm.
-    - Every peer needs to know that our download is complete.
+    - A leecher does if it lacks an unannounced piece, and knows of few other pieces to request from us.
+    - A seeder does if there is another seeder, because both would otherwise upload the same pieces.
+    - Every peer does when our download completes.
     """
     several_seeders = sum(peer.have == all_pieces for peer in peers) > 1
 
@@ -44,8 +44,7 @@ def urgent_peers(ours: PieceSet, all_pieces: PieceSet, peers: Sequence[_Peer]) -
         if peer.have == all_pieces:
             return several_seeders
         lacking = without(ours, peer.have)
-        return (
-            bool(without(lacking, peer.announced)) and (lacking & peer.announced).bit_count() < CHOICE_PIECES
-        )
+        needs_unannounced = bool(without(lacking, peer.announced))
+        return needs_unannounced and (lacking & peer.announced).bit_count() < CHOICE_PIECES
 
     return [peer for peer in peers if ours == all_pieces or is_urgent(peer)]

@@ -1,7 +1,8 @@
-"""The bodies of the answers with a piece or with chunk lists (`docs/reference/peer-protocol.md`). All functions block.
+"""Encodes and decodes the response bodies for pieces and chunk lists. The functions block.
 
-A piece is sent as: the bytes of its chunks; then a msgpack array of the ranges of the joined files that these bytes are;
-then the length of that array in 4 bytes. So a peer can send just the chunks that it has. The whole body may be compressed.
+A piece body consists of the chunk data, a msgpack array of the byte ranges that this data covers in the
+concatenated files, and that array's length (4 bytes, big-endian). A peer can therefore send only the chunks
+that it has. The whole body may be compressed with zstd.
 """
 
 from __future__ import annotations
@@ -21,28 +22,31 @@ from peer.storage.store import Store
 from peer.swarm.messages import Range
 from peer.swarm.swarm import SwarmKey
 
-LISTS_BYTES: Final = 4 << 20  # an answer with chunk lists ends after the list that passes this
-_RANGE_BYTES_MAX: Final = 20
+LISTS_BYTES: Final = 4 << 20  # A chunk list response ends with the list that exceeds this size.
+_RANGE_BYTES_MAX: Final = 20  # An upper bound on one encoded range.
 _ranges_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[Range], msgspec.Meta(max_length=FILES_MAX)])
 
 
 class PieceError(ValueError):
-    """An answer is no piece."""
+    """A response body is not a valid piece."""
 
 
 class Piece(NamedTuple):
+    """An encoded piece response. `lacks_chunks` means that some requested chunks were unavailable."""
+
     body: bytes | memoryview
     is_compressed: bool
     lacks_chunks: bool
 
 
 def answer_bytes_max(manifest: Manifest) -> int:
+    """Return the maximum uncompressed size of a piece response for a manifest."""
     ranges_max = min(FILES_MAX, len(manifest.files) + manifest.piece_bytes // 1024)
     return manifest.piece_bytes + chunk_bytes_max(manifest.size_bytes) + _RANGE_BYTES_MAX * ranges_max
 
 
 def merged(ranges: Iterable[Range]) -> list[Range]:
-    """Join those of some ascending ranges that touch or overlap."""
+    """Merge the ranges that touch or overlap. The input must be sorted."""
     joined: list[Range] = []
     for start, end in ranges:
         if joined and joined[-1][1] >= start:
@@ -55,11 +59,13 @@ def merged(ranges: Iterable[Range]) -> list[Range]:
 def read_piece(
     store: Store, swarm: SwarmKey, index: int, wanted: Sequence[Range] | None, compresses: bool
 ) -> Piece:
-    """Return the answer with the chunks of a piece that begin in the `wanted` ranges. Raises OSError."""
+    """Build the response with a piece's chunks that start in the `wanted` ranges (None for all). Raises
+    OSError.
+    """
     group, manifest = swarm[0], store.manifest(swarm[1])
     if manifest is None:
         raise OSError("the manifest is not in the home any more")
-    runs = list(_runs(store, group, manifest, index, wanted))
+    runs = list(_chunk_runs(store, group, manifest, index, wanted))
     lacks_chunks = any(not chunks for _, _, chunks in runs)
     size_bytes = sum(chunk.length for _, _, chunks in runs for chunk in chunks)
     count = sum(len(chunks) for _, _, chunks in runs)
@@ -69,40 +75,45 @@ def read_piece(
     for start, entry, chunks in runs:
         if not chunks:
             continue
-        at = filled
-        absent = set(store.read(places.get(entry.file_hash, ()), chunks, body[at:]))
-        lacks_chunks |= bool(absent)
+        offset = filled
+        unavailable = set(store.read(places.get(entry.file_hash, ()), chunks, body[offset:]))
+        lacks_chunks |= bool(unavailable)
         for chunk in chunks:
-            if chunk not in absent:
-                if at != filled:
-                    body[filled : filled + chunk.length] = body[at : at + chunk.length]
+            if chunk not in unavailable:
+                if offset != filled:  # Close the gap that an unavailable chunk left.
+                    body[filled : filled + chunk.length] = body[offset : offset + chunk.length]
                 filled += chunk.length
                 ranges.append((start + chunk.offset, start + chunk.offset + chunk.length))
-            at += chunk.length
+            offset += chunk.length
     table = msgspec.msgpack.encode(merged(ranges))
     table += len(table).to_bytes(4)
     body[filled : filled + len(table)] = table
     body = body[: filled + len(table)]
-    if compresses and may_shrink(body) and len(compressed := compress(body)) < len(body):
-        return Piece(compressed, True, lacks_chunks)
+    if compresses and may_shrink(body):
+        compressed = compress(body)
+        if len(compressed) < len(body):
+            return Piece(compressed, True, lacks_chunks)
     return Piece(body, False, lacks_chunks)
 
 
-def _runs(
+def _chunk_runs(
     store: Store, group: GroupKey, manifest: Manifest, index: int, wanted: Sequence[Range] | None
 ) -> Iterator[tuple[int, FileEntry, list[Chunk]]]:
-    """Yield the wanted chunks, consecutive ones together, with their file and its start. No chunks: their list is missing."""
-    edges = [edge for each in merged(sorted(wanted or ())) if each[0] < each[1] for edge in each]
+    """Yield (file offset, file, consecutive wanted chunks). The chunks are empty if the file's list is
+    missing.
+    """
+    # An offset is inside a wanted range if an odd number of these edges are at or before it.
+    edges = [edge for start, end in merged(sorted(wanted or ())) if start < end for edge in (start, end)]
     for number, first, last in manifest.files_in(*manifest.stretch(index)):
-        entry, start, listed = manifest.files[number], manifest.starts[number], None
+        entry, start, chunk_list = manifest.files[number], manifest.starts[number], None
         with suppress(ChunkListError):
-            listed = store.chunks(group, entry.file_hash, entry.size_bytes)
-        if listed is None:
+            chunk_list = store.chunks(group, entry.file_hash, entry.size_bytes)
+        if chunk_list is None:
             yield start, entry, []
             continue
         run: list[Chunk] = []
-        for each in listed.beginning_in(first, last):
-            chunk = listed[each]
+        for chunk_number in chunk_list.beginning_in(first, last):
+            chunk = chunk_list[chunk_number]
             if wanted is None or bisect_right(edges, start + chunk.offset) % 2:
                 run.append(chunk)
             elif run:
@@ -113,34 +124,36 @@ def _runs(
 
 
 def unpack(body: memoryview, manifest: Manifest, *, is_compressed: bool) -> list[tuple[int, memoryview]]:
-    """Return the parts of a piece: where each begins in the joined files, and its bytes. Raises PieceError."""
+    """Decode a piece response into (offset in the concatenated files, data) pairs. Raises PieceError."""
     try:
         if is_compressed:
             body = memoryview(decompress(body, answer_bytes_max(manifest)))
-        table_at = len(body) - 4 - int.from_bytes(body[-4:])
-        ranges: list[Range] = _ranges_decoder.decode(body[max(0, table_at) : -4])
+        table_offset = len(body) - 4 - int.from_bytes(body[-4:])
+        ranges: list[Range] = _ranges_decoder.decode(body[max(0, table_offset) : -4])
     except (DecompressionError, msgspec.DecodeError) as error:
         raise PieceError(str(error)) from None
-    parts, at, previous_end = [], 0, 0
+    parts, offset, previous_end = [], 0, 0
     for start, end in ranges:
         if not previous_end <= start < end:
             raise PieceError("its ranges are not in order")
-        parts.append((start, body[at : at + end - start]))
-        at, previous_end = at + end - start, end
-    if at != table_at:
+        parts.append((start, body[offset : offset + end - start]))
+        offset, previous_end = offset + end - start, end
+    if offset != table_offset:
         raise PieceError("its ranges do not have the length of its bytes")
     return parts
 
 
 def read_lists(store: Store, group: GroupKey, manifest_id: str, numbers: Sequence[int]) -> bytes:
-    """Return the answer with the chunk lists of some files of a version."""
+    """Build the response with the chunk lists of the given file numbers, up to about `LISTS_BYTES`."""
     manifest = store.manifest(manifest_id)
     files = manifest.files if manifest is not None else ()
     lists: list[bytes] = []
     size_bytes = 0
     for number in numbers:
         is_large = number < len(files) and files[number].size_bytes > SMALL_BYTES_MAX
-        lists.append((is_large and store.index.chunk_list(group, files[number].file_hash)) or b"")
-        if (size_bytes := size_bytes + len(lists[-1])) > LISTS_BYTES:
+        encoded = store.index.chunk_list(group, files[number].file_hash) if is_large else None
+        lists.append(encoded or b"")
+        size_bytes += len(lists[-1])
+        if size_bytes > LISTS_BYTES:
             break
     return msgspec.msgpack.encode(lists)

@@ -1,8 +1,9 @@
-"""A swarm as this peer knows it: its group, the id of its manifest, the pieces and the connections.
+"""The local state of a swarm: the peers that exchange one version of a share within one group.
 
-A swarm belongs to one group. Any member can publish any manifest id, so the id alone never finds a swarm.
+A swarm is keyed by group and manifest id. Any member can publish any manifest id, so a lookup by id alone
+could leak content between groups.
 
-The piece server, the connections and the download of a file share this state. Use it only on the event loop.
+The piece server, the control connections and the downloads share this state. Use it only on the event loop.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from peer.swarm.connection import SwarmConnection
 
 CONNECTIONS_PER_SWARM_MAX: Final = 256
 
-SwarmKey: TypeAlias = tuple[GroupKey, str]  # with the id of the manifest
+SwarmKey: TypeAlias = tuple[GroupKey, str]  # The group and the manifest id.
 
 
 class SwarmDownload(Protocol):
-    """What a swarm needs of a running download or reading (`DownloadDriver`)."""
+    """The interface of a running download or streaming read, implemented by `DownloadDriver`."""
 
     group: str
 
@@ -36,9 +37,10 @@ class SwarmDownload(Protocol):
 
 
 class Swarm:
-    """One swarm. `names` are the names under which this peer offers the version to the group.
+    """One swarm. `names` holds the share names under which this peer offers the version to the group.
 
-    `have` are the pieces that others may ask for. An answer can lack chunks, for example those of a changed file.
+    `have` is the set of pieces that other peers may request. A response can still lack chunks, for example if
+    a file was modified locally.
     """
 
     def __init__(self, peer_id: str, group: GroupKey, manifest_id: str, pieces: int) -> None:
@@ -46,21 +48,21 @@ class Swarm:
         self.manifest_id = manifest_id
         self.pieces = pieces
         self.have: PieceSet = 0
-        self.is_whole = False  # this peer has all files of the version
+        self.is_whole = False  # This peer has every file of the version.
         self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
-        # While the version is being read: the names under which it is read. They are not offered.
+        # The share names under which the version is being streamed. They are not offered to other peers.
         self.read_names: Collection[str] = ()
         self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
         self.head_start = HeadStart()
-        self.connections: dict[str, SwarmConnection] = {}  # by peer_id
-        self.connect_failures: dict[str, str] = {}  # by peer_id: why the latest attempt failed
-        self.accepting: dict[str, str] = {}  # by peer_id: the users of connections that are being accepted
-        # Peers that sent wrong pieces or a flood of messages. They get no connection and no pieces.
+        self.connections: dict[str, SwarmConnection] = {}  # By peer id.
+        self.connect_failures: dict[str, str] = {}  # Why the latest attempt failed, by peer id.
+        self.accepting: dict[str, str] = {}  # The user of each incoming handshake in progress, by peer id.
+        # Peers that sent corrupt pieces or flooded a connection. They are neither accepted nor served.
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
         self.upload_rate = ShownRate()
-        self.drivers: list[SwarmDownload] = []  # of its download, and of its reading
+        self.drivers: list[SwarmDownload] = []  # The running download and streaming read, if any.
 
     @property
     def key(self) -> SwarmKey:
@@ -83,28 +85,32 @@ class Swarm:
         return self.have.bit_count()
 
     def accepts_connection(self, peer_id: str) -> bool:
-        """Return whether to accept a connection from a peer. Those being accepted count, as many may come at once."""
+        """Return whether to accept a peer's connection. Handshakes in progress count, because many may
+        overlap.
+        """
         if peer_id in self.connections:
             return True
-        leechers = len(self.accepting) + sum(c.have != self.all_pieces for c in self.connections.values())
+        leechers = len(self.accepting) + sum(
+            connection.have != self.all_pieces for connection in self.connections.values()
+        )
         is_full = len(self.connections) + len(self.accepting) >= CONNECTIONS_PER_SWARM_MAX
         return not is_full and accepts_connection(complete=self.is_complete, leechers=leechers)
 
     def make_room_for(self, user: str) -> bool:
-        """Share a full swarm fairly: the user with the most connections loses the oldest one to `user`.
+        """In a full swarm, close the oldest connection of the user with the most, to admit `user`.
 
-        Return False, and close nothing, unless that leaves the connections spread more evenly. So the peers of one
-        fleet do not displace each other.
+        Return False, and close nothing, unless that spreads the connections more evenly among users. The
+        peers of one user therefore never displace each other.
         """
         competing = [connection for connection in self.connections.values() if not connection.is_closed]
         if len(self.connections) + len(self.accepting) < CONNECTIONS_PER_SWARM_MAX:
             # Only the limit on connections between leechers is reached.
             competing = [connection for connection in competing if connection.have != self.all_pieces]
-        held = Counter(connection.user for connection in competing) + Counter(self.accepting.values())
-        largest_holder = max(held, key=held.__getitem__, default=user)
-        if held[largest_holder] <= held[user] + 1:
+        counts = Counter(connection.user for connection in competing) + Counter(self.accepting.values())
+        largest_holder = max(counts, key=counts.__getitem__, default=user)
+        if counts[largest_holder] <= counts[user] + 1:
             return False
-        # If all of its connections are still being accepted, the limit is exceeded by one instead.
+        # If that user has only handshakes in progress, the limit is exceeded by one instead.
         for connection in competing:
             if connection.user == largest_holder:
                 connection.close()
@@ -126,7 +132,7 @@ class Swarm:
 
 
 class Swarms:
-    """All swarms of this peer. Only the catalog (`sharing/catalog.py`) adds and removes them."""
+    """The registry of this peer's swarms. Only `Catalog` adds and removes swarms."""
 
     def __init__(self) -> None:
         self._by_key: dict[SwarmKey, Swarm] = {}
@@ -138,7 +144,9 @@ class Swarms:
         return self._by_key.get(key)
 
     def offered_to(self, claims: Claims, manifest_id: str) -> Swarm | None:
-        """Return the swarm that is offered to the group of a token, and not to another group of that name."""
+        """Return the swarm offered to a token's group. The group id must match too, since names can be
+        reused.
+        """
         swarm = self.get((GroupKey(claims.group, claims.group_id), manifest_id))
         return swarm if swarm is not None and swarm.names else None
 
