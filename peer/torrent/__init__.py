@@ -1,1 +1,1 @@
-"""BitTorrent: downloads of magnet links and torrent files, by libtorrent in a process of its own."""
+"""BitTorrent support: downloads magnet links and torrent files with libtorrent, in a subprocess."""

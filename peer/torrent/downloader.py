@@ -1,13 +1,13 @@
-"""The program that downloads one magnet link or torrent file with libtorrent.
+"""The subprocess that downloads one magnet link or torrent file with libtorrent.
 
-`process.py` starts it: `python -m peer.torrent.downloader`. It reads one request (`messages.py`) from stdin, writes
-answers to stdout, and ends when stdin is closed, also because the command that started it was killed.
+It runs as `python -m peer.torrent.downloader`, reads one `Download` request from stdin, and writes progress
+and the result to stdout. It exits when stdin closes, which also happens if the parent is killed.
 
-It has a process of its own because libtorrent reads what strangers send. If that ends the process, the command goes on
-and says so.
+libtorrent parses untrusted network input in native code. Running it in a subprocess lets the parent survive
+and report a crash.
 
-The unfinished download lies in a hidden folder beside its target. It needs no list of complete pieces: after an
-interruption libtorrent hashes what is there.
+Data is staged in a hidden folder next to the target. No resume data is kept: after an interruption,
+libtorrent rehashes the existing files.
 """
 
 from __future__ import annotations
@@ -38,10 +38,12 @@ from trimaran.ownership import is_own, make_own_folder
 from trimaran.reports import State
 
 REPORT_SECONDS: Final = 0.25
-# The DHT tells many strangers who downloads what. It is asked only when trackers and named peers bring nobody.
+# The DHT reveals to many nodes who downloads what, so it is a fallback for when trackers and explicit peers
+# yield no connection.
 DHT_AFTER_SECONDS: Final = 10.0
 
-# uTP is off: it was slower than TCP, and with Transmission it moved nothing. No port is opened on the router.
+# uTP is disabled: it was slower than TCP, and transferred nothing with Transmission. No router port is
+# mapped.
 SETTINGS: Final[dict[str, Any]] = {
     "alert_mask": libtorrent.alert.category_t.error_notification,
     "allow_multiple_connections_per_ip": True,
@@ -57,11 +59,11 @@ SETTINGS: Final[dict[str, Any]] = {
 
 
 class Stopped(Exception):
-    """The command that started this program has ended, or wants the download to stop."""
+    """The parent process exited or cancelled the download."""
 
 
 class Downloader:
-    """One download. `report` is called with its state a few times a second."""
+    """Runs one download. `report` receives its progress every `REPORT_SECONDS`."""
 
     def __init__(self, request: Download, report: Callable[[Running], None], stop: Event) -> None:
         self._params = _read_source(request.source)
@@ -69,11 +71,11 @@ class Downloader:
         self._home = Path(request.home)
         self._report = report
         self._stop = stop
-        has_others = bool(self._params.trackers or self._params.peers or self._params.url_seeds)
-        self._dht_at = time.monotonic() + (DHT_AFTER_SECONDS if has_others else 0.0)
+        has_other_sources = bool(self._params.trackers or self._params.peers or self._params.url_seeds)
+        self._dht_start_time = time.monotonic() + (DHT_AFTER_SECONDS if has_other_sources else 0.0)
         hashes = self._params.info_hashes
         self._info_hash = str(hashes.v1 if hashes.has_v1() else hashes.v2)
-        self._part = self._folder / staging_name(self._info_hash)
+        self._staging = self._folder / staging_name(self._info_hash)
         self._session = libtorrent.session(
             SETTINGS
             | {
@@ -84,10 +86,13 @@ class Downloader:
         )
 
     def run(self) -> Complete:
-        """Download everything, and give it its name. Raises TrimaranError, OSError and Stopped."""
+        """Download into the staging folder, then rename the result into place.
+
+        An existing target is verified and never overwritten. Raises TrimaranError, OSError and Stopped.
+        """
         self._folder.mkdir(parents=True, exist_ok=True)
-        make_own_folder(self._part)
-        torrent = self._add(_fixed_path(self._part))
+        make_own_folder(self._staging)
+        torrent = self._add(_pinned_path(self._staging))
         status = self._wait(torrent, lambda status: status.has_metadata)
         self._params.ti = torrent.torrent_file()
         files = self._params.ti.files()
@@ -96,24 +101,24 @@ class Downloader:
             refuse_homes(self._home, target)
         except TrimaranError:
             self._close()
-            remove_tree(self._part)
+            remove_tree(self._staging)
             raise
         if self._params.ti.priv():
-            self._dht_at = math.inf
+            self._dht_start_time = math.inf
         if os.path.lexists(target):
             self._close()
-            remove_tree(self._part)
+            remove_tree(self._staging)
             self._check_existing(target, files)
         else:
             status = self._wait(torrent, lambda status: status.is_seeding)
             self._close()
-            _sync(self._part)
+            _sync(self._staging)
             try:
-                with Tree(self._part) as part, Tree(self._folder) as folder:
+                with Tree(self._staging) as part, Tree(self._folder) as folder:
                     rename_new(part.at(target.name), folder.at(target.name))
             except FileExistsError:
                 raise _conflict(target) from None
-            remove_tree(self._part)
+            remove_tree(self._staging)
             sync_folder(self._folder)
         return Complete(
             path=str(target),
@@ -128,11 +133,11 @@ class Downloader:
         return self._session.add_torrent(self._params)
 
     def _wait(self, torrent: Any, is_reached: Callable[[Any], bool]) -> Any:
-        """Report the state until it `is_reached`, and return it."""
+        """Report progress until `is_reached(status)` is true, and return that status."""
         while not is_reached(status := torrent.status()):
             self._raise_errors(status)
-            self._report(_running(status))
-            if not status.num_peers and time.monotonic() >= self._dht_at:
+            self._report(_progress(status))
+            if not status.num_peers and time.monotonic() >= self._dht_start_time:
                 self._session.apply_settings({"enable_dht": True})
             if self._stop.wait(REPORT_SECONDS):
                 self._close()
@@ -140,20 +145,21 @@ class Downloader:
         return status
 
     def _check_existing(self, target: Path, files: Any) -> None:
-        """Return if the target is the complete download already. Otherwise raise TrimaranError.
+        """Verify that an existing target is the complete download. Raises TrimaranError if it is not.
 
-        The sizes are compared first, because libtorrent would make missing files and shorten files that are too long.
+        Sizes are compared first, because libtorrent would create missing files and truncate oversized files.
         """
         expected = {
             files.file_path(index): files.file_size(index)
             for index in range(files.num_files())
             if not files.file_flags(index) & libtorrent.file_flags_t.flag_pad_file
         }
-        if _sizes(target) != expected:
+        if _file_sizes(target) != expected:
             raise _conflict(target)
-        self._dht_at = math.inf
-        self._params.flags |= libtorrent.torrent_flags.upload_mode  # without requests for wrong pieces
-        self._session = libtorrent.session(SETTINGS)  # without a port
+        self._dht_start_time = math.inf
+        # Upload mode keeps libtorrent from downloading over pieces that do not match.
+        self._params.flags |= libtorrent.torrent_flags.upload_mode
+        self._session = libtorrent.session(SETTINGS)  # This session listens on no port.
         torrent = self._add(self._folder)
         states = libtorrent.torrent_status.states
         checking = (states.checking_files, states.checking_resume_data, states.queued_for_checking)
@@ -169,13 +175,16 @@ class Downloader:
             raise OSError(status.errc.value(), status.errc.message())
 
     def _close(self) -> None:
-        """End the session. This returns when all received pieces are written."""
+        """Destroy the libtorrent session. Blocks until all received pieces are written."""
         del self._session
 
 
-def _fixed_path(folder: Path) -> Path:
-    """Return a path that leads to this folder until the process ends, if the system has one. libtorrent follows links, and
-    in a team's folder another user can put a folder with links in the place of ours."""
+def _pinned_path(folder: Path) -> Path:
+    """Return a `/proc/self/fd` path that is pinned to this folder, or `folder` itself if there is no `/proc`.
+
+    libtorrent follows symlinks, and in a multi-user directory another user could swap the folder for one that
+    contains links.
+    """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     if not is_own(os.fstat(descriptor), folder.parent):
         raise OSError(errno.EPERM, "another user replaced the folder", str(folder))
@@ -189,21 +198,22 @@ def _read_source(source: str) -> Any:
             return libtorrent.parse_magnet_uri(source)
         return libtorrent.load_torrent_buffer(Path(source).read_bytes())
     except RuntimeError as error:
+        kind = "magnet link" if source.startswith("magnet:") else "torrent file"
         raise UsageError(
-            f"{source[:300]} is not a valid {'magnet link' if source.startswith('magnet:') else 'torrent file'}: {error}.",
+            f"{source[:300]} is not a valid {kind}: {error}.",
             code="bad-torrent",
-            hint="Fetch it again where you found it.",
+            hint="Get it again from its source.",
         ) from None
 
 
-def _running(status: Any) -> Running:
+def _progress(status: Any) -> Running:
     states = libtorrent.torrent_status.states
     message = ""
     if status.state in (states.checking_files, states.checking_resume_data, states.queued_for_checking):
         state = State.VERIFYING
     elif status.num_peers:
         state = State.DOWNLOADING
-        message = "" if status.has_metadata else "asking for the list of files"
+        message = "" if status.has_metadata else "fetching metadata"
     else:
         state, message = State.WAITING, "no peer with this download was found yet"
     return Running(
@@ -217,14 +227,16 @@ def _running(status: Any) -> Running:
     )
 
 
-def _sizes(target: Path) -> dict[str, int]:
-    """Return the sizes of all files at `target`, by their path in its parent folder."""
-    files = [target] if target.is_file() else [each for each in target.rglob("*") if each.is_file()]
-    return {str(each.relative_to(target.parent)): each.stat().st_size for each in files}
+def _file_sizes(target: Path) -> dict[str, int]:
+    """Return the size of every file at or below `target`, keyed by its path relative to the parent of
+    `target`.
+    """
+    files = [target] if target.is_file() else [path for path in target.rglob("*") if path.is_file()]
+    return {str(path.relative_to(target.parent)): path.stat().st_size for path in files}
 
 
 def _sync(folder: Path) -> None:
-    """Write all files in a folder to the disk, and their names."""
+    """Flush all files and directories below `folder` to disk."""
     for path, _, names in os.walk(folder):
         for name in names:
             descriptor = os.open(Path(path, name), os.O_RDONLY | os.O_NOFOLLOW)
@@ -256,15 +268,15 @@ def main() -> None:
     stop = Event()
     request = msgspec.json.decode(sys.stdin.buffer.readline(), type=Download)
 
-    def wait_for_end() -> None:
+    def wait_for_eof() -> None:
         sys.stdin.buffer.read()
         stop.set()
 
-    def write(answer: Answer) -> None:
-        sys.stdout.buffer.write(msgspec.json.encode(answer) + b"\n")
+    def write(response: Answer) -> None:
+        sys.stdout.buffer.write(msgspec.json.encode(response) + b"\n")
         sys.stdout.buffer.flush()
 
-    Thread(target=wait_for_end, daemon=True).start()
+    Thread(target=wait_for_eof, daemon=True).start()
     with suppress(Stopped, BrokenPipeError):
         try:
             write(Downloader(request, write, stop).run())
@@ -272,7 +284,7 @@ def main() -> None:
             raise
         except Exception as error:
             write(_failure(error))
-    os._exit(0)  # the thread may still wait for stdin
+    os._exit(0)  # Skip interpreter shutdown, because the thread may still be blocked on stdin.
 
 
 if __name__ == "__main__":

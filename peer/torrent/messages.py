@@ -1,6 +1,7 @@
-"""Messages between a command and the process in which libtorrent runs: one JSON document a line.
+"""Messages between the peer and the libtorrent subprocess, as newline-delimited JSON.
 
-`process.py` writes the request and reads the answers. `downloader.py` does the reverse.
+The parent sends one `Download`. The subprocess responds with any number of `Running`, then `Complete` or
+`Failed`.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ class Download(Struct, frozen=True, kw_only=True):
 
     source: str
     folder: str
-    home: str  # of the user; nothing is written there
-    down_bytes_per_second: int = 0  # 0 is unlimited
+    home: str  # The user's Trimaran home, which the download must not write to.
+    down_bytes_per_second: int = 0  # 0 means unlimited.
     up_bytes_per_second: int = 0
 
 
 class Running(Struct, frozen=True, kw_only=True, tag=True):
-    """The state of the download. `size_bytes` is 0 until the list of files has arrived."""
+    """A progress update. `size_bytes` is 0 until the torrent's metadata has arrived."""
 
     name: str
     state: State
@@ -38,7 +39,7 @@ class Running(Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Complete(Struct, frozen=True, kw_only=True, tag=True):
-    """The download is complete, verified and on the disk."""
+    """The download is complete, verified and durable."""
 
     path: str
     size_bytes: int
@@ -47,7 +48,9 @@ class Complete(Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Failed(Struct, frozen=True, kw_only=True, tag=True):
-    """The fields of a `TrimaranError`; or a traceback as `message`, if `code` is empty."""
+    """A serialized `TrimaranError`. If `code` is empty, the failure was unexpected and `message` is a
+    traceback.
+    """
 
     message: str
     code: str = ""

@@ -1,7 +1,4 @@
-"""A download by BitTorrent, as its caller sees it: progress, the result, errors. `get` calls `download`.
-
-libtorrent runs in another process, which `download` starts and ends (`downloader.py`).
-"""
+"""Runs a BitTorrent download for `get`: starts the libtorrent subprocess, and relays its progress and result."""
 
 from __future__ import annotations
 
@@ -19,13 +16,14 @@ from peer.torrent.messages import LINE_BYTES_MAX, Answer, Complete, Download, Fa
 from trimaran.child_processes import child_options, module_command
 from trimaran.errors import TrimaranError, UnfinishedError, UsageError
 
-END_SECONDS_MAX: Final = 10.0  # for writing what has arrived, after an interruption
+END_SECONDS_MAX: Final = 10.0  # How long the subprocess may take to flush its data before it is killed.
 
 
 async def download(request: Download, on_progress: Callable[[Running], None]) -> Complete:
-    """Download a magnet link or torrent file. Cancelling it keeps what has arrived, for the next call.
+    """Download a magnet link or torrent file. After a cancellation, the next call resumes from the received
+    data.
 
-    Raises TrimaranError, also if libtorrent is not installed.
+    Raises TrimaranError, including when libtorrent is not installed.
     """
     if find_spec("libtorrent") is None:
         raise _not_installed()
@@ -40,7 +38,7 @@ async def download(request: Download, on_progress: Callable[[Running], None]) ->
     try:
         return await _result(process, request, on_progress)
     finally:
-        await _end(process)
+        await _stop(process)
 
 
 async def _result(process: Process, request: Download, on_progress: Callable[[Running], None]) -> Complete:
@@ -48,21 +46,21 @@ async def _result(process: Process, request: Download, on_progress: Callable[[Ru
     assert process.stdout is not None
     process.stdin.write(msgspec.json.encode(request) + b"\n")
     async for line in process.stdout:
-        answer = msgspec.json.decode(line, type=Answer)
-        if isinstance(answer, Complete):
-            return answer
-        if isinstance(answer, Failed):
-            raise answer.error()
-        on_progress(answer)
+        response = msgspec.json.decode(line, type=Answer)
+        if isinstance(response, Complete):
+            return response
+        if isinstance(response, Failed):
+            raise response.error()
+        on_progress(response)
     raise UnfinishedError(
         f"The BitTorrent process ended unexpectedly (exit code {await process.wait()}).",
         code="torrent-process-ended",
-        hint="What has arrived is kept. Run the same command again to continue.",
+        hint="Downloaded data is kept. Run the same command again to resume.",
     )
 
 
-async def _end(process: Process) -> None:
-    """Let the process write what it has, and wait for its end."""
+async def _stop(process: Process) -> None:
+    """Ask the subprocess to exit by closing its stdin, and kill it if it does not exit in time."""
     assert process.stdin is not None
     process.stdin.close()
     try:
