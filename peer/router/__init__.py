@@ -1,1 +1,1 @@
-"""A port on the router of this machine's network, so that peers outside can connect directly."""
+"""NAT traversal: port mapping on the local router, so that outside peers can connect directly."""

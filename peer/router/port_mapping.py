@@ -1,8 +1,8 @@
-"""`PortMapping`: the port that the router forwards to this peer while the peer runs.
+"""Creates and renews a port mapping on the local router, trying NAT-PMP first and then UPnP.
 
-The engine (`peer/session/engine.py`) makes one only if the user asks for it with `--map-port`, because it opens the peer
-to the internet. `peer/background/tracker.py` makes another for the home's tracker.
-After a kill, the router ends the forwarding by itself within `LEASE_SECONDS`.
+The engine maps the peer's port only with `--map-port`, because that exposes the peer to the internet. The
+tracker that the daemon runs has a mapping of its own. If the process is killed, the mapping expires within
+`LEASE_SECONDS`.
 """
 
 from __future__ import annotations
@@ -19,56 +19,62 @@ from peer.router.protocols import Mapping, nat_pmp, upnp
 log = logging.getLogger("trimaran.peer.router")
 
 LEASE_SECONDS: Final = 3600
-RENEW_SECONDS: Final = 120.0  # much sooner, because a router that restarts forgets its forwardings
+RENEW_SECONDS: Final = 120.0  # Far below the lease, because a router loses its mappings on restart.
 RENEW_SECONDS_MIN: Final = 5.0
 
 
 class PortMapping:
-    """`on_address` gets the address outside as `HOST:PORT` after each attempt; "" if there is none.
-    `target` names the owner of the port in reports."""
+    """One forwarded TCP port.
+
+    After each attempt, `on_address` receives the external `HOST:PORT`, or "" if there is none. `target` names
+    the owner of the port in messages.
+    """
 
     def __init__(self, port: int, on_address: Callable[[str], None], target: str = "this peer") -> None:
         self._target = target
         self._port = port
         self._on_address = on_address
         self._mapping: Mapping | None = None
-        self._protocol: Callable[[int, int, int], Mapping] = nat_pmp  # that made the mapping
-        self.report = ""  # the result of the last attempt, for the user
+        self._protocol: Callable[[int, int, int], Mapping] = nat_pmp  # The protocol that created `_mapping`.
+        self.report = ""  # The result of the last attempt, shown to the user.
 
     async def renew(self) -> None:
-        outside_port = self._mapping.port if self._mapping is not None else self._port
+        """Create or refresh the mapping. A failure is logged and stored in `report`, not raised."""
+        external_port = self._mapping.port if self._mapping is not None else self._port
         reasons = []
         for protocol in (nat_pmp, upnp):
             try:
-                self._mapping = await asyncio.to_thread(protocol, self._port, outside_port, LEASE_SECONDS)
+                self._mapping = await asyncio.to_thread(protocol, self._port, external_port, LEASE_SECONDS)
             except OSError as error:
                 reasons.append(str(error))
             else:
                 self._protocol = protocol
                 if not ip_address(self._mapping.host).is_global:
-                    self._tell(
+                    self._publish_result(
                         "",
-                        f"The router's own address {self._mapping.host} is private: another router is in the way.",
+                        f"The router's external address {self._mapping.host} is private: it is behind another NAT.",
                     )
                     return
                 address = f"{self._mapping.host}:{self._mapping.port}"
-                self._tell(address, f"The router forwards {address} to {self._target}.")
+                self._publish_result(address, f"The router forwards {address} to {self._target}.")
                 return
-        self._tell("", f"The router opened no port: {'; '.join(reasons)}.")
+        self._publish_result("", f"The router opened no port: {'; '.join(reasons)}.")
 
-    def _tell(self, address: str, report: str) -> None:
+    def _publish_result(self, address: str, report: str) -> None:
         if report != self.report:
             log.log(logging.INFO if address else logging.WARNING, "%s", report)
         self.report = report
         self._on_address(address)
 
     async def keep_renewing(self) -> None:
+        """Renew the mapping periodically, until cancelled."""
         while True:
             lease_seconds = self._mapping.seconds if self._mapping is not None else LEASE_SECONDS
             await asyncio.sleep(max(RENEW_SECONDS_MIN, min(RENEW_SECONDS, lease_seconds / 2)))
             await self.renew()
 
     async def close(self) -> None:
+        """Remove the mapping, ignoring errors."""
         if self._mapping is not None:
             with suppress(OSError):
                 await asyncio.to_thread(self._protocol, self._port, self._mapping.port, 0)

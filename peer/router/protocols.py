@@ -1,7 +1,7 @@
-"""The two protocols in which a router is asked to forward a TCP port: NAT-PMP (RFC 6886) and UPnP IGD.
+"""Blocking clients for the port mapping protocols NAT-PMP (RFC 6886) and UPnP IGD.
 
-`PortMapping` (`port_mapping.py`) calls both functions in a thread. Each forwards a port for `seconds`, or with 0 ends the
-forwarding, and raises `OSError` with a reason for the user.
+`PortMapping` calls `nat_pmp` and `upnp` in a thread. Both forward a TCP port for `seconds`, or remove the
+mapping if `seconds` is 0. Both raise OSError with a user-facing reason.
 """
 
 from __future__ import annotations
@@ -19,35 +19,38 @@ from typing import Any, Final, NamedTuple
 from peer.extras import install_command
 
 _NAT_PMP_PORT: Final = 5351
-_WAITS_SECONDS: Final = (0.25, 0.5, 1.0)
-_UPNP_PORTS_MAX: Final = 8  # tried, because other machines behind the router may have the first ones
+_RETRY_TIMEOUTS_SECONDS: Final = (0.25, 0.5, 1.0)
+_UPNP_PORTS_MAX: Final = 8  # Ports to try, because other devices behind the router may hold the first few.
 
 
 class Mapping(NamedTuple):
-    """The address outside, and how long the router keeps the forwarding."""
+    """The external address of a mapping, and its lease time."""
 
     host: str
     port: int
     seconds: int
 
 
-def nat_pmp(port: int, outside_port: int, seconds: int) -> Mapping:
+def nat_pmp(port: int, external_port: int, seconds: int) -> Mapping:
+    """Request a mapping by NAT-PMP. The router may assign a different external port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         router.connect((_gateway(), _NAT_PMP_PORT))
-        (host,) = _ask(router, bytes(2), "4s")
-        request = struct.pack("!xB2xHHI", 2, port, outside_port if seconds else 0, seconds)
-        return Mapping(socket.inet_ntoa(host), *_ask(router, request, "2xHI"))
+        (host,) = _nat_pmp_request(router, bytes(2), "4s")
+        request = struct.pack("!xB2xHHI", 2, port, external_port if seconds else 0, seconds)
+        return Mapping(socket.inet_ntoa(host), *_nat_pmp_request(router, request, "2xHI"))
 
 
-def _ask(router: socket.socket, request: bytes, fields: str) -> list[Any]:
-    """Return the fields after the header of the answer (RFC 6886, sections 3.2 and 3.3)."""
-    for seconds in _WAITS_SECONDS:
+def _nat_pmp_request(router: socket.socket, request: bytes, fields: str) -> list[Any]:
+    """Send a request with retries, and unpack `fields` after the response header (RFC 6886, sections 3.2 and
+    3.3).
+    """
+    for seconds in _RETRY_TIMEOUTS_SECONDS:
         router.settimeout(seconds)
         with suppress(TimeoutError, ConnectionRefusedError, struct.error):
             router.send(request)
             operation, result, *values = struct.unpack(f"!xBH4x{fields}", router.recv(64))
             if result:
-                raise OSError(f"it refuses NAT-PMP with code {result}")
+                raise OSError(f"it rejected NAT-PMP with code {result}")
             if operation == 128 + request[1]:
                 return values
     raise OSError("it does not answer NAT-PMP")
@@ -65,10 +68,11 @@ def _gateway() -> str:
         r"^\S+\t0{8}\t(?!0{8})(\w{8})", Path("/proc/net/route").read_text(), re.MULTILINE
     ):
         return socket.inet_ntoa(struct.pack("=I", int(found[1], 16)))
-    raise OSError("this computer has no router")
+    raise OSError("this device has no default gateway")
 
 
-def upnp(port: int, outside_port: int, seconds: int) -> Mapping:
+def upnp(port: int, external_port: int, seconds: int) -> Mapping:
+    """Request a mapping by UPnP, on the first available port from `external_port` upwards."""
     try:
         import miniupnpc  # noqa: PLC0415 - an optional extra
     except ImportError:
@@ -77,14 +81,14 @@ def upnp(port: int, outside_port: int, seconds: int) -> Mapping:
         router = miniupnpc.UPnP(discoverdelay=1000)
         router.discover()
         router.selectigd()
-        for tried in range(outside_port, min(outside_port + _UPNP_PORTS_MAX, 65536)):
-            taken = router.getspecificportmapping(tried, "TCP")
-            if taken is None or taken[:2] == (router.lanaddr, port):
+        for candidate in range(external_port, min(external_port + _UPNP_PORTS_MAX, 65536)):
+            existing = router.getspecificportmapping(candidate, "TCP")
+            if existing is None or existing[:2] == (router.lanaddr, port):
                 if seconds:
-                    router.addportmapping(tried, "TCP", router.lanaddr, port, "Trimaran", "", seconds)
+                    router.addportmapping(candidate, "TCP", router.lanaddr, port, "Trimaran", "", seconds)
                 else:
-                    router.deleteportmapping(tried, "TCP")
-                return Mapping(str(IPv4Address(router.externalipaddress())), tried, seconds)
+                    router.deleteportmapping(candidate, "TCP")
+                return Mapping(str(IPv4Address(router.externalipaddress())), candidate, seconds)
     except Exception as error:  # miniupnpc raises no narrower type
-        raise OSError("it does not answer UPnP, or refuses it") from error
+        raise OSError("it does not answer UPnP, or rejected the request") from error
     raise OSError("its ports are taken")
