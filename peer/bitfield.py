@@ -1,14 +1,13 @@
-"""Sets of pieces (`PieceSet`), and the number of copies of each piece (`PieceCounts`).
+"""Bitfields of pieces (`PieceSet`) and per-piece availability counts (`PieceCounts`).
 
-Downloads, connections and the piece server use them.
+The download scheduler, the peer connections and the piece server use these types.
 
-A `PieceSet` is an `int` in which bit i stands for piece i. So Python's `&`, `|` and `~` combine sets, and no loop over
-the pieces is needed: one operation takes 0.1 µs for 4,096 pieces, and 2 to 6 µs for 262,144. Parameters of this type
-are called `mask`; `pieces` is the number of pieces of a file, and `index` is one piece. In messages and on the disk, a
-set is a bitmap as in BEP 3: piece i is a bit of byte i // 8, and the first piece is the most significant bit.
+A `PieceSet` is an `int` in which bit i stands for piece i, so `&`, `|` and `~` combine sets without a loop.
+One operation takes 0.1 µs for 4,096 pieces, and 2 to 6 µs for 262,144. By convention, `mask` is a `PieceSet`,
+`pieces` is a piece count, and `index` is one piece. On the wire and on disk, a set is a BEP 3 bitfield: piece
+i is in byte i // 8, and the first piece is the most significant bit.
 
-`PieceCounts` also needs no loop. It stores the counts in *planes*: plane k is a `PieceSet` of the pieces whose count
-has bit k set.
+`PieceCounts` is a bit-sliced counter: plane k is the `PieceSet` of the pieces whose count has bit k set.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ _REVERSED_BYTES: Final = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256
 
 
 class BitfieldError(ValueError):
-    """A bitmap that does not fit the number of pieces."""
+    """A bitfield does not match the piece count."""
 
 
 def full_mask(pieces: int) -> PieceSet:
@@ -32,7 +31,7 @@ def full_mask(pieces: int) -> PieceSet:
 
 
 def mask_of(indices: Iterable[int]) -> PieceSet:
-    """Return the set of some pieces: in any order, repeats allowed, none negative."""
+    """Return the set of the given piece indices. They may be unordered or repeated, but not negative."""
     listed = list(indices)
     if len(listed) < 8:
         mask = 0
@@ -46,7 +45,7 @@ def mask_of(indices: Iterable[int]) -> PieceSet:
 
 
 def indices_of(mask: PieceSet) -> list[int]:
-    """Return the pieces of a set, ascending."""
+    """Return the piece indices in a set, in ascending order."""
     if not mask:
         return []
     digits = bin(mask)[:1:-1]
@@ -59,19 +58,26 @@ def indices_of(mask: PieceSet) -> list[int]:
 
 
 def without(mask: PieceSet, removed: PieceSet) -> PieceSet:
-    """Return `mask & ~removed`, five times faster for many pieces."""
+    """Return `mask & ~removed`. This form is five times faster for large sets."""
     return mask ^ (mask & removed)
 
 
 def density_map(mask: PieceSet, pieces: int, parts_max: int) -> str:
-    """Divide the pieces into at most so many parts. Return a digit for each: from 0, if the set has no piece of the
-    part, to 9, if it has all."""
+    """Summarize a set as a string of at most `parts_max` digits, for a progress bar.
+
+    Each digit covers an equal range of pieces: 0 means none is in the set, 9 means all, and 1 to 8 mean some.
+    """
     parts = min(pieces, parts_max)
     digits = []
     for part in range(parts):
         start, end = part * pieces // parts, (part + 1) * pieces // parts
         count = (mask >> start & full_mask(end - start)).bit_count()
-        digits.append(min(8, 1 + count * 8 // (end - start)) if 0 < count < end - start else 9 * bool(count))
+        if count == 0:
+            digits.append(0)
+        elif count == end - start:
+            digits.append(9)
+        else:
+            digits.append(min(8, 1 + count * 8 // (end - start)))
     return "".join(map(str, digits))
 
 
@@ -93,7 +99,7 @@ def from_wire(bitmap: bytes, pieces: int) -> PieceSet:
 
 
 def any_of(mask: PieceSet, rng: random.Random) -> int:
-    """Return a random piece of a set that is not empty. Halves the set until one bit is left."""
+    """Return a uniformly random piece of a non-empty set, by binary search on the population count."""
     width = mask.bit_length()
     position = int(rng.random() * mask.bit_count())
     base = 0
@@ -112,7 +118,7 @@ def any_of(mask: PieceSet, rng: random.Random) -> int:
 
 
 class PieceCounts:
-    """The number of copies of each piece. `remove` may only be called for copies that were added."""
+    """The availability of each piece: how many peers have it. `remove` may only undo an earlier `add`."""
 
     __slots__ = ("_planes",)
 
@@ -120,7 +126,7 @@ class PieceCounts:
         self._planes: list[PieceSet] = []
 
     def add(self, mask: PieceSet) -> None:
-        """Count one more copy of each piece of a set."""
+        """Increment the count of every piece in `mask`."""
         planes = self._planes
         for level, plane in enumerate(planes):
             if not mask:
@@ -131,7 +137,7 @@ class PieceCounts:
             planes.append(mask)
 
     def remove(self, mask: PieceSet) -> None:
-        """Count one copy fewer of each piece of a set."""
+        """Decrement the count of every piece in `mask`."""
         planes = self._planes
         for level, plane in enumerate(planes):
             if not mask:
@@ -143,18 +149,18 @@ class PieceCounts:
             planes.pop()
 
     def of(self, index: int) -> int:
-        """Return the copies of one piece."""
+        """Return the count of one piece."""
         return sum(((plane >> index) & 1) << level for level, plane in enumerate(self._planes))
 
     def at_least_one(self) -> PieceSet:
-        """Return all pieces that have a copy."""
+        """Return the pieces whose count is not zero."""
         mask = 0
         for plane in self._planes:
             mask |= plane
         return mask
 
     def fewest(self, among: PieceSet) -> tuple[int, PieceSet]:
-        """Return the lowest count in a set that is not empty, and the pieces of the set that have it."""
+        """Return the lowest count in the non-empty set `among`, and the pieces with that count (the rarest)."""
         count, mask = 0, among
         for level in range(len(self._planes) - 1, -1, -1):
             with_bit = mask & self._planes[level]

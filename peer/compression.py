@@ -1,4 +1,4 @@
-"""Compression with zstd (RFC 8878), for manifests and for pieces on a slow link."""
+"""zstd compression (RFC 8878) for manifests, and for pieces sent over a slow link."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ else:
     from backports import zstd
 
 _LEVEL: Final = 3
-_WINDOW_LOG_MAX: Final = 23  # a frame may demand 8 MiB of memory; this level needs 2 MiB
+_WINDOW_LOG_MAX: Final = 23  # A frame may require up to 8 MiB of memory. `_LEVEL` needs 2 MiB.
 _SAMPLE_BYTES: Final = 4 << 10
 _SAMPLES: Final = 4
 
 
 class DecompressionError(ValueError):
-    """The bytes are not one whole frame, or it is larger than allowed."""
+    """The input is not exactly one zstd frame, or it expands beyond the limit."""
 
 
 def compress(data: bytes | bytearray | memoryview) -> bytes:
@@ -25,7 +25,7 @@ def compress(data: bytes | bytearray | memoryview) -> bytes:
 
 
 def decompress(frame: bytes | memoryview, bytes_max: int) -> bytes:
-    """Return the content of one frame, which may be an attack. Raises DecompressionError."""
+    """Decompress one untrusted frame to at most `bytes_max` bytes. Raises DecompressionError."""
     decompressor = zstd.ZstdDecompressor(
         options={zstd.DecompressionParameter.window_log_max: _WINDOW_LOG_MAX}
     )
@@ -41,7 +41,7 @@ def decompress(frame: bytes | memoryview, bytes_max: int) -> bytes:
 
 
 def may_shrink(data: memoryview) -> bool:
-    """Try a few samples. Video and archives do not shrink, and compressing all of them would only cost time."""
+    """Estimate from a few samples whether `data` is worth compressing. Video and archives are not."""
     step = max(_SAMPLE_BYTES, len(data) // _SAMPLES)
     sample = b"".join(data[start : start + _SAMPLE_BYTES] for start in range(0, len(data), step))
     return len(zstd.compress(sample, 1)) < 0.95 * len(sample)

@@ -1,8 +1,8 @@
-"""Translation of errors into `TrimaranError`s: what happened, in words for a person, and what to do next.
+"""Translates tracker client errors and OS errors into user-facing `TrimaranError`s, with an exit code and a
+hint.
 
-The modules of the peer and `verbs/errors.py` call it for errors of the trackers' client and of the operating system.
-It also owns the few errors that several folders of the peer raise. Errors that only downloads raise are in
-`download/errors.py`.
+The peer and the RPC layer call it. It also classifies tracker errors for retry decisions, and builds the
+errors that several packages of the peer raise.
 """
 
 from __future__ import annotations
@@ -48,43 +48,44 @@ _EXIT_BY_STATUS: Final = {
     422: Exit.USAGE,
     501: Exit.USAGE,
 }
-# The trackers' advice is for programs that speak HTTP. These hints replace it for a person.
+# The tracker's own advice is written for HTTP clients. These hints replace it for end users.
 _HINT_BY_CODE: Final = {
-    "outcome-unknown": "Run the same command again: it is not done twice.",
-    "request-too-old": "See what is there now, and run the command again if it is still wanted.",
+    "outcome-unknown": "Run the same command again: it will not be applied twice.",
+    "request-too-old": "Check the current state, and run the command again if necessary.",
     "overloaded": "Try again in a moment.",
 }
-_HINT_BY_ADVICE: Final = {  # only where the tracker gave the general advice of the error's kind
+# These apply only when the tracker sent the default advice for the problem type.
+_HINT_BY_ADVICE: Final = {
     problems.INVALID.advice: "Correct it and try again. Nothing was done.",
-    problems.NO_SUCH_ROUTE.advice: "Nothing was done. Check the names. If they are right, a tracker "
-    f"may need an upgrade. See the versions: {command_line('cluster status')}",
-    problems.INTERNAL.advice: "See what is there now, and run the command again if it is still wanted; the "
+    problems.NO_SUCH_ROUTE.advice: "Nothing was done. If the names are correct, a tracker "
+    f"may need an upgrade. Check the versions: {command_line('cluster status')}",
+    problems.INTERNAL.advice: "Check the current state, and run the command again if necessary. The "
     "tracker's log has the details.",
 }
 
 
 class ConsentError(ConflictError):
-    """A download asks before it goes on (`download/consent.py`)."""
+    """A download needs the user's confirmation before it continues."""
 
-    consent: str  # as `Update.consent`, it is the answer "yes"
+    consent: str  # Pass this value as `Update.consent` to confirm.
 
 
 def translate_tracker_error(error: TrackerError) -> TrimaranError:
-    """Return the error that a command shows for an error of the trackers' client."""
+    """Return the user-facing error for a tracker client error."""
     exit_code = _EXIT_BY_CODE.get(error.code)
     if exit_code is None:
         status = error.status if isinstance(error, ApiProblem) else 0
         exit_code = _EXIT_BY_STATUS.get(status, Exit.CLUSTER_UNAVAILABLE)
     hint = sentence(_hint(error))
     if not hint and exit_code is Exit.CLUSTER_UNAVAILABLE:
-        hint = f"Look at the nodes with: {command_line('cluster status')}"
+        hint = f"Check the trackers: {command_line('cluster status')}"
     message = sentence(error.message)
     return TrimaranError(message, exit_code=exit_code, code=error.code, outcome=error.outcome, hint=hint)
 
 
 @contextmanager
 def translated_errors() -> Iterator[None]:
-    """Raise a `TrimaranError` in place of each error of the trackers' client."""
+    """Re-raise any `TrackerError` in the block as a `TrimaranError`."""
     try:
         yield
     except TrackerError as error:
@@ -94,28 +95,28 @@ def translated_errors() -> Iterator[None]:
 def _hint(error: TrackerError) -> str:
     if isinstance(error, ApiProblem) and error.code == "rate-limited":
         seconds = error.problem.retry_after_seconds
-        return (
-            f"Wait {seconds:.0f} seconds, then try again."
-            if seconds
-            else "Wait some minutes, then try again."
-        )
+        if seconds:
+            return f"Wait {seconds:.0f} seconds, then try again."
+        return "Wait a few minutes, then try again."
     if isinstance(error, UnknownOutcome) and not error.idempotency_key:
-        return error.hint  # without a key, repeating the command may do it twice
+        return error.hint  # Without an idempotency key, a retry could apply the change twice.
     return _HINT_BY_CODE.get(error.code, _HINT_BY_ADVICE.get(error.hint, error.hint))
 
 
 def sentence(text: str) -> str:
-    """Return a text that begins with a capital letter and ends with a full stop, except for names and commands."""
+    """Capitalize `text` and end it with a full stop, unless it starts with an identifier or ends with a
+    command.
+    """
     text = text.strip()
     if re.match(r"[a-z]+([ ,;']|: )", text):
         text = text[0].upper() + text[1:]
-    # A user copies the command, so no full stop follows it.
+    # Users copy and paste commands, so no full stop may follow a command.
     ends_in_command = ": trimaran " in text
     return text if not text or text[-1] in ".!?" or ends_in_command else f"{text}."
 
 
 def is_refusal(error: TrackerError) -> bool:
-    """Whether the trackers refused a request, so that repeating it changes nothing."""
+    """Whether the trackers rejected a request definitively, so that a retry is pointless."""
     return (
         isinstance(error, ApiProblem)
         and error.status < 500
@@ -124,23 +125,28 @@ def is_refusal(error: TrackerError) -> bool:
 
 
 def is_unanswered(error: TrackerError) -> bool:
-    """Whether no tracker could be reached, or none could say whether the request took effect."""
+    """Whether no tracker was reachable, or the outcome of the request is unknown."""
     return isinstance(error, Unavailable | UnknownOutcome) or (
         isinstance(error, ApiProblem) and error.status >= 500
     )
 
 
 def is_outage(error: TrackerError) -> bool:
-    """Whether the trackers are down or unreachable, as opposed to busy. Only then may a peer serve by old knowledge."""
+    """Whether the trackers are down or unreachable, not merely busy. Only then may a peer serve from cached
+    state.
+    """
     return is_unanswered(error) and not (isinstance(error, Unavailable) and error.is_busy)
 
 
 def is_session_unknown(error: BaseException | None) -> bool:
-    """Whether the trackers do not know the key that signed a session, as after a restore. Nobody has ended it then."""
+    """Whether the trackers do not know the token's signing key, as after a restore. The session was not
+    revoked.
+    """
     return isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("unauthenticated", "kid")
 
 
 def not_signed_in(hint: str | None = None) -> TrimaranError:
+    """Return the error for a command that needs a session when there is none."""
     return DeniedError(
         "Nobody is signed in on this peer.",
         code="unauthenticated",
@@ -150,17 +156,18 @@ def not_signed_in(hint: str | None = None) -> TrimaranError:
 
 
 def in_quarantine(group: str, peer_id: str) -> TrimaranError:
+    """Return the error for a peer that is banned from a group for sending corrupt pieces."""
     return DeniedError(
-        f"This peer is in quarantine in {group}: several members reported that it sent wrong pieces. It gets and "
-        "gives nothing there.",
+        f"This peer is banned in {group}: several members reported that it sent corrupt pieces. It cannot "
+        "download or upload there.",
         code="quarantined",
-        hint="What was fetched is kept. Check this computer's disk and memory, then ask an admin of the group: "
+        hint="Downloaded data is kept. Check this device's disk and memory, then ask a group admin to run: "
         f"{command_line('member unban', group, peer_id)}",
     )
 
 
 def path_as_utf8(path: Path) -> str:
-    """Return a path as text, for files and JSON. Raises TrimaranError if it is not valid UTF-8."""
+    """Return a path as a string for state files and JSON. Raises TrimaranError if it is not valid UTF-8."""
     text = str(path)
     try:
         text.encode()
@@ -175,13 +182,13 @@ def is_disk_full(error: OSError) -> bool:
 
 
 def translate_system_error(error: OSError) -> TrimaranError | None:
-    """Return the error that a command shows for an error of the operating system; None if the error is unexpected."""
+    """Return the user-facing error for an OS error, or None if the error is unexpected."""
     where = f" ({error.filename})" if error.filename else ""
     if is_disk_full(error):
         return NoSpaceError(
             f"There is no space left on the disk{where}.",
             code="no-space",
-            hint="Make room, then run the same command again: what is complete is kept.",
+            hint="Free some disk space, then run the same command again. Completed data is kept.",
         )
     match error.errno:
         case errno.ENOENT | errno.ENOTDIR:
@@ -190,21 +197,21 @@ def translate_system_error(error: OSError) -> TrimaranError | None:
             )
         case errno.EACCES | errno.EPERM | errno.EROFS:
             return DeniedError(
-                f"The system does not allow that{where}: {error.strerror}.",
+                f"Access was denied{where}: {error.strerror}.",
                 code="no-permission",
                 hint="Check who owns the file or folder.",
             )
         case errno.EFBIG:
             return DeniedError(
-                f"The file is too large for its file system, or for a limit of this user{where}.",
+                f"The file exceeds the size limit of the file system or of this user{where}.",
                 code="file-too-large",
-                hint="Choose a folder on another disk. FAT takes files of less than 4 GiB.",
+                hint="Choose a folder on another disk. FAT only supports files under 4 GiB.",
             )
         case errno.EADDRINUSE | errno.EADDRNOTAVAIL:
             return ConflictError(
-                f"The address cannot be listened on: {error.strerror}.",
+                f"Cannot listen on the address: {error.strerror}.",
                 code="address-in-use",
-                hint="Choose another port, or stop what uses this one.",
+                hint="Choose another port, or stop the program that uses this one.",
             )
         case errno.EMFILE | errno.ENFILE:
             return TrimaranError(

@@ -1,6 +1,7 @@
-"""The command that installs an optional part. The modules that miss such a part put it into their error.
+"""Builds the shell command that installs an optional extra, for errors about a missing dependency.
 
-The name `trimaran` on PyPI is not ours, so the command names the clone or wheel that this program came from.
+The project does not own the name `trimaran` on PyPI, so the command points to the clone or wheel that this
+installation came from.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from trimaran.hints import shell_line
 
 
 def install_command(extra: Literal["torrent", "lan", "upnp"]) -> str:
-    """Return a shell command that adds an extra to this installation. Installers note its origin as in PEP 610."""
+    """Return a shell command that adds `extra` to this installation, using the origin recorded under PEP 610."""
     try:
         origin = json.loads(metadata.distribution("trimaran").read_text("direct_url.json") or "{}")
     except metadata.PackageNotFoundError:

@@ -1,13 +1,15 @@
-"""The manifest of a version: its files with their hashes, its empty folders and its symbolic links.
+"""The manifest of one version of a share: its files and their hashes, its empty folders and its symlinks.
 
-The id of a manifest is the BLAKE3 hash of its bytes, in hex. The bytes are msgpack in a canonical form, and are stored and
-sent compressed. They contain neither the name of the share nor its user.
+A manifest plays the role of a torrent's info dictionary. Its id is the hex BLAKE3 hash of its canonical
+msgpack encoding, which is stored and sent compressed. It contains neither the share's name nor its publisher.
 
-Peers tell each other what they have by *pieces*. Join the files in the order of their paths, and divide that run of bytes
-into stretches of `piece_bytes`: piece k has the chunks (`chunks.py`) that begin in stretch k. So the number of pieces
-follows from the size, small files are packed, and a piece has no hash of its own.
+Peers advertise what they have by *piece*. As in BitTorrent, the files are concatenated in path order and
+divided into ranges of `piece_bytes`. Unlike BitTorrent, piece k consists of the chunks that *start* in range
+k, and has no hash of its own. The piece count thus follows from the total size, and small files share a
+piece.
 
-A manifest from another peer may be an attack. `Manifest.decode` checks all sizes, paths, links and limits.
+A manifest from another peer is untrusted input. `Manifest.decode` validates all sizes, paths, links and
+limits.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths, each_
 Kind: TypeAlias = Literal["file", "folder"]
 
 FORMAT: Final = 2
-FILES_MAX: Final = 200_000  # with links and empty folders
+FILES_MAX: Final = 200_000  # Includes links and empty folders.
 MANIFEST_BYTES_MAX: Final = 48 << 20
 # The limit of `Manifest.expanded_bytes`. Planning a download takes about three times as much memory.
 EXPANDED_BYTES_MAX: Final = 128 << 20
@@ -41,16 +43,17 @@ MIB: Final = 1 << 20
 GIB: Final = 1 << 30
 SIZE_BYTES_MAX: Final = 32 << 40
 
-# A peer passes on a piece only when it is complete, so a share should have many. But each costs a request (docs/decisions).
-# (largest piece, pieces): pieces double in size, up to that size, while there are more than so many.
-_STEPS: Final = ((4 * MIB, 128), (32 * MIB, 131_072))
+# A peer forwards only complete pieces, so a share should have many pieces, but each piece costs a request.
+# Each tier is (maximum piece size, piece count): the piece size doubles, up to the maximum, while the share
+# has more pieces than that count.
+_PIECE_SIZE_TIERS: Final = ((4 * MIB, 128), (32 * MIB, 131_072))
 _WIDE_CHARACTER: Final = re.compile("[\U00010000-\U0010ffff]")
 _EMPTY_HASH: Final = hash_of(b"")
 _Path = Annotated[str, Meta(max_length=PATH_BYTES_MAX)]
 
 
 class ManifestError(ValueError):
-    """A manifest that cannot be used. `reason` says why; `path` is set if the reason is about one path."""
+    """A manifest is invalid. `reason` says why, and `path` is set if the reason concerns one path."""
 
     def __init__(self, reason: str, path: str | None = None) -> None:
         super().__init__(reason if path is None else f"{path[:300]!r}: {reason}")
@@ -59,11 +62,11 @@ class ManifestError(ValueError):
 
 
 class OtherManifestError(ValueError):
-    """The bytes are not those of the manifest that was asked for. Another peer may have the right ones."""
+    """The bytes do not match the requested manifest id. Another peer may have the correct bytes."""
 
 
 class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """One file. `path` is relative, with "/" between its parts; empty if the share is a single file."""
+    """A regular file. `path` is relative and "/"-separated, and is empty if the share is a single file."""
 
     path: _Path
     size_bytes: int
@@ -73,7 +76,7 @@ class FileEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
 
 class LinkEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A symbolic link. `paths.check_link` says which targets are allowed."""
+    """A symbolic link. `check_link` defines which targets are allowed."""
 
     path: _Path
     target: _Path
@@ -94,14 +97,17 @@ _path_of: Final = attrgetter("path")
 def piece_bytes_for(size_bytes: int) -> int:
     """Return the piece size for a share of `size_bytes` in total: a power of two from 256 KiB to 32 MiB."""
     piece_bytes = 256 * KIB
-    for piece_bytes_max, pieces in _STEPS:
+    for piece_bytes_max, pieces in _PIECE_SIZE_TIERS:
         while size_bytes > piece_bytes * pieces and piece_bytes < piece_bytes_max:
             piece_bytes *= 2
     return piece_bytes
 
 
 class Manifest:
-    """Make one with `of` or `decode`. `starts[n]` is where file n begins in the joined files.
+    """A validated, immutable manifest. Create one with `of` or `decode`.
+
+    `files`, `links` and `empty_folders` are sorted by path. A file's *number* is its index in `files`, and
+    `starts[number]` is its offset in the concatenated files. `pieces` is the piece count.
 
     The constructor enforces `EXPANDED_BYTES_MAX`, so the limit holds wherever a manifest comes from.
     """
@@ -114,7 +120,7 @@ class Manifest:
         self.links = wire.links
         self.memory_bytes = self.expanded_bytes(share_name="")
         if not is_checked:
-            _check(wire)
+            _validate(wire)
         self.starts = array("q", accumulate((entry.size_bytes for entry in wire.files), initial=0))
         self.size_bytes = self.starts[-1]
         self.piece_bytes = piece_bytes_for(self.size_bytes)
@@ -136,14 +142,14 @@ class Manifest:
             tuple(sorted(empty_folders)),
             tuple(sorted(links, key=_path_of)),
         )
-        _check(wire)
+        _validate(wire)
         encoded = msgspec.msgpack.encode(wire)
         if len(encoded) > MANIFEST_BYTES_MAX:
             raise ManifestError(f"its names take more than {MANIFEST_BYTES_MAX} bytes")
         return cls(wire, hash_of(encoded).hex(), is_checked=True)
 
     def encode(self) -> bytes:
-        """Return the compressed bytes. They are not kept, so that a large manifest is in memory only once."""
+        """Return the compressed encoding. It is not cached, so that a large manifest is in memory only once."""
         wire = _Wire(FORMAT, self.kind, self.files, self.empty_folders, self.links)
         return compress(msgspec.msgpack.encode(wire))
 
@@ -151,9 +157,10 @@ class Manifest:
     def decode(
         cls, compressed: bytes | memoryview, manifest_id: str, *, is_checked: bool = False
     ) -> Manifest:
-        """Decode a manifest. One that this peer has saved `is_checked` already.
+        """Decode a compressed manifest. Pass `is_checked` to skip validating one that this peer saved itself.
 
-        Raises OtherManifestError if the bytes do not have the id, and ManifestError if they have it but break a rule.
+        Raises OtherManifestError if the bytes do not match the id, and ManifestError if they match but are
+        invalid.
         """
         try:
             encoded = decompress(compressed, MANIFEST_BYTES_MAX)
@@ -186,26 +193,33 @@ class Manifest:
         return total
 
     def has_content_of(self, other: Manifest) -> bool:
-        """Whether both differ at most in modification times. Then they count as the same version."""
+        """Whether two manifests differ at most in modification times, and so count as the same version."""
         content = attrgetter("path", "file_hash", "executable")
         return (
             (self.kind, len(self.files), self.empty_folders, self.links)
             == (other.kind, len(other.files), other.empty_folders, other.links)
-        ) and all(content(one) == content(two) for one, two in zip(self.files, other.files, strict=True))
+        ) and all(
+            content(left) == content(right) for left, right in zip(self.files, other.files, strict=True)
+        )
 
     def paths(self) -> list[str]:
         """Return the paths of the files, links and empty folders."""
         return [*map(_path_of, self.files), *map(_path_of, self.links), *self.empty_folders]
 
     def number_of(self, path: str) -> int | None:
+        """Return the index of a path in `files`, or None if it is not a file of this manifest."""
         number = bisect_left(self.files, path, key=_path_of)
         return number if number < len(self.files) and self.files[number].path == path else None
 
     def find(self, path: str) -> FileEntry | None:
-        return None if (number := self.number_of(path)) is None else self.files[number]
+        number = self.number_of(path)
+        return None if number is None else self.files[number]
 
     def files_in(self, start: int, end: int) -> Iterator[tuple[int, int, int]]:
-        """Yield the files that have bytes in a range of the joined files: their number, and that range within the file."""
+        """Yield (file number, start, end) for each file that overlaps [start, end) of the concatenated files.
+
+        The yielded offsets are relative to the file. Empty files are skipped.
+        """
         number = bisect_right(self.starts, start) - 1
         while number < len(self.files) and (first := self.starts[number]) < end:
             if size_bytes := self.files[number].size_bytes:
@@ -213,10 +227,11 @@ class Manifest:
             number += 1
 
     def stretch(self, index: int) -> tuple[int, int]:
-        """Return the range of the joined files in which the chunks of a piece begin."""
+        """Return the byte range of the concatenated files in which the chunks of a piece start."""
         return index * self.piece_bytes, min(self.size_bytes, (index + 1) * self.piece_bytes)
 
     def pieces_of_file(self, number: int) -> range:
+        """Return the indices of the pieces whose byte ranges overlap a file."""
         start, end = self.starts[number], self.starts[number + 1]
         return range(start // self.piece_bytes, -(-end // self.piece_bytes)) if start < end else range(0)
 
@@ -228,17 +243,17 @@ def _string_bytes(text: str) -> int:
     return len(text) * (4 if _WIDE_CHARACTER.search(text) else 2)
 
 
-def _check(wire: _Wire) -> None:
-    """Raises ManifestError."""
+def _validate(wire: _Wire) -> None:
+    """Check the format, sizes, limits, paths and sort order of a manifest. Raises ManifestError."""
     if wire.format != FORMAT:
         raise ManifestError(f"a manifest of format {wire.format}; this program reads format {FORMAT}")
     sizes: dict[bytes, int] = {_EMPTY_HASH: 0}
     for entry in wire.files:
         if not 0 <= entry.size_bytes <= FILE_BYTES_MAX:
             raise ManifestError(f"a size outside 0..{FILE_BYTES_MAX}", entry.path)
-        if sizes.setdefault(entry.file_hash, entry.size_bytes) != entry.size_bytes or (
-            not entry.size_bytes and entry.file_hash != _EMPTY_HASH
-        ):
+        size_of_hash = sizes.setdefault(entry.file_hash, entry.size_bytes)
+        is_empty_with_wrong_hash = not entry.size_bytes and entry.file_hash != _EMPTY_HASH
+        if size_of_hash != entry.size_bytes or is_empty_with_wrong_hash:
             raise ManifestError("a hash that does not fit the size", entry.path)
     if sum(entry.size_bytes for entry in wire.files) > SIZE_BYTES_MAX:
         raise ManifestError(f"more than {SIZE_BYTES_MAX} bytes in all")
@@ -255,5 +270,5 @@ def _check(wire: _Wire) -> None:
             check_link(link.path, link.target)
     except PathError as error:
         raise ManifestError(error.reason, error.path) from None
-    if any(one > two for paths in (files, links, wire.empty_folders) for one, two in pairwise(paths)):
+    if any(left > right for paths in (files, links, wire.empty_folders) for left, right in pairwise(paths)):
         raise ManifestError("the paths are not in order")

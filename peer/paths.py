@@ -1,10 +1,11 @@
-"""The rules for names, paths and links in a manifest, and the names that Trimaran itself uses beside a download.
+"""Validates the names, paths and symlinks in a manifest, and defines the names that Trimaran reserves.
 
-A path in a manifest from another peer may be an attack. `check_paths` refuses one that leads out of the target folder, or
-that a terminal would not show as it is. The same rules apply when a file is shared. Allowed paths are never changed. Some
-disks cannot store all of them, such as two that differ only in case; the receiver then names those (`storage/update.py`).
+Paths from another peer are untrusted. `check_paths` rejects path traversal, and control characters that could
+mislead a terminal. The same rules apply when files are shared. Valid paths are never rewritten. If a file
+system cannot store some of them, such as two that differ only in case, the receiver reports them as
+conflicts.
 
-A path is relative and in UTF-8, with "/" between its parts. The limits on lengths are those of common file systems.
+A path is relative, UTF-8 and "/"-separated. The length limits are those of common file systems.
 """
 
 from __future__ import annotations
@@ -19,14 +20,13 @@ from state_machine.names import looks_like_version
 PART_BYTES_MAX: Final = 255  # ext4, xfs, btrfs, zfs; APFS and NTFS allow 255 characters
 PATH_BYTES_MAX: Final = 1_024
 PATH_DEPTH_MAX: Final = 64
-MARK: Final = (
-    ".trimaran"  # beside downloads: has their trash, and shows that a followed folder's disk is connected
-)
+# The metadata folder next to downloads. It holds their trash, and shows that a synced folder's disk is mounted.
+MARK: Final = ".trimaran"
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 # HFS+ ignores these characters in a name (Apple Technical Note TN1150).
 _HFS_IGNORED: Final = re.compile("[\u200c-\u200f\u202a-\u202e\u206a-\u206f\ufeff]")
-_OWN: Final = re.compile(r"\.trimaran(-[0-9a-f]{16}-[0-9a-f]{8}\.(part|replaced))?")
+_INTERNAL_NAME: Final = re.compile(r"\.trimaran(-[0-9a-f]{16}-[0-9a-f]{8}\.(part|replaced))?")
 
 
 class PathError(ValueError):
@@ -39,7 +39,7 @@ class PathError(ValueError):
 
 
 def _check_length_and_characters(path: str, text: str) -> None:
-    """Check a path, or the target of the link at that path, as a whole. Raises PathError."""
+    """Validate `text`, which is either `path` or the target of the link at `path`. Raises PathError."""
     try:
         encoded = text.encode()
     except UnicodeEncodeError:
@@ -55,7 +55,7 @@ def _check_length_and_characters(path: str, text: str) -> None:
 
 
 def _check_part(path: str, part: str) -> None:
-    """Check one name in a path. Raises PathError."""
+    """Validate one path component. Raises PathError."""
     if not part:
         raise PathError(path, "an empty name between slashes")
     if part in (".", ".."):
@@ -84,47 +84,47 @@ def check_share_name(name: str) -> None:
 def check_link(path: str, target: str) -> None:
     """Check that a link stays inside its share. Raises PathError.
 
-    A target goes up first, and then only down. A ".." after a name could leave the share if that name is a link, too. With
-    this rule no mix of allowed links leads out, also not of links from different versions.
+    All ".." components must come first. A ".." after a name could escape the share if that name is itself a link. With
+    this rule, no combination of valid links can escape, even across versions.
     """
     _check_length_and_characters(path, target)
     parts = [part for part in target.split("/") if part not in ("", ".")]
-    ups = parts.count("..")
-    if ups > path.count("/") or ".." in parts[ups:]:
+    levels_up = parts.count("..")
+    if levels_up > path.count("/") or ".." in parts[levels_up:]:
         raise PathError(path, "a link out of the folder")
 
 
 def staging_name(digits: str) -> str:
-    """Return the name for the hidden folder of an unfinished download, from at least 16 hex digits."""
+    """Return the name of a download's hidden staging folder, derived from at least 16 hex digits."""
     return f"{MARK}-{digits[:16]}-{digits[-8:]}.part"
 
 
 def is_own_name(name: str) -> bool:
-    """Whether a folder has a trash or an unfinished download in it. Those may belong to any group."""
-    return _OWN.fullmatch(name) is not None
+    """Whether a name is exactly that of Trimaran's metadata folder or of a staging folder, for any group."""
+    return _INTERNAL_NAME.fullmatch(name) is not None
 
 
 def is_reserved_name(name: str) -> bool:
-    """Whether any common file system would take a name for one that Trimaran uses itself."""
+    """Whether any common file system would treat a name as one of Trimaran's internal names."""
     # The first test spares most names of a large manifest the cost of Unicode normalization.
     may_be_hidden = name[0] == "." or _HFS_IGNORED.match(name) is not None
     return may_be_hidden and is_own_name(canonical_name(name))
 
 
 def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:
-    """Check all paths of a manifest, and that they can exist together. Links count as files.
+    """Validate all paths of a manifest, individually and together. Pass links as files.
 
-    Raises PathError for a path that is not allowed, that occurs twice or is both a file and a folder, and for a folder
-    that is listed as empty but is not.
+    Raises PathError for an invalid path, a duplicate, a path that is both a file and a folder, and an "empty"
+    folder that has contents.
     """
     for error in path_errors(files, empty_folders):
         raise error
 
 
 def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[PathError]:
-    """Yield an error for each path that `check_paths` refuses, so that a user can rename all these files at once.
+    """Yield an error for each path that `check_paths` rejects, so that the user can fix them all at once.
 
-    A manifest may be an attack, so each name is checked only once, although many paths contain the name of a folder.
+    Each parent folder is checked only once, which bounds the work for a hostile manifest.
     """
     leaves: set[str] = set()
     parents: set[str] = set()
@@ -149,7 +149,7 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
 
 
 def with_folders(paths: Iterable[str]) -> list[str]:
-    """Return the paths and the folders above them, each once."""
+    """Return the paths and all their ancestor folders, without duplicates."""
     found: dict[str, None] = {}
     for path in paths:
         while path and path not in found:
@@ -175,14 +175,16 @@ def each_with_folders(paths: Iterable[str]) -> Iterator[str]:
 
 
 def fold(name: str) -> str:
-    """Return a form of a name that is equal for all names that differ only in case or normalization (Unicode, D145)."""
+    """Return a key for case- and normalization-insensitive comparison (Unicode canonical caseless match,
+    D145).
+    """
     if name.isascii():
         return name.lower()
     return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).casefold())
 
 
 def canonical_name(name: str) -> str:
-    """Return a form of a name that is equal for all spellings that a common file system takes for the same file.
+    """Return a key that is equal for all spellings that a common file system treats as the same name.
 
     Besides case and normalization, HFS+ ignores some invisible characters, NTFS reads `NAME:STREAM` as a stream of `NAME`,
     and FAT, NTFS and SMB drop trailing dots and spaces. Compare Git's `core.protectHFS` and `core.protectNTFS`.

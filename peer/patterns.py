@@ -1,7 +1,7 @@
-"""Patterns for files, written as in `.gitignore`: which files of a folder a command leaves out, or takes.
+"""Gitignore-style file patterns, and the default patterns for ignored files and for secrets.
 
-The scanner (`storage/scanner.py`) uses them to leave files out of a share, and a download to take only some files. The
-library `pathspec` matches them. The lists below say what programs leave behind in folders, and which names secrets have.
+The scanner uses patterns to exclude files from a share, and downloads use them to select files. The
+`pathspec` library does the matching.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from trimaran.errors import TrimaranError, UsageError
 PATTERNS_MAX: Final = 1_000
 PATTERN_CHARS_MAX: Final = 1_024
 
-# What editors and systems leave behind. `share` leaves these files out; "!NAME" takes one of them again.
+# Temporary and metadata files of editors and operating systems. `share` ignores them unless "!NAME" includes
+# them again.
 LEFT_BEHIND: Final = (
     ".DS_Store",
     ".directory",
@@ -42,7 +43,7 @@ LEFT_BEHIND: Final = (
     "\\#*#",
 )
 
-# Names of files with passwords or keys.
+# Files and folders that usually contain passwords or keys.
 SECRETS: Final = (
     ".env",
     ".env.*",
@@ -77,17 +78,18 @@ SECRETS: Final = (
 
 
 class Patterns:
-    """A list of patterns. As in `.gitignore`, the last pattern that matches decides, and "!" in front takes a match
-    back."""
+    """A compiled list of patterns. As in `.gitignore`, the last match wins, and a leading "!" negates a
+    pattern.
+    """
 
     def __init__(self, patterns: Sequence[str]) -> None:
-        """Raises TrimaranError for a pattern that cannot be understood."""
-        if len(patterns) > PATTERNS_MAX or any(len(each) > PATTERN_CHARS_MAX for each in patterns):
+        """Compile the patterns. Raises TrimaranError if one is invalid or a limit is exceeded."""
+        if len(patterns) > PATTERNS_MAX or any(len(pattern) > PATTERN_CHARS_MAX for pattern in patterns):
             raise _bad_pattern("There are too many patterns, or one is too long.")
         try:
             self._spec = GitIgnoreSpec.from_lines(patterns)
         except ValueError as error:
-            raise _bad_pattern(f"A pattern cannot be understood: {error}.") from error
+            raise _bad_pattern(f"A pattern is invalid: {error}.") from error
 
     def match(self, path: str, *, is_folder: bool = False) -> bool:
         """Whether a path matches, relative to the shared folder."""

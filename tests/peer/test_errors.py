@@ -43,7 +43,7 @@ def test_messages_do_not_mention_http_headers_or_fields(kind: problems.Kind) -> 
         (
             UnknownOutcome("the trackers could not say", idempotency_key="k", hint="about keys"),
             Exit.CLUSTER_UNAVAILABLE,
-            "Run the same command again: it is not done twice.",
+            "Run the same command again: it will not be applied twice.",
         ),
         (
             UnknownOutcome("the trackers could not say", hint="look before trying again"),
