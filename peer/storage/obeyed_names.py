@@ -57,9 +57,8 @@ def each_obeyed(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
     canonical = canonical_name(name)
     if _is_unsafe(name) or canonical == "head" or (canonical.startswith(".") and canonical not in _HARMLESS):
         yield name
-    git_markers: dict[
-        tuple[Path, str], str
-    ] = {}  # Maps (parent folder, canonical name) to the original path.
+    # Maps (parent folder, canonical name) to the original path.
+    git_markers: dict[tuple[Path, str], str] = {}
     for path in sorted(with_folders(paths)):
         folder, _, basename = path.rpartition("/")
         if _is_unsafe(basename):

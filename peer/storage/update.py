@@ -503,9 +503,8 @@ def recover(copy: Copy, store: Store) -> None:
                     recovered[path] = row
                     recovered |= {folder: Row(FOLDER, _NO_SIGNATURE) for folder in _folders_above(path)}
             except OSError as error:
-                if (
-                    error.errno in _NOT_FOUND_ERRORS
-                ):  # A row without its file would look like a deletion by the user.
+                # A row without its file would look like a deletion by the user.
+                if error.errno in _NOT_FOUND_ERRORS:
                     recovered[path] = None
             if staging and recovered.get(path) is None:
                 _roll_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)

@@ -30,9 +30,8 @@ class RateMeter:
     def __init__(self) -> None:
         self._bytes = 0.0
         self._seconds = 0.0
-        self._updated_at: float | None = (
-            None  # The time up to which the average is computed. None while idle.
-        )
+        # The time up to which the average is computed. None while idle.
+        self._updated_at: float | None = None
 
     def busy(self, now: float) -> None:
         """Start counting time, because bytes are now expected."""

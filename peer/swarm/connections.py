@@ -108,9 +108,8 @@ class SwarmConnections:
         # Only swarms with open connections, so that maintenance skips idle swarms.
         self._active_swarms: dict[Swarm, None] = {}
         self._readers: set[asyncio.Task[None]] = set()  # The read loops of outgoing connections.
-        self._scheduled_announcements: set[tuple[Swarm, float]] = (
-            set()
-        )  # Pairs of swarm and delay in seconds.
+        # Pairs of swarm and delay in seconds.
+        self._scheduled_announcements: set[tuple[Swarm, float]] = set()
         self._http: aiohttp.ClientSession | None = None
         self._maintenance: asyncio.Task[None] | None = None
 

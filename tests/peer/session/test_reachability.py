@@ -70,7 +70,7 @@ async def test_ps_says_that_this_peer_is_in_quarantine(peers: Peers, tmp_path: P
     assert ada.engine is not None
     ada.engine.authorizer.quarantined["boats"] = frozenset({ada.engine.peer_id})
     (row,) = await ada.ps()
-    assert "quarantine" in row.reason
+    assert "banned" in row.reason
     assert "--lift" in row.reason
 
 

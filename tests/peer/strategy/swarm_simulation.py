@@ -142,9 +142,8 @@ class SimPeer:
     drive_planned: bool = False
     wake_at: float | None = None
     token_until: float = float("inf")
-    pending_announcements: set[float] = field(
-        default_factory=set
-    )  # The delays of the scheduled announcements.
+    # The delays of the scheduled announcements.
+    pending_announcements: set[float] = field(default_factory=set)
     frames: int = 0  # sent `have` frames
 
     def __post_init__(self) -> None:

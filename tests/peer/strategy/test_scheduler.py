@@ -322,9 +322,8 @@ def test_in_the_endgame_a_piece_is_requested_twice_and_the_slower_request_is_can
     actions = download.actions(17.05)
     loser = next(request.request for request in held if request.index == help_asked.index)
     assert ev.CancelRequest(loser) in actions
-    download.feed(
-        ev.PieceVerified(loser, help_asked.index), 17.1
-    )  # A late event for an ended request is ignored.
+    # A late event for an ended request is ignored.
+    download.feed(ev.PieceVerified(loser, help_asked.index), 17.1)
     assert download.picker.missing == 1
 
 
