@@ -1,8 +1,6 @@
-"""Encoding and decoding of log entries: a command with its caller and request id, as MessagePack.
+"""Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack.
 
-The service encodes what it proposes; `machine.py` decodes what Raft committed. `decode` returns a `Refused`
-for bytes that are no entry: an exception would stop every node that applies the log. It raises `NewerLogError` for an
-entry that only a newer version understands, because this node must stop then.
+The tracker service encodes the commands that it proposes, and `StateMachine` decodes the committed entries.
 """
 
 from __future__ import annotations
@@ -24,17 +22,23 @@ _decoder: Final = msgspec.msgpack.Decoder(Entry)
 def encode(
     command: AnyCommand, *, caller: str = "", request_id: str = "", request_hash: bytes = b""
 ) -> bytes:
-    """Return the bytes to propose. `request_hash` is the SHA-256 of method, route and body."""
+    """Return the log entry to propose. `request_hash` is the SHA-256 of the HTTP method, route and body."""
     return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_level))
 
 
 def decode(data: bytes) -> Entry | Refused:
+    """Decode a committed log entry.
+
+    Malformed bytes yield a rejection rather than an exception, which would stop every node that applies the
+    log. Raises `UnsupportedClusterVersionError` if the entry needs a newer release, because this node must
+    then stop.
+    """
     if len(data) > limits.COMMAND_BYTES_MAX:
         return Refused(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
     try:
         entry = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        if (level := _level_in(data)) is not None and level > LEVEL:
+        if (level := _cluster_version_in(data)) is not None and level > LEVEL:
             raise NewerLogError(level) from None
         return Refused(Error.MALFORMED_COMMAND)
     if entry.level > LEVEL:
@@ -42,8 +46,8 @@ def decode(data: bytes) -> Entry | Refused:
     return entry
 
 
-def _level_in(data: bytes) -> int | None:
-    """Return the level in an entry that could not be decoded, if there is one."""
+def _cluster_version_in(data: bytes) -> int | None:
+    """Return the cluster version of an entry that could not be decoded, or None if it has none."""
     try:
         _command, _caller, _request_id, _request_hash, level, *_ = msgspec.msgpack.decode(data, type=list)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError):

@@ -1,8 +1,11 @@
-"""The errors with which rules reject commands.
+"""The catalog of errors with which rules reject commands: codes, messages and hints.
 
-A rejection is replicated state, because the idempotency cache stores it. It consists only of an error code and
-parameters. `describe` turns those into English on the node that answers the client, so the wording can change without
-a new cluster version. The codes and the names of their parameters are part of the snapshot format.
+A rejection is replicated state, because the idempotency cache stores it. It consists only of an error code
+and parameters. `describe` renders the English text on the node that responds to the client, so the wording
+can change without a new cluster version. The codes and the names of their parameters are part of the snapshot
+format.
+
+To add an error, add a member to `Error` and a template to `_DESCRIPTIONS`.
 """
 
 from __future__ import annotations
@@ -162,15 +165,16 @@ class Error(StrEnum):
 
 
 class RuleError(Exception):
-    """Rejects the current command. The state machine rolls back whatever the rule has changed.
+    """Rejects the current command. The state machine rolls back all changes that the rule has made.
 
-    The parameter `field` names the request field at fault, if it is not the error's usual one.
+    The keyword arguments fill the error's template. The optional parameter `field` overrides the request
+    field that the template blames.
     """
 
     def __init__(self, error: Error, /, **parameters: str | int | bool) -> None:
         super().__init__(error)
         self.error = error
-        # Callers choose these strings, and the idempotency cache keeps them.
+        # Clients control these strings and the idempotency cache stores them, so they are truncated.
         self.parameters: dict[str, str | int | bool] = {
             name: value[:_PARAMETER_CHARS_MAX] if isinstance(value, str) else value
             for name, value in parameters.items()
@@ -180,12 +184,12 @@ class RuleError(Exception):
 class Description(NamedTuple):
     code: Code
     message: str
-    field: str
-    hint: str  # what to do next
+    field: str  # The request field that caused the error, or "".
+    hint: str  # The next step for the user, or "".
 
 
 _Text = str | Callable[[Any], str]
-"""A format string, in which string parameters are quoted; or a function of a namespace with the raw parameters."""
+"""A format string, whose string parameters are quoted, or a function that takes a namespace of raw parameters."""
 
 
 class _Template(NamedTuple):
@@ -196,7 +200,7 @@ class _Template(NamedTuple):
 
 
 def describe(error: Error, parameters: Parameters) -> Description:
-    """Return the category of an error and its text for people."""
+    """Render the message and the hint of an error."""
     template = _DESCRIPTIONS[error]
     field = str(parameters.get("field", template.field))
     return Description(
@@ -217,52 +221,52 @@ def read_only_hint(group: str, user: str) -> str:
     return f"An admin can change that: {command_line('member role', group, user, 'member')}"
 
 
-def _editors_hint(p: Any) -> str:
-    return f"The group's owner can let all members replace files: {command_line('group config', p.group, 'editors', 'all')}"
+def _editors_hint(params: Any) -> str:
+    return f"The group's owner can let all members replace files: {command_line('group config', params.group, 'editors', 'all')}"
 
 
-def _name_exists_hint(p: Any) -> str:
-    if p.may_replace:
+def _name_exists_hint(params: Any) -> str:
+    if params.may_replace:
         return "Share it under another name (--name), or replace the file (--replace)."
-    return f"Share it under another name (--name). {_editors_hint(p)}"
+    return f"Share it under another name (--name). {_editors_hint(params)}"
 
 
-def _history_full_hint(p: Any) -> str:
-    if not p.removable:
+def _history_full_hint(params: Any) -> str:
+    if not params.removable:
         return "Share it under another name, or ask an admin to remove versions."
-    version = f"{p.group}/{p.name}@{p.removable}"
-    return f"Remove versions that nobody needs, such as: {command_line('rm', version)}"
+    version = f"{params.group}/{params.name}@{params.removable}"
+    return f"Remove old versions, for example: {command_line('rm', version)}"
 
 
-def _current_version_hint(p: Any) -> str:
-    if p.may_remove:
-        return "First share a new version or revert to an earlier one. Or remove the whole file."
-    if p.may_replace:
+def _current_version_hint(params: Any) -> str:
+    if params.may_remove:
+        return "Share a new version or revert to an earlier one first, or remove the whole file."
+    if params.may_replace:
         return "First share a new version or revert to an earlier one."
     return "Ask an admin of the group to replace or revert it first."
 
 
-def _rejected_message(p: Any) -> str:
-    when = "in an hour" if p.hours == 1 else f"in {p.hours} hours"
-    return f"an admin of {quoted(p.group)} has rejected {quoted(p.user)}, who may ask again {when}"
+def _rejected_message(params: Any) -> str:
+    when = "in an hour" if params.hours == 1 else f"in {params.hours} hours"
+    return f"an admin of {quoted(params.group)} has rejected {quoted(params.user)}, who may ask again {when}"
 
 
-def _invite_noun(p: Any) -> str:
-    return "access key" if p.type == "key" else f"{p.type} invite"
+def _invite_noun(params: Any) -> str:
+    return "access key" if params.type == "key" else f"{params.type} invite"
 
 
-def _see_invites(p: Any) -> str:
-    if p.type in ("group", "key"):
-        return f"List them: {command_line('key list' if p.type == 'key' else 'invite list', p.subject)}"
-    return f"List them: {command_line('invite list', **{p.type: True})}"
+def _see_invites(params: Any) -> str:
+    if params.type in ("group", "key"):
+        return f"List them: {command_line('key list' if params.type == 'key' else 'invite list', params.subject)}"
+    return f"List them: {command_line('invite list', **{params.type: True})}"
 
 
-def _see_replicas(p: Any) -> str:
-    return f"See its replicas: {command_line('replica list', p.group)}"
+def _see_replicas(params: Any) -> str:
+    return f"See its replicas: {command_line('replica list', params.group)}"
 
 
-def _see_versions(p: Any) -> str:
-    return f"See its versions: {command_line('log', f'{p.group}/{p.name}')}"
+def _see_versions(params: Any) -> str:
+    return f"See its versions: {command_line('log', f'{params.group}/{params.name}')}"
 
 
 _ASK_ADMIN: Final = "Ask an admin of the group."
@@ -278,35 +282,35 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.MALFORMED_COMMAND: _Template(Code.MALFORMED, "the log entry is not a valid command"),
     Error.COMMAND_TOO_LARGE: _Template(
-        Code.OVER_LIMIT, "the command is longer than {limit} bytes", hint="Ask for less at once."
+        Code.OVER_LIMIT, "the command is longer than {limit} bytes", hint="Split it into smaller requests."
     ),
     Error.INVALID_REQUEST_ID: _Template(
         Code.INVALID, "a request id must be a canonical UUIDv7, with its caller and request hash", _REQUEST_ID
     ),
     Error.REQUEST_ID_IN_FUTURE: _Template(
         Code.INVALID,
-        "the request id was made in the future",
+        "the timestamp in the request id is in the future",
         _REQUEST_ID,
-        "Set this device's clock, then try again with a new request id.",
+        "Correct this device's clock, then try again with a new request id.",
     ),
     Error.REQUEST_ID_REUSED: _Template(
         Code.REQUEST_MISMATCH,
         "this request id was already used with another request",
         _REQUEST_ID,
-        "Use a new id for a new request; repeat a request unchanged.",
+        "Use a new id for each new request, and retry a request unchanged.",
     ),
     Error.REQUEST_TOO_OLD: _Template(
         Code.REQUEST_TOO_OLD,
         "the response to this request is no longer cached",
         _REQUEST_ID,
-        "See whether it took effect. If not, try again with a new request id.",
+        "Check whether the request took effect. If not, try again with a new request id.",
     ),
     Error.INVALID_NAME: _Template(
-        Code.INVALID, lambda p: name_fault(p.name, f"{p.kind} name") or "", "name", _OTHER_NAME
+        Code.INVALID, lambda params: name_fault(params.name, f"{params.kind} name") or "", "name", _OTHER_NAME
     ),
     Error.NAME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
-        lambda p: f"the {p.kind} name has {p.length} characters, more than {p.limit}",
+        lambda params: f"the {params.kind} name has {params.length} characters, more than {params.limit}",
         "name",
         "Choose a shorter name.",
     ),
@@ -325,7 +329,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "the user name {user} is taken",
         "user",
-        f"Choose another name; or sign in if it is yours: {command_line('login', 'USER')}",
+        f"Choose another name, or sign in if the account is yours: {command_line('login', 'USER')}",
     ),
     Error.USER_NAME_RESERVED: _Template(
         Code.INVALID, "names of this form are reserved for access keys", "user", _OTHER_NAME
@@ -334,9 +338,11 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{user} is disabled",
         "user",
-        lambda p: f"An operator can enable the user: {command_line('cluster user enable', p.user)}",
+        lambda params: f"An operator can enable the user: {command_line('cluster user enable', params.user)}",
     ),
-    Error.TOO_MANY_USERS: _Template(Code.OVER_LIMIT, "the cluster has {limit} users already", "user"),
+    Error.TOO_MANY_USERS: _Template(
+        Code.OVER_LIMIT, "the cluster has reached its limit of {limit} users", "user"
+    ),
     Error.PASSWORD_CHANGED: _Template(
         Code.CONFLICT,
         "the password was changed in the meantime, by another request or an operator",
@@ -345,11 +351,11 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.INVITE_REQUIRED: _Template(
         Code.DENIED,
-        "registration needs an invite, and this one is missing, used or expired",
+        "registration requires an invite, and the invite is missing, used or expired",
         "invite",
         "Ask an operator of the cluster for a new invite.",
     ),
-    Error.INVITE_EXISTS: _Template(Code.CONFLICT, "an invite with this secret exists already", "secret_hash"),
+    Error.INVITE_EXISTS: _Template(Code.CONFLICT, "an invite with this secret already exists", "secret_hash"),
     Error.INVITE_INVALID: _Template(
         Code.DENIED,
         "that invite has expired, was revoked or was already used",
@@ -363,22 +369,25 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "Ask the tracker's owner for an invite to one of their groups. After that, use this invite again.",
     ),
     Error.INVITE_FOR_OTHER_NODE: _Template(
-        Code.DENIED, lambda p: f"this invite is for {p.node} at {p.address}", "id"
+        Code.DENIED, lambda params: f"this invite is for {params.node} at {params.address}", "id"
     ),
     Error.INVITE_NOT_FOUND: _Template(
-        Code.NOT_FOUND, lambda p: f"there is no {_invite_noun(p)} {quoted(p.id)}", "invite_id", _see_invites
+        Code.NOT_FOUND,
+        lambda params: f"there is no {_invite_noun(params)} {quoted(params.id)}",
+        "invite_id",
+        _see_invites,
     ),
     Error.INVITE_LIFETIME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
-        lambda p: f"{_invite_noun(p)}s are valid for at most {p.days}d",
+        lambda params: f"{_invite_noun(params)}s are valid for at most {params.days}d",
         "valid_seconds",
         "Choose a shorter time.",
     ),
     Error.TOO_MANY_INVITES: _Template(
         Code.OVER_LIMIT,
-        lambda p: f"there are {p.limit} {_invite_noun(p)}s already",
+        lambda params: f"the limit of {params.limit} {_invite_noun(params)}s is reached",
         "grant",
-        lambda p: f"Revoke some. {_see_invites(p)}",
+        lambda params: f"Revoke some. {_see_invites(params)}",
     ),
     Error.NOT_A_MEMBER: _Template(
         Code.DENIED,
@@ -386,7 +395,9 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         hint="Ask to join the group, and wait until an admin accepts.",
     ),
     Error.READ_ONLY: _Template(
-        Code.DENIED, "{user} may only read in group {group}", hint=lambda p: read_only_hint(p.group, p.user)
+        Code.DENIED,
+        "{user} has read-only access to group {group}",
+        hint=lambda params: read_only_hint(params.group, params.user),
     ),
     Error.NOT_FOR_ACCESS_KEYS: _Template(Code.DENIED, "an access key may not do this", hint=_ASK_ADMIN),
     Error.ADMIN_REQUIRED: _Template(
@@ -399,25 +410,29 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.GROUP_NAME_TAKEN: _Template(Code.CONFLICT, "the group name {group} is taken", "name", _OTHER_NAME),
     Error.GROUP_BEING_DELETED: _Template(
         Code.CONFLICT,
-        "a large group with the name {group} was just deleted",
+        "a group named {group} is still being deleted",
         "name",
         "Try again in a minute, or choose another name.",
     ),
-    Error.GROUP_FULL: _Template(Code.OVER_LIMIT, "{group} has {limit} members already", "group", _ASK_ADMIN),
-    Error.TOO_MANY_GROUPS: _Template(Code.OVER_LIMIT, "the cluster has {limit} groups already", "name"),
+    Error.GROUP_FULL: _Template(
+        Code.OVER_LIMIT, "{group} has reached its limit of {limit} members", "group", _ASK_ADMIN
+    ),
+    Error.TOO_MANY_GROUPS: _Template(
+        Code.OVER_LIMIT, "the cluster has reached its limit of {limit} groups", "name"
+    ),
     Error.TOO_MANY_OWNED_GROUPS: _Template(
-        Code.OVER_LIMIT, "{user} owns {limit} groups already", "group", "Delete or transfer a group first."
+        Code.OVER_LIMIT, "{user} already owns {limit} groups", "group", "Delete or transfer a group first."
     ),
     Error.TOO_MANY_MEMBERSHIPS: _Template(
         Code.OVER_LIMIT,
-        "{user} has joined or asked to join {limit} groups already",
+        "{user} has already joined or asked to join {limit} groups",
         "group",
         "Leave a group, or withdraw a join request.",
     ),
     Error.TOO_MANY_REVOCATIONS: _Template(
         Code.OVER_LIMIT,
-        "too many permissions were revoked recently; each revocation is kept until old tokens have expired",
-        hint="Try again in some minutes.",
+        "too many permissions were revoked recently",
+        hint="Try again after the revoked tokens have expired.",
     ),
     Error.MEMBER_NOT_FOUND: _Template(
         Code.NOT_FOUND, "group {group} has no member {user}", "user", _SEE_MEMBERS
@@ -434,12 +449,12 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{user} was invited to {group} as a reader",
         "role",
-        lambda p: (
-            f"Accept the request as a reader: {command_line('member accept', p.group, p.user, role='reader')}"
+        lambda params: (
+            f"Accept the request as a reader: {command_line('member accept', params.group, params.user, role='reader')}"
         ),
     ),
     Error.JOIN_REQUEST_REJECTED: _Template(
-        Code.DENIED, _rejected_message, "group", "Or ask an admin for an invite to the group."
+        Code.DENIED, _rejected_message, "group", "To join sooner, ask an admin for an invite."
     ),
     Error.CANNOT_KICK_SELF: _Template(
         Code.CONFLICT, "you cannot remove yourself from the group", "user", "Leave the group instead."
@@ -457,29 +472,34 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{user} is a reader",
         "user",
-        lambda p: f"Make them a plain member first: {command_line('member role', p.group, p.user, 'member')}",
+        lambda params: (
+            f"Make them a regular member first: {command_line('member role', params.group, params.user, 'member')}"
+        ),
     ),
     Error.CANNOT_SET_ROLE_OF_ADMIN: _Template(
         Code.CONFLICT,
-        lambda p: f"{quoted(p.user)} is {p.role} of {quoted(p.group)}",
+        lambda params: f"{quoted(params.user)} is {params.role} of {quoted(params.group)}",
         "user",
-        lambda p: (
-            f"The owner can make an admin a plain member: {command_line('member role', p.group, 'USER', 'member')}"
+        lambda params: (
+            f"The owner can demote an admin: {command_line('member role', params.group, 'USER', 'member')}"
         ),
     ),
     Error.ALREADY_HAS_ROLE: _Template(
-        Code.CONFLICT, lambda p: f"{quoted(p.user)} is already {p.role}", "user", _SEE_MEMBERS
+        Code.CONFLICT, lambda params: f"{quoted(params.user)} is already {params.role}", "user", _SEE_MEMBERS
     ),
     Error.NOT_AN_ADMIN: _Template(Code.CONFLICT, "{user} is not an admin", "user", _SEE_MEMBERS),
     Error.INVALID_KEY_NAME: _Template(
-        Code.INVALID, "a key's name has up to {limit} letters, digits, dots and dashes", "name", _OTHER_NAME
+        Code.INVALID,
+        "a key name must consist of at most {limit} letters, digits, dots and dashes",
+        "name",
+        _OTHER_NAME,
     ),
     Error.KEY_EXISTS: _Template(
         Code.CONFLICT,
-        "{group} has a key {name} already",
+        "{group} already has a key {name}",
         "name",
-        lambda p: (
-            f"Choose another name, or revoke that key first: {command_line('key revoke', p.group, p.name)}"
+        lambda params: (
+            f"Choose another name, or revoke that key first: {command_line('key revoke', params.group, params.name)}"
         ),
     ),
     Error.KEY_REVOKED: _Template(
@@ -487,24 +507,24 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.TOO_MANY_CREDENTIALS: _Template(
         Code.OVER_LIMIT,
-        "you have {limit} access keys and group invites already",
+        "you have reached your limit of {limit} access keys and group invites",
         hint="Revoke some, or ask another admin.",
     ),
     Error.TOO_MANY_REVOKED_KEYS: _Template(
         Code.OVER_LIMIT,
-        "too many of your keys were revoked recently; each is kept until its tokens have expired",
-        hint="Ask another admin, or try again after the group's offline time.",
+        "too many of your access keys were revoked recently",
+        hint="Ask another admin, or try again after the group's token lifetime.",
     ),
     Error.TOO_MANY_KEY_PEERS: _Template(
         Code.OVER_LIMIT,
-        "this access key, or all keys of its creator together, have reached the limit of devices",
-        hint="Stop some, or ask another admin for a key. A syncing device counts for an hour after it goes offline.",
+        "the device limit of this access key, or of all keys of its creator, is reached",
+        hint="Stop some devices, or ask another admin for a key. A syncing device counts for an hour after it goes offline.",
     ),
     Error.FILE_NOT_FOUND: _Template(
         Code.NOT_FOUND,
-        "group {group} shares no {name}",
+        "group {group} has no file {name}",
         "name",
-        lambda p: f"See what it shares: {command_line('ls', p.group)}",
+        lambda params: f"List its files: {command_line('ls', params.group)}",
     ),
     Error.FILE_NAME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
@@ -514,7 +534,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.FILE_NAME_LIKE_VERSION: _Template(
         Code.INVALID,
-        "the file name {name} ends in @ and a number, which means a version",
+        "the file name {name} ends in @ and a number, which is reserved for versions",
         "name",
         _OTHER_NAME,
     ),
@@ -531,13 +551,15 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "{name} in {group} has changed meanwhile: {author} published version {version}",
         "replaces",
-        lambda p: f"Look at it before you replace it. {_see_versions(p)}",
+        lambda params: f"Review that version before you replace it. {_see_versions(params)}",
     ),
     Error.FILE_GONE: _Template(
         Code.CONFLICT,
         "{name} was removed from {group} or renamed meanwhile",
         "replaces",
-        lambda p: f"See what the group shares before you share it again: {command_line('ls', p.group)}",
+        lambda params: (
+            f"Check the group's files before you share it again: {command_line('ls', params.group)}"
+        ),
     ),
     Error.FILE_OWNER_REQUIRED: _Template(
         Code.DENIED, "only {owner}, who shared {name}, or an admin may do this", hint=_ASK_ADMIN
@@ -545,7 +567,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.CANNOT_REPLACE_FILE: _Template(
         Code.DENIED,
         "only {owner}, who shared {name} in {group}, or an admin may replace it",
-        hint=lambda p: f"Share it under another name (--name). {_editors_hint(p)}",
+        hint=lambda params: f"Share it under another name (--name). {_editors_hint(params)}",
     ),
     Error.CANNOT_REVERT_FILE: _Template(
         Code.DENIED, "only {owner}, who shared {name}, or an admin may revert it", hint=_editors_hint
@@ -555,27 +577,27 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.TOO_MANY_FILES: _Template(
         Code.OVER_LIMIT,
-        "{group} shares {limit} files already",
+        "{group} has reached its limit of {limit} files",
         "name",
         "Remove another file from the group first.",
     ),
     Error.TOO_MANY_REMOVALS: _Template(
         Code.OVER_LIMIT,
-        "too many files were removed from {group} recently; each removal is kept until old tokens have expired",
-        hint="Try again after the group's offline time.",
+        "too many files were removed from {group} recently",
+        hint="Try again after the group's token lifetime.",
     ),
     Error.INVALID_MESSAGE: _Template(
-        Code.INVALID, lambda p: message_fault(p.message) or "", "message", "Write one short line."
+        Code.INVALID, lambda params: message_fault(params.message) or "", "message", "Write one short line."
     ),
     Error.VERSION_NOT_FOUND: _Template(
         Code.NOT_FOUND, "{name} in {group} has no version {version}", "version", _see_versions
     ),
     Error.VERSION_UNAVAILABLE: _Template(
         Code.CONFLICT,
-        "no running peer has all of version {version} of {name}",
+        "no online peer has all of version {version} of {name}",
         "version",
-        lambda p: (
-            f"Start a peer that has it, or get it first if several have parts of it. Or choose another. {_see_versions(p)}"
+        lambda params: (
+            f"Start a peer that has it, or download it first if several peers have parts of it. {_see_versions(params)}"
         ),
     ),
     Error.VERSION_IS_CURRENT: _Template(
@@ -588,7 +610,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.HISTORY_FULL: _Template(
         Code.OVER_LIMIT,
-        "the history of {name} in {group} has no room for another version of yours",
+        "the version history of {name} in {group} is full",
         "name",
         _history_full_hint,
     ),
@@ -600,32 +622,36 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.REMOVED_FILE_NOT_FOUND: _Template(
         Code.NOT_FOUND,
-        "the replicas of {group} hold no removed file {name}",
+        "the replicas of {group} have no removed file {name}",
         "name",
-        lambda p: f"See what they hold: {command_line('ls', p.group, deleted=True)}",
+        lambda params: f"List the removed files: {command_line('ls', params.group, deleted=True)}",
     ),
     Error.REMOVED_FILE_UNAVAILABLE: _Template(
         Code.CONFLICT,
-        "no replica of {group} holds the removed file {name} any more",
+        "no replica of {group} still has the removed file {name}",
         "name",
-        lambda p: (
-            f"A member who has a copy can share it again. If a former replica still has its folder, run there: {command_line('replica add', p.group)}"
+        lambda params: (
+            f"A member who has a copy can share it again. If a former replica still has its folder, run there: {command_line('replica add', params.group)}"
         ),
     ),
     Error.REMOVED_FILE_NAME_TAKEN: _Template(
         Code.CONFLICT,
         "another file has the name {name} in {group} now",
         "name",
-        lambda p: f"Rename that file first: {command_line('mv', f'{p.group}/{p.name}', 'NEW-NAME')}",
+        lambda params: (
+            f"Rename that file first: {command_line('mv', f'{params.group}/{params.name}', 'NEW-NAME')}"
+        ),
     ),
     Error.REMOVED_FILE_AMBIGUOUS: _Template(
         Code.CONFLICT,
         "several removed files have had the name {name}",
         "file_id",
-        lambda p: f"Name one with --file-id. See their ids: {command_line('ls', p.group, deleted=True)}",
+        lambda params: (
+            f"Choose one with --file-id. List their ids: {command_line('ls', params.group, deleted=True)}"
+        ),
     ),
     Error.INVALID_PEER_ID: _Template(
-        Code.INVALID, "a peer id has {length} characters, a-z and 2-7", "peer_id"
+        Code.INVALID, "a peer id must consist of {length} characters from a-z and 2-7", "peer_id"
     ),
     Error.PEER_NOT_FOUND: _Template(
         Code.NOT_FOUND,
@@ -638,41 +664,41 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "peer {peer_id} belongs to another user",
         "peer_id",
-        "Use another home (--home) for each user or key: each home is a peer.",
+        "Use a separate home directory (--home) for each user or access key.",
     ),
     Error.PEER_NOT_IN_SWARM: _Template(
         Code.NOT_FOUND, "the peer is not in the swarm of {name} in {group}", "peer_id"
     ),
-    Error.PEER_NOT_BANNED: _Template(
-        Code.NOT_FOUND, "the peer is not in quarantine in group {group}", "peer_id"
-    ),
+    Error.PEER_NOT_BANNED: _Template(Code.NOT_FOUND, "the peer is not banned in group {group}", "peer_id"),
     Error.TOO_MANY_PEERS: _Template(
         Code.OVER_LIMIT,
-        "{user} runs {limit} peers already",
+        "{user} has reached the limit of {limit} devices",
         "peer_id",
-        f"Remove one that you no longer use: {command_line('device remove', 'COMPUTER')}",
+        f"Remove a device that you no longer use: {command_line('device remove', 'DEVICE')}",
     ),
     Error.REPLICA_NOT_FOUND: _Template(
         Code.NOT_FOUND, "{group} has no such replica", "peer_id", _see_replicas
     ),
     Error.REPLICA_INACTIVE: _Template(
         Code.DENIED,
-        "this replica does not count: it is not accepted, is stale, or is in quarantine",
+        "this replica is inactive: it is pending, stale or banned",
         "peer_id",
         _see_replicas,
     ),
     Error.TOO_MANY_REPLICAS: _Template(
-        Code.OVER_LIMIT, "{group} has {limit} replicas already", hint="Remove one first."
+        Code.OVER_LIMIT, "{group} has reached its limit of {limit} replicas", hint="Remove a replica first."
     ),
     Error.TOO_MANY_PENDING_REPLICAS: _Template(
         Code.OVER_LIMIT,
-        "too many replicas wait for an admin of {group}",
+        "{group} has too many pending replicas",
         hint="Ask an admin to accept or remove some.",
     ),
     Error.INVALID_SYNC_STATUS: _Template(
         Code.INVALID, "the sync status has too many {field}, or one that is invalid or too long"
     ),
-    Error.TOO_MANY_SYNCING_PEERS: _Template(Code.OVER_LIMIT, "{group} lists {limit} syncing devices already"),
+    Error.TOO_MANY_SYNCING_PEERS: _Template(
+        Code.OVER_LIMIT, "{group} has reached its limit of {limit} syncing devices"
+    ),
     Error.TOO_MANY_SYNCED_GROUPS: _Template(
         Code.OVER_LIMIT, "this device already reports its sync status to {limit} groups"
     ),
@@ -684,10 +710,14 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "key",
         f"Create another one in the data directory of a node: {command_line('cluster operator add', data_dir='DIR')}",
     ),
-    Error.TOO_MANY_OPERATORS: _Template(Code.OVER_LIMIT, "the cluster has {limit} operators already"),
+    Error.TOO_MANY_OPERATORS: _Template(
+        Code.OVER_LIMIT, "the cluster has reached its limit of {limit} operators"
+    ),
     Error.SIGNING_KEY_NOT_FOUND: _Template(Code.NOT_FOUND, "there is no signing key {key_id}", "key_id"),
     Error.SIGNING_KEY_EXISTS: _Template(Code.CONFLICT, "key id {key_id} already names another key", "key_id"),
     Error.TOO_MANY_SIGNING_KEYS: _Template(
-        Code.OVER_LIMIT, "{limit} signing keys are known already", hint="Retire keys that are no longer used."
+        Code.OVER_LIMIT,
+        "the cluster has reached its limit of {limit} signing keys",
+        hint="Retire keys that are no longer used.",
     ),
 }

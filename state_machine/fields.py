@@ -59,8 +59,9 @@ InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
 EDITORS = Literal["all", "sharers"]
 ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]
-AnyPassword = Annotated[str, Meta(min_length=1, max_length=1024)]  # to be checked, not to be set
-CertificateRequest = Annotated[str, Meta(max_length=8192)]  # PEM; "" in an insecure cluster
+# For verifying a password, so the minimum length does not apply.
+AnyPassword = Annotated[str, Meta(min_length=1, max_length=1024)]
+CertificateRequest = Annotated[str, Meta(max_length=8192)]  # PEM, or "" in an insecure cluster.
 Number = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 OptionalVersion = Annotated[
     Number | None, Meta(description="The number of a version; default: the current one")

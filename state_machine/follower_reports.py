@@ -1,4 +1,7 @@
-"""What a follower says of itself. It stands in commands and in rows, so new fields are appended with a default."""
+"""The sync status that a device reports to the trackers for one group.
+
+Log entries and snapshots contain these types, so new fields must be appended with a default.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,15 @@ Standing = Literal["done", "fetching", "failed", "unwanted"]
 
 
 class FollowerNote(Struct, frozen=True, array_like=True, gc=False):
-    name: str  # of a file
+    """The sync status of one file."""
+
+    name: str  # The file name.
     standing: Standing
-    why: str
+    why: str  # A reason to show to users, such as an error message.
 
 
 class FollowerSpan(Struct, frozen=True, array_like=True, gc=False):
-    """The files without a note whose ids are in a range."""
+    """The sync status of all files in an inclusive range of file ids. A note overrides it."""
 
     first_file_id: int
     last_file_id: int
@@ -25,17 +30,18 @@ class FollowerSpan(Struct, frozen=True, array_like=True, gc=False):
 
 
 class FollowerReport(Struct, frozen=True, array_like=True, gc=False):
-    """How far a follower is with the files that its group had at `seen_revision`; see `rollout.py`."""
+    """A device's sync status for the files that its group had at `seen_revision`."""
 
     seen_revision: int
     notes: tuple[FollowerNote, ...] = ()
-    # Of the files without a note or span; "unwanted": unless the follower holds them.
+    # The status of the files that no note or span covers. With "unwanted", a file that the device has still
+    # counts as done.
     others: Standing = "done"
-    why: str = ""
-    has_patterns: bool = False  # so it may take only a part of a folder
+    why: str = ""  # The reason for `others`.
+    has_patterns: bool = False  # The device filters by path, so it may sync only part of a folder.
     spans: tuple[FollowerSpan, ...] = ()
 
 
 def notes_bytes(notes: Iterable[tuple[str, str]]) -> int:
-    """Return the size of these names and reasons in UTF-8."""
+    """Return the total size in UTF-8 of (file name, reason) pairs."""
     return sum(len((name + why).encode("utf-8", "surrogatepass")) for name, why in notes)

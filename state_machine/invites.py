@@ -1,7 +1,8 @@
-"""Invites: secrets that grant access to whoever presents them.
+"""Invites: bearer secrets that grant access to a group, an account or the cluster.
 
-Every invite has a creator, an expiry and a typed grant, which says what redeeming it gives. The trackers store only the
-SHA-256 of the secret. Logs and snapshots contain these types, so new fields are appended with a default.
+Every invite has a creator, an expiry and a typed grant, which defines what redeeming the invite does. An
+access key is a reusable invite. The trackers store only the SHA-256 of the secret. Log entries and snapshots
+contain these types, so new fields must be appended with a default.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from .names import ACCESS_KEY_NAME_PATTERN, key_user
 InviteType = Literal["group", "key", "device", "account", "tracker"]
 UserInviteType = Literal["group", "key", "device"]  # Operators manage the other types.
 
-ALL: Final = "all"  # in place of an id: every invite of one type and subject, except for access keys
-NEVER_MS: Final = 1 << 62  # the expiry of an invite that does not expire
+# A wildcard id for all invites of one type and subject. It does not apply to access keys.
+ALL: Final = "all"
+NEVER_MS: Final = 1 << 62  # The expiry of an invite that never expires.
 _DAY_SECONDS: Final = 86_400
 
 
@@ -30,12 +32,12 @@ class Grant(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     """Base of all grants. Invites are stored and counted by scope: the type of their grant, and its subject."""
 
     type: ClassVar[InviteType]
-    default_seconds: ClassVar[int | None]  # the lifetime unless the creator chooses one; None: unlimited
-    seconds_max: ClassVar[int]  # the longest lifetime that a creator can choose
+    default_seconds: ClassVar[int | None]  # The default lifetime. None means unlimited.
+    seconds_max: ClassVar[int]  # The longest lifetime that the creator can choose.
 
     @property
     def subject(self) -> str:
-        """The group or user to which the grant gives access; "" for the whole cluster."""
+        """The group or user to which the grant gives access, or "" for the whole cluster."""
         return ""
 
     @classmethod
@@ -97,7 +99,7 @@ class DeviceGrant(Grant, frozen=True, gc=False, tag="device"):
 
 
 class AccountGrant(Grant, frozen=True, gc=False, tag="account"):
-    """Lets one person register while registration needs an invite."""
+    """Lets one person register an account while registration is by invite only."""
 
     type = "account"
     default_seconds = 7 * _DAY_SECONDS
@@ -105,6 +107,8 @@ class AccountGrant(Grant, frozen=True, gc=False, tag="account"):
 
 
 class InvitedNode(Struct, frozen=True, array_like=True, gc=False):
+    """The identity of a node that redeems a tracker invite. `raft` and `http` are its addresses."""
+
     node_id: str
     raft: str
     http: str
@@ -112,15 +116,17 @@ class InvitedNode(Struct, frozen=True, array_like=True, gc=False):
 
 
 class TrackerGrant(Grant, frozen=True, gc=False, tag="tracker"):
-    """Lets one node join the cluster, and so yields the key of the cluster's CA."""
+    """Lets one node join the cluster. The node receives the private key of the cluster's CA."""
 
     type = "tracker"
     default_seconds = 3600
     seconds_max = 30 * _DAY_SECONDS
 
-    ca_pin: str  # of the only CA whose key it yields
-    only_for: tuple[str, str] | None = None  # the only node id and Raft address that it admits
-    used_by: InvitedNode | None = None  # has the CA's key, and is not a member yet
+    ca_pin: str  # The pin of the only CA whose key the invite can release.
+    # If set, the only (node id, Raft address) that may redeem the invite.
+    only_for: tuple[str, str] | None = None
+    # The node that has redeemed the invite, but is not yet a cluster member.
+    used_by: InvitedNode | None = None
 
 
 AnyGrant = GroupGrant | KeyGrant | DeviceGrant | AccountGrant | TrackerGrant
@@ -144,16 +150,20 @@ class Issuer(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Invite(Struct, Generic[GrantT_co], frozen=True, array_like=True, gc=False):
-    """A row of `State.invites`. An access key and a used tracker invite stay; other invites go with their last use."""
+    """A row of `State.invites`.
+
+    Access keys and tracker invites stay after they are redeemed. Other invites are removed with their last
+    use.
+    """
 
     secret_hash: str  # hex SHA-256
     grant: GrantT_co
-    made_by: str  # a user, or the name of the issuer
+    made_by: str  # The creator: a user name, or the name of the issuer.
     made_ms: int
     expires_ms: int
-    revision: int  # at which it was created
+    revision: int  # The revision at which the invite was created.
     issuer: Issuer | None = None
-    used: int = 0
+    used: int = 0  # The number of redemptions.
 
     @property
     def id(self) -> str:

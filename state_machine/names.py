@@ -1,6 +1,6 @@
-"""The form of names and identifiers. The rules, the service and peers check them with these functions.
+"""Syntax checks for names and identifiers, shared by the rules, the tracker service and peers.
 
-Whether a name is taken is for the rules (`rules/`) to decide.
+These functions do not read the state. The rules check whether a name is already taken.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ from typing import Final
 
 from . import limits
 
-# Control characters (C0, DEL, C1), line and paragraph separators, and invisible characters (zero width,
-# direction), with which one name can be made to look like another.
+# Control characters (C0, DEL, C1), line and paragraph separators, and zero-width and bidirectional
+# characters. They could be used to spoof another name.
 _UNPRINTABLE_CHARS: Final = r"\x00-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff"
 _UNPRINTABLE: Final = re.compile(f"[{_UNPRINTABLE_CHARS}]")
 MESSAGE_SCHEMA: Final = {"pattern": f"^[^{_UNPRINTABLE_CHARS}]*$"}
 _FORBIDDEN_CHARS: Final = f"{_UNPRINTABLE_CHARS}/"
 _FORBIDDEN: Final = re.compile(f"[{_FORBIDDEN_CHARS}]")
-_EDGE: Final = rf"[^{_FORBIDDEN_CHARS} \xa0\u1680\u2000-\u200a\u202f\u205f\u3000]"  # nor white space
+# The first and last character must not be white space either.
+_EDGE: Final = rf"[^{_FORBIDDEN_CHARS} \xa0\u1680\u2000-\u200a\u202f\u205f\u3000]"
 NAME_SCHEMA: Final = {
     "pattern": f"^{_EDGE}([^{_FORBIDDEN_CHARS}]*{_EDGE})?$",
     "not": {"enum": [".", ".."]},
@@ -30,17 +31,17 @@ _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")
 UUID7_PATTERN: Final = "[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}"
 _UUID7: Final = re.compile(UUID7_PATTERN)
-# The present Unicode database differs between versions of Python. This old one is the same in all of them, so
-# nodes agree also during an upgrade.
+# The current Unicode database depends on the Python version. Version 3.2.0 is the same everywhere, so nodes
+# agree during an upgrade.
 _UNICODE: Final = unicodedata.ucd_3_2_0
 
 ACCESS_KEY_NAME_PATTERN: Final = f"[A-Za-z0-9][A-Za-z0-9._-]{{0,{limits.ACCESS_KEY_NAME_CHARS_MAX - 1}}}"
 _KEY_USER: Final = re.compile(f"key:{ACCESS_KEY_NAME_PATTERN}:[0-9]+")
-ANY_KEY: Final = "key:any:0"  # stands for an access key whose name is not known, or does not matter
+ANY_KEY: Final = "key:any:0"  # A placeholder for an access key whose name is unknown or irrelevant.
 
 
 def key_user(name: str, revision: int) -> str:
-    """Return the name under which an access key acts. No later key has it, and nobody can register it."""
+    """Return the user name under which an access key acts. The name is never reused, and cannot be registered."""
     return f"key:{name}:{revision}"
 
 
@@ -49,21 +50,21 @@ def is_key_user(user: str) -> bool:
 
 
 def quoted(name: str) -> str:
-    """Return the name for a message: in quotes, printable, and cut if it is long."""
+    """Quote and escape a name for a message, and truncate it to 80 characters."""
     return repr(name if len(name) <= 80 else name[:77] + "...")
 
 
 def name_fault(name: str, what: str) -> str | None:
-    """Return why `name` is not allowed, or None. `what` is its kind for the message, such as "group name".
+    """Return why `name` is invalid, or None if it is valid. The caller checks the length.
 
-    The caller checks the length.
+    `what` describes the name in the message, such as "group name".
     """
     if not name:
         return f"the {what} is empty"
     if name in (".", ".."):
         return f"the {what} cannot be {name!r}"
     if _FORBIDDEN.search(name) is not None:
-        return f"the {what} {quoted(name)} holds '/', a control character or an invisible one"
+        return f"the {what} {quoted(name)} contains '/', a control character or an invisible character"
     if name != name.strip():
         return f"the {what} {quoted(name)} begins or ends with white space"
     if not name.isascii() and not _UNICODE.is_normalized("NFC", name):
@@ -72,11 +73,11 @@ def name_fault(name: str, what: str) -> str | None:
 
 
 def message_fault(message: str) -> str | None:
-    """Return why the message of a version is not allowed, or None."""
+    """Return why a version's message is invalid, or None if it is valid."""
     if len(message) > limits.MESSAGE_CHARS_MAX:
         return f"the message has {len(message)} characters, more than {limits.MESSAGE_CHARS_MAX}"
     if _UNPRINTABLE.search(message) is not None:
-        return "the message holds a line break, a control character or an invisible one"
+        return "the message contains a line break, a control character or an invisible character"
     return None
 
 
@@ -85,12 +86,12 @@ def is_peer_id(text: str) -> bool:
 
 
 def is_sha256(text: str) -> bool:
-    """Whether the text is a SHA-256 in hex, such as a manifest id."""
+    """Return whether the text is a SHA-256 in lowercase hex, such as a manifest id."""
     return _SHA256.fullmatch(text) is not None
 
 
 def looks_like_version(name: str) -> bool:
-    """Whether a name has the form NAME@N. That always means a version, so no file may have such a name."""
+    """Return whether a name has the form NAME@N, which is reserved for referring to versions."""
     return _VERSION.fullmatch(name) is not None
 
 
@@ -99,7 +100,7 @@ def file_name_bytes(name: str) -> int:
 
 
 def uuid7_ms(request_id: str) -> int | None:
-    """Return the time in a UUIDv7 (RFC 9562, section 5.7); None if the text is not one in canonical form."""
+    """Return the timestamp of a UUIDv7 (RFC 9562, section 5.7), or None if the text is not a canonical UUIDv7."""
     if len(request_id) != limits.REQUEST_ID_CHARS or _UUID7.fullmatch(request_id) is None:
         return None
     return int(request_id[:8] + request_id[9:13], 16)

@@ -47,7 +47,7 @@ from msgspec.structs import FieldInfo
 
 from .fields import InRequest, Number, matching
 
-BODY_BYTES_MAX: Final = 32 << 10  # unless a route allows more
+BODY_BYTES_MAX: Final = 32 << 10  # The default. A route can raise it.
 SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "silence_ms"})
 
 
@@ -67,7 +67,7 @@ class ReadQuery(Query, frozen=True, kw_only=True):
         Meta(description="The contents of a group are always read linearizably"),
     ] = "linearizable"
     min_revision: Annotated[
-        Number, Meta(description="Answer only when the node has reached this revision")
+        Number, Meta(description="Respond only after the node has reached this revision")
     ] = 0
 
 
@@ -77,7 +77,7 @@ _Cursor = Annotated[
 
 
 class Answer(Struct, frozen=True, kw_only=True):
-    """Base of all responses. Says which node responded, and at which revision of the state."""
+    """Base of all responses. Identifies the responding node, and the revision of its state."""
 
     node: str = ""
     leader: str | None = None
@@ -92,8 +92,8 @@ class Page(Answer, frozen=True, kw_only=True):
     `last_revision` to the revision of the last page.
     """
 
-    next: str = ""  # "" on the last page
-    last_revision: int = 0  # 0 unless pages were joined
+    next: str = ""  # "" on the last page.
+    last_revision: int = 0  # 0 unless pages were joined.
 
 
 class Done(Answer, frozen=True, kw_only=True):
@@ -114,10 +114,10 @@ class Operation(Struct, Generic[_Result_co], frozen=True):
 class Access(StrEnum):
     """How the caller of a route is authenticated."""
 
-    OPEN = "open"  # everyone who can reach the node
-    SESSION = "session"  # a signed-in user
-    OPERATOR = "operator"  # the holder of an operator's client certificate, issued by the cluster's CA
-    INVITE = "invite"  # a device whose request body has the secret of an invite
+    OPEN = "open"  # Any client that can reach the node.
+    SESSION = "session"  # A signed-in user.
+    OPERATOR = "operator"  # A client with an operator certificate from the cluster's CA.
+    INVITE = "invite"  # A device that sends the secret of an invite in the request body.
 
 
 DECLARED_ROUTES: Final[list[Route]] = []
@@ -125,36 +125,41 @@ DECLARED_ROUTES: Final[list[Route]] = []
 
 @dataclass(eq=False)
 class Route:
-    """A class decorator that exposes an operation over HTTP, and says who may call it."""
+    """A class decorator that exposes an operation over HTTP, and declares who may call it."""
 
     method: Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
-    path: str  # with {parameters}
+    path: str  # A template with {parameters}.
     access: Access = Access.SESSION
     _: KW_ONLY
 
     # Authorization
-    role: Literal["member", "admin"] | None = None  # required in {group}; a rule checks roles by itself
-    own_peer: bool = False  # {peer_id} must be the peer that has the caller's session
-    allows_keys: bool = False  # The session of an access key may call it.
-    allows_nodes: bool = False  # A member node may call it like an operator, because it has all data anyway.
-    # A request that ends its own session must be repeatable with that session. Its handler then checks the rest.
+    # The role that is required in {group}. Rules check roles themselves.
+    role: Literal["member", "admin"] | None = None
+    own_peer: bool = False  # {peer_id} must be the peer of the caller's session.
+    allows_keys: bool = False  # Sessions of access keys may call the route.
+    # Cluster nodes may call the route like operators, because they have all data anyway.
+    allows_nodes: bool = False
+    # A request that revokes its own session must be retryable with that session. Its handler then makes the
+    # remaining checks.
     session_check: Literal["full", "ignore_revocation", "signature_only"] = "full"
 
-    # Retries. A GET is always safe. "key": by an Idempotency-Key; "safe": repeating it does no harm.
+    # How a request is retried. "key": with an Idempotency-Key; "safe": it is idempotent. A GET is always
+    # safe.
     retry: Literal["key", "safe", "never"] = "key"
-    changes_nothing: bool = False  # It is no GET, but its outcome is never in doubt.
+    changes_nothing: bool = False  # The request is read-only, although it is not a GET.
 
     # Limits and preconditions
     body_bytes_max: int = BODY_BYTES_MAX
-    counts_as_change: bool = False  # for the rate limit, although it has no Idempotency-Key
-    counts_as_registration: bool = False  # for the rate limit of the caller's address
-    needs_clock: bool = False  # The node's clock must be right, as it must for every route with a session.
-    needs_quorum: bool = True  # False for an operator's read that describes only this node
-    is_audited: bool = False  # An operator's read is in the audit log, like every change.
+    counts_as_change: bool = False  # The write rate limit applies, although there is no Idempotency-Key.
+    counts_as_registration: bool = False  # The registration rate limit of the caller's address applies.
+    # The node's clock must be correct. Routes with a session always require this.
+    needs_clock: bool = False
+    needs_quorum: bool = True  # False for an operator's read that describes only the local node.
+    is_audited: bool = False  # Record this read in the operator audit log. Writes are always recorded.
 
-    # A response that is not JSON
+    # Responses that are not JSON
     media_type: str = "text/plain"
-    stream_of: type | None = None  # the type of its messages
+    stream_of: type | None = None  # The message type of a streaming response.
 
     def __call__(self, operation: _Declaration) -> _Declaration:
         self.operation: type[Operation[Any]] = operation
@@ -184,11 +189,11 @@ class Route:
     def in_group(self) -> bool:
         return self.path.startswith("/v1/groups/{group}")
 
-    # The types below are derived at their first use, so that a client pays only for the operations that it calls.
+    # The types below are built lazily, so that a client builds them only for the operations that it calls.
 
     @cached_property
     def answer(self) -> type[Answer] | None:
-        """The type of the response; None if it is not JSON."""
+        """The type of the response, or None if the response is not JSON."""
         [answer] = get_args(vars(self.operation)["__orig_bases__"][-1])
         return None if answer is bytes else answer
 
@@ -217,16 +222,15 @@ class Route:
 
     @cached_property
     def _fields(self) -> dict[str, list[Any]]:
-        """The fields that a client sends, by their location, as `msgspec.defstruct` takes them."""
+        """The fields that a client sends, by location (path, query or body), in the format of `msgspec.defstruct`."""
         located: dict[str, list[Any]] = {"path": [], "query": [], "body": []}
         has_query = self.method in ("GET", "DELETE") or self.has_body_field
         for field in msgspec.structs.fields(self.operation):
             if f"{{{field.name}}}" in self.path:
                 located["path"].append(_request_field(field))
             elif field.name not in SUPPLIED_FIELDS:
-                located["query" if has_query and field.name != "body" else "body"].append(
-                    _request_field(field)
-                )
+                location = "query" if has_query and field.name != "body" else "body"
+                located[location].append(_request_field(field))
         return located
 
     def _derive(self, suffix: str, base: type, fields: list[Any]) -> type[Any]:

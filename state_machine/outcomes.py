@@ -16,16 +16,17 @@ from .errors import Description, Error, describe
 class Applied(msgspec.Struct, frozen=True, array_like=True, tag="applied"):
     """The command took effect, or there was nothing to change.
 
-    `revision` is that of the state afterwards. `value` depends on the command and consists of MessagePack's types.
+    `revision` is the state's revision afterwards. `value` is the rule's result, and must be encodable as
+    MessagePack.
     """
 
     revision: int
     value: Any = None
-    replayed: bool = False  # this answers a repeated request
+    replayed: bool = False  # The outcome comes from the idempotency cache.
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
-    """The command was rejected and rolled back. `revision` is that of the unchanged state."""
+    """The command was rejected and rolled back. `revision` is the revision of the unchanged state."""
 
     error: Error
     parameters: dict[str, str | int | bool] = {}
@@ -40,7 +41,7 @@ Outcome = Applied | Refused
 
 
 class DropReason(StrEnum):
-    """Why a fact of an announcement was not accepted."""
+    """Why an item of an announcement was not accepted."""
 
     INVALID_ADDRESSES = auto()
     NOT_A_MEMBER = auto()
@@ -56,16 +57,16 @@ DROP_MESSAGES: Final[dict[str, str]] = {
     DropReason.INVALID_ADDRESSES: "too many addresses, or one that is too long",
     DropReason.NOT_A_MEMBER: "not a member of the group",
     DropReason.VERSION_NOT_LISTED: "the group no longer lists this version under this name",
-    DropReason.TOO_MANY_FACTS: "too many facts in one announcement",
-    DropReason.FILE_QUOTA: "too many devices hold versions of this file; remove versions that nobody needs",
+    DropReason.TOO_MANY_FACTS: "too many items in one announcement",
+    DropReason.FILE_QUOTA: "too many devices hold versions of this file; remove old versions",
     DropReason.PEER_QUOTA: "the peer is in too many swarms",
-    DropReason.USER_QUOTA: "the devices of this user hold too many versions together; remove one that is not used",
+    DropReason.USER_QUOTA: "this user's devices are in too many swarms; remove an unused device",
     DropReason.ENOUGH_PEERS: "the swarm has enough peers",
 }
 
 
 class FactDropped(msgspec.Struct, frozen=True, array_like=True):
-    """A fact of an announcement that was not accepted. All names are "" if `reason` concerns the addresses."""
+    """An item of an announcement that was not accepted. The names are "" if `reason` concerns the addresses."""
 
     group: str
     name: str
@@ -74,8 +75,8 @@ class FactDropped(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AnnounceValue(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to one announcement. The value of an applied `AnnouncePeers` is a tuple of these, in order."""
+    """The result of one announcement. `AnnouncePeers` returns a tuple of these results, in order."""
 
-    known: bool  # False: the peer is not bound to this user, and nothing was accepted. `PutPeer` binds it
-    whole_wanted: bool  # the peer's next announcement must be complete
+    known: bool  # If False, the peer is not bound to this user (see `PutPeer`), and nothing was accepted.
+    whole_wanted: bool  # The peer must send a full announcement next.
     dropped: tuple[FactDropped, ...] = ()

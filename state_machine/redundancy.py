@@ -1,8 +1,10 @@
-"""Reports on the redundancy of a group: its replicas, the files at risk, and the removed files that replicas hold."""
+"""Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
+
+The tracker's HTTP handlers build their responses from these reports. `CopyCounter` does the counting.
+"""
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from operator import itemgetter
@@ -55,7 +57,7 @@ def removed_view(
 
 
 def count_removed_only_on(state: State, census: Census, group: str, user: str, peer_ids: set[str]) -> int:
-    """Count the removed files that the user may see, and that only these peers hold."""
+    """Count the removed files that the user may see, and that only the given peers store."""
     return sum(
         census.are_last(peer_ids, set(state.keepers_of_removed(group, row)))
         for key, row in state.removed_files.rows(group).items()
@@ -64,22 +66,23 @@ def count_removed_only_on(state: State, census: Census, group: str, user: str, p
 
 
 class _Severity(NamedTuple):
-    """Orders weak versions: the greatest is the worst."""
+    """A sort key for weak versions. The greatest value is the worst."""
 
-    is_gone: bool = False
-    is_off: bool = False
+    is_gone: bool = False  # No trusted peer has the version.
+    is_off: bool = False  # Every peer that has the version is offline.
     is_current: bool = False
 
 
 @dataclass
 class RiskAssessment:
-    """Adds up the risks of a group file by file, so that the caller can pause in between. See `RiskAnswer`."""
+    """Accumulates a group's redundancy report file by file, so that the caller can yield between files."""
 
-    kept_since_ms: int  # when the group's first replica was accepted; 0 if none was
+    kept_since_ms: int  # When the group's first replica was accepted, or 0 if none was.
     files: int = 0
+    # Files whose current version is on at most one device.
     names_at_risk: list[str] = field(default_factory=list)
-    lost: int = 0
-    weak: int = 0
+    lost: int = 0  # Earlier versions, published after `kept_since_ms`, that no peer has.
+    weak: int = 0  # Files that have a `WeakVersion`.
     weakest: WeakVersion | None = None
     _worst: _Severity = field(default_factory=_Severity)
 
@@ -89,33 +92,40 @@ class RiskAssessment:
         if census.is_at_risk(name, current):
             self.names_at_risk.append(name)
         held = [version for version in history if any(census.holders(name, version))]
-        gone = set(earlier).difference(held)
-        self.lost += sum(version.shared_ms >= (self.kept_since_ms or math.inf) for version in gone)
-        if found := max(_weak_versions(census, name, current, held), key=itemgetter(0), default=None):
-            self.weak += 1
-            severity, version = found
-            if (
-                self.weakest is None or severity > self._worst
-            ):  # Building the view reads all copies, so it is rare.
-                self.weakest, self._worst = _weak_view(census, name, version, severity, held), severity
+        missing = set(earlier).difference(held)
+        if self.kept_since_ms:
+            self.lost += sum(version.shared_ms >= self.kept_since_ms for version in missing)
+        worst = max(_weak_versions(census, name, current, held), key=itemgetter(0), default=None)
+        if worst is None:
+            return
+        self.weak += 1
+        severity, version = worst
+        # Building the view reads all copies, so it is built only for a new worst case.
+        if self.weakest is None or severity > self._worst:
+            self.weakest = _weak_view(census, name, version, severity, held)
+            self._worst = severity
 
 
 def _weak_versions(
     census: Census, name: str, current: File, held: list[File]
 ) -> Iterator[tuple[_Severity, File]]:
-    """`held` are the versions of the file that some peer has."""
-    # Without a running peer there is nothing to go back to. Then an earlier version is named first.
-    if current not in held[-1:] and (not held or any(census.is_online(name, each) for each in held)):
+    """Yield the weak versions of a file with their severity. `held` are the versions that some peer has."""
+    # A missing current version is reported if nothing else is left, or if an earlier version is online to
+    # revert to. Otherwise an offline earlier version is reported first.
+    if current not in held[-1:] and (not held or any(census.is_online(name, version) for version in held)):
         yield _Severity(is_gone=True, is_current=True), current
-    for each in reversed(held):
-        if len(census.kept_now_on(name, each)) < 2:
-            yield _Severity(is_off=not census.is_online(name, each), is_current=each is current), each
+    for version in reversed(held):
+        if len(census.kept_now_on(name, version)) < 2:
+            yield (
+                _Severity(is_off=not census.is_online(name, version), is_current=version is current),
+                version,
+            )
 
 
 def _weak_view(
     census: Census, name: str, version: File, severity: _Severity, held: list[File]
 ) -> WeakVersion:
-    last_held = max((each.number for each in held if census.is_online(name, each)), default=0)
+    last_held = max((candidate.number for candidate in held if census.is_online(name, candidate)), default=0)
     if severity.is_gone:
         return WeakVersion(
             name=name,
@@ -126,12 +136,12 @@ def _weak_view(
             is_claimed=census.is_offered(name, version),
         )
     holders = sorted(census.holders(name, version), key=census.off_ms)
-    off = sorted(filter(census.off_ms, holders), key=lambda each: each not in census.keepers)
+    offline = sorted(filter(census.off_ms, holders), key=lambda peer_id: peer_id not in census.keepers)
     return WeakVersion(
         name=name,
         version=version.number,
         is_current=severity.is_current,
         holder=census.holder_view(holders[0], name, version),
         last_held=last_held,
-        off=[census.holder_view(each, name, version) for each in off[:NAMES_SHOWN_MAX]],
+        off=[census.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
     )

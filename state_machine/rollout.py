@@ -1,8 +1,9 @@
-"""How far the followers of a group are with one version. It changes nothing.
+"""Computes the rollout of a version: which of a group's syncing devices have received it.
 
-A follower does not report each file. It names the revision at which it saw the group's files, a few files with their
-standing, ranges of further files, and the standing of all others (`FollowerReport`). So a version that came after that revision is still to be
-fetched, and a report stays true however the group changes. A follower that has a later version is done, too.
+A device does not report every file. Its `SyncReport` has the revision at which it read the group's files, the
+status of a few named files, the status of ranges of file ids, and a default for all other files. A version
+that was published after that revision counts as still to be downloaded, so a report stays correct however the
+group changes. A device that has a later version also counts as done.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from .views import FollowerView, RolloutAnswer
 
 FOLLOWERS_SHOWN_MAX: Final = 100
 LONG_OFF_MS: Final = 3_600_000
-_KEY_EXPIRED: Final = "its access key has expired, so it gets nothing until it has a new one"
+_KEY_EXPIRED: Final = "its access key has expired, and it cannot sync until it has a new one"
+# Devices that need attention come first.
 _ORDER: Final = ("failed", "off", "fetching", "long_off", "done", "unwanted")
 
 
@@ -40,10 +42,11 @@ def summarize(
     now_ms: int,
     is_locked_out: Callable[[str], bool],
 ) -> RolloutAnswer:
-    """Count the devices by their sync status, and list those first that need attention.
+    """Count the devices by sync status, and list first the devices that need attention.
 
-    With `key`, only the devices of the access key with this name count. A device that `is_locked_out` by a rate limit is
-    still trying, so it never counts as long offline.
+    If `key` is not empty, only the devices of the access key with that name count. `is_locked_out(peer_id)`
+    returns whether a rate limit blocks a device. Such a device is still trying to connect, so it never counts
+    as long offline.
     """
     counts, rows = Counter[str](), []
     expired = {row.key_user for row in state.invites_of(KeyGrant, group).values() if row.has_expired(now_ms)}
@@ -78,35 +81,35 @@ def summarize(
 
 
 def is_list_full(state: State, group: str, key: str = "") -> bool:
-    """Whether followers may be missing: the group lists no more, or one of its access keys takes no more computers.
+    """Return whether devices may be missing from a rollout, because the group or an access key is at its limit.
 
-    With `key`, the other access keys do not matter.
+    If `key` is not empty, other access keys are ignored.
     """
-    seen: list[Collection[str]] = []  # the keys of one maker have the same rivals
-    for row in state.invites_of(KeyGrant, group).values():
-        if (
-            key in ("", row.id)
-            and (rivals := rivals_of(state, row.key_user)) is not None
-            and rivals not in seen
-        ):
-            if not any(spare_peers(state, rivals)):
-                return True
-            seen.append(rivals)
+    checked: list[Collection[str]] = []  # The keys of one creator can have the same eviction candidates.
+    for access_key in state.invites_of(KeyGrant, group).values():
+        if key not in ("", access_key.id):
+            continue
+        candidates = rivals_of(state, access_key.key_user)
+        if candidates is None or candidates in checked:
+            continue
+        if not any(spare_peers(state, candidates)):
+            return True
+        checked.append(candidates)
     return len(state.followers.rows(group)) >= limits.FOLLOWERS_PER_GROUP_MAX
 
 
 def standings(
     state: State, group: str, name: str, version: File, key: str = ""
 ) -> Iterator[tuple[str, Standing | Literal["off"], str]]:
-    """Yield the id of each follower, its standing, and why it has that. With `key`, only of that access key."""
-    versions = [each for each in state.history(group, name) if each.number >= version.number]
-    revisions = [max(each.revision, each.renamed_revision or 0) for each in versions]
+    """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`."""
+    versions = [listed for listed in state.history(group, name) if listed.number >= version.number]
+    revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]
     members: Collection[str] = state.members.rows(group).keys()
     if key:
         members = [row.key_user for row in state.invites_of(KeyGrant, group).values() if row.id == key]
     for peer_id, follower in state.followers.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
-            continue  # it is not asked for, or its access key has ended
+            continue  # The device is filtered out, or its access key was revoked.
         if peer_id not in state.leases:
             yield peer_id, "off", ""
         elif seen := bisect_right(revisions, follower.report.seen_revision):
@@ -114,8 +117,8 @@ def standings(
             holding = state.holding(swarm_key(group, name, latest.manifest_id), peer_id)
             is_part = follower.report.has_patterns and latest.kind == "folder"
             is_held = holding is not None and (holding.complete or is_part)
-            standing, why = _standing(follower.report, name, latest.first_revision, is_held=is_held)
-            # A missing holding says nothing: there may have been no room for it.
+            standing, why = _reported_status(follower.report, name, latest.first_revision, is_held=is_held)
+            # A missing swarm entry proves nothing, because a quota may have excluded the entry.
             if standing == "done" and holding is not None and not is_held:
                 standing, why = "fetching", ""
             yield peer_id, standing, why
@@ -123,11 +126,15 @@ def standings(
             yield peer_id, "fetching", ""
 
 
-def _standing(report: FollowerReport, name: str, file_id: int, *, is_held: bool) -> tuple[Standing, str]:
+def _reported_status(
+    report: FollowerReport, name: str, file_id: int, *, is_held: bool
+) -> tuple[Standing, str]:
     for note in report.notes:
         if note.name == name:
             return note.standing, note.why
     for span in report.spans:
         if span.first_file_id <= file_id <= span.last_file_id:
             return span.standing, ""
-    return ("done", "") if report.others == "unwanted" and is_held else (report.others, report.why)
+    if report.others == "unwanted" and is_held:
+        return "done", ""
+    return report.others, report.why

@@ -1,4 +1,7 @@
-"""The types in which rules and queries describe the state to clients."""
+"""The response types in which rules and queries present the state to clients.
+
+Their docstrings appear in the HTTP API reference.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from state_machine.fields import (
 from state_machine.operations import Answer, Done
 from trimaran import reports
 
-# The library returns these unchanged, so it defines them. It cannot import them from here.
+# The client library returns these types unchanged. It defines them, because it may not import this package.
 CopyCount = reports.CopyCount
 GroupView = reports.Group
 OwnPeerView = reports.OwnPeer
@@ -34,8 +37,12 @@ class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):
 
 
 class FileView(Struct, frozen=True, kw_only=True):
-    """All versions of a file have one `file_id`, also after a rename. A file that is shared later has a higher id.
-    `copies` are counted only with the query `copies=true`. `owner` shared the file first, and may rename and remove it."""
+    """One version of a file.
+
+    All versions of a file have the same `file_id`, even after a rename, and a file that is shared later has a
+    higher id. `copies` is set only with the query parameter `copies=true`. `owner` is the member who first
+    shared the file, and who may rename and remove it.
+    """
 
     group: str
     name: str
@@ -56,7 +63,11 @@ class FileView(Struct, frozen=True, kw_only=True):
 
 
 class FileAnswer(Answer, frozen=True, kw_only=True):
-    """`guest_grant` is set when a file is read that the caller may give to guests. A guest link ends when it changes."""
+    """A file.
+
+    When a file is read, `public_link_grant` is set if the caller may create public links to it. A public link
+    is revoked when this value changes.
+    """
 
     file: FileView
     guest_grant: str | None = None
@@ -68,27 +79,35 @@ class UserView(Struct, frozen=True, kw_only=True):
     user: str
     registered_at: str
     disabled: bool
-    groups: dict[str, ROLE]  # the user's role by group
-    peers: dict[str, bool]  # by peer id: whether the peer runs
+    groups: dict[str, ROLE]  # The user's role, by group.
+    peers: dict[str, bool]  # Whether the peer is online, by peer id.
 
 
 class WeakVersion(Struct, frozen=True, kw_only=True):
-    """A version that running keepers on fewer than two computers hold. `holder` is a peer that has it, and runs if any does."""
+    """A version that online replicas store on fewer than two devices.
+
+    `holder` is a peer that has the version, and is an online peer if there is one.
+    """
 
     name: str
     version: int
     is_current: bool
     holder: HolderView | None
-    last_held: int = 0  # the newest version of the file that a running peer has, or 0
-    off: list[HolderView] = []  # some peers that have it and are off, the keepers first
-    is_claimed: bool = False  # there is no holder, but a reader or an access key offers it
+    last_held: int = 0  # The newest version of the file that an online peer has, or 0.
+    off: list[HolderView] = []  # Some offline peers that have the version, replicas first.
+    is_claimed: bool = False  # There is no holder, but a reader or an access key offers the version.
 
 
 class Duty(Struct, frozen=True, kw_only=True):
-    """What a keeper must know of one file. `versions` are the listed ones, the oldest first. Its claim begins with the
-    version `first`. `short` is the oldest version that needs this keeper. Enough others hold the
-    versions that are `covered`; with `surplus`, these include all that this keeper has announced. A watch made
-    those that are `passing`, between two other versions of the same hour."""
+    """What a replica should store of one file. All numbers are version numbers.
+
+    - `versions`: the file's history, oldest first.
+    - `first`: the first version that the replica's claim covers, or null without a claim.
+    - `under_replicated`: the oldest version that needs this replica, or null.
+    - `over_replicated`: whether the replica may release the file, because all its versions are `covered`.
+    - `covered`: the versions that enough other replicas store.
+    - `intermediate`: the versions that a file watcher published between two other versions in the same hour.
+    """
 
     name: str
     versions: list[FileView]
@@ -100,8 +119,12 @@ class Duty(Struct, frozen=True, kw_only=True):
 
 
 class RolloutAnswer(Answer, frozen=True, kw_only=True):
-    """Counts all followers, and lists 100 of them: first those that need attention. `long_off` of those that are `off`
-    have been so for an hour. With `is_list_full` there may be followers that the trackers had no room for."""
+    """The progress of a version across the group's syncing devices.
+
+    The counts cover all devices. The list has up to 100 devices, beginning with those that need attention.
+    `long_off` counts the devices in `off` that have been offline for at least an hour. If `is_list_full` is
+    true, a limit was reached and devices may be missing.
+    """
 
     group: str
     name: str
@@ -118,14 +141,17 @@ class RolloutAnswer(Answer, frozen=True, kw_only=True):
 
 
 class RemovedView(Struct, frozen=True, kw_only=True):
-    """A removed file that its `keepers` hold until `kept_until`, unless it is `purged`. Without any, it cannot be restored.
-    `removal` is the revision at which it was removed."""
+    """A removed file, which replicas retain until `kept_until` unless it is `purged`.
+
+    The file can be restored only while a replica has it. `removal` is the revision at which the file was
+    removed.
+    """
 
     name: str
     file_id: int
     size_bytes: int
     versions: int
-    version: int  # the number of the last
+    version: int  # The number of the last version.
     removed_by: str
     removed_at: str
     kept_until: str

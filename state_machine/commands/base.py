@@ -13,4 +13,4 @@ from state_machine.levels import FIRST_LEVEL
 class Command(msgspec.Struct, frozen=True, array_like=True):
     """A change to the replicated state. In the log it is an array of its tag and its fields."""
 
-    min_level: ClassVar[int] = FIRST_LEVEL  # the cluster version that introduced the command
+    min_level: ClassVar[int] = FIRST_LEVEL  # The cluster version that introduced the command.

@@ -31,11 +31,11 @@ RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed
 
 @Route("PUT", "/v1/groups/{group}/files/{name}", allows_keys=True)
 class PublishVersion(Command, Operation[FileAnswer], tag="version.publish"):
-    """Share a file, or with `replace` its next version.
+    """Share a new file, or with `replace` publish a new version of a file.
 
-    With `replaces`, the request is rejected unless that is the number of the current version. Versions that a file
-    watcher published (`is_watch`) are pruned by age. `machine` is the id of the sharer's device: a replica on that device
-    is never the only one that should hold the version.
+    If `replaces` is set, the request is rejected unless it is the number of the current version. Versions
+    that a file watcher published (`is_watch`) are pruned by age. `machine` is the id of the publisher's
+    device. A replica on that device is never sufficient as the only replica of the version.
     """
 
     group: str
@@ -57,7 +57,7 @@ class PublishVersion(Command, Operation[FileAnswer], tag="version.publish"):
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
 class RevertFile(Command, Operation[FileAnswer], tag="file.revert"):
-    """Publish the content of an earlier version as a new version. An online peer must have all of it."""
+    """Publish the content of an earlier version as a new version. An online peer must have that content."""
 
     group: str
     name: str
@@ -103,7 +103,10 @@ class RemoveFile(Command, Operation[Done], tag="file.remove"):
 
 @Route("POST", "/v1/groups/{group}/removed/{name}")
 class RestoreFile(Command, Operation[FileAnswer], tag="file.restore"):
-    """Restore a removed file that replicas hold: the one with `file_id`, or else the latest with this name."""
+    """Restore a removed file from the replicas.
+
+    `file_id` selects among removed files with the same name. The default is the most recently removed file.
+    """
 
     group: str
     name: str
@@ -114,7 +117,10 @@ class RestoreFile(Command, Operation[FileAnswer], tag="file.restore"):
 
 @Route("DELETE", "/v1/groups/{group}/removed/{name}")
 class PurgeFile(Command, Operation[Done], tag="file.purge"):
-    """Let the replicas delete a removed file now. `file_id` is required if several files have had this name."""
+    """Delete a removed file from the replicas now.
+
+    `file_id` is required if several removed files have this name.
+    """
 
     group: str
     name: str

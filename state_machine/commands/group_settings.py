@@ -18,13 +18,15 @@ from .base import Command
 
 
 class GroupSettings(Struct, frozen=True, kw_only=True, gc=False):
-    """The settings of a group. The owner may change all of them, and admins the `replication_factor`.
+    """The settings of a group. The owner may change all settings, and admins may change `replication_factor`.
 
-    - `public_links`: whether members may give files to people outside the group. Turning it off revokes their links.
-    - `editors`: who may replace and revert a file: `all` members, or with `sharers` its owner and the admins.
-    - `token_lifetime_seconds`: how long new tokens are valid, and so how long members can transfer files while no tracker
-      is reachable. In the replicated state, 0 stands for the cluster's default.
-    - `replication_factor`: how many replicas should hold each version.
+    - `public_links`: whether members may create public links to files. Turning it off revokes the existing
+      links.
+    - `editors`: who may replace and revert a file: `all` members, or with `sharers` the file's owner and the
+      admins.
+    - `token_lifetime_seconds`: how long new tokens are valid, and therefore how long members can transfer
+      files while no tracker is reachable. In the replicated state, 0 means the cluster's default.
+    - `replication_factor`: how many replicas should store each version.
     """
 
     public_links: bool = False

@@ -39,7 +39,7 @@ class DeleteGroup(Command, Operation[Done], tag="group.delete"):
 
 @Route("POST", "/v1/groups/{group}/join-requests")
 class RequestJoin(Command, Operation[Done], tag="group.request"):
-    """Ask to join a group. Asking again changes nothing."""
+    """Ask to join a group. Repeating the request has no effect."""
 
     group: str
     actor: str = ""
@@ -48,7 +48,7 @@ class RequestJoin(Command, Operation[Done], tag="group.request"):
 
 @Route("DELETE", "/v1/groups/{group}/own-join-request")
 class WithdrawRequest(Command, Operation[Done], tag="group.withdraw"):
-    """Withdraw the caller's request to join."""
+    """Withdraw the caller's join request."""
 
     group: str
     actor: str = ""
@@ -57,9 +57,10 @@ class WithdrawRequest(Command, Operation[Done], tag="group.withdraw"):
 
 @Route("PUT", "/v1/groups/{group}/members/{user}")
 class AcceptRequest(Command, Operation[Done], tag="group.accept"):
-    """Accept a user's request to join.
+    """Accept a user's join request.
 
-    The admin chooses the role. The request cannot raise it, because it may have been replaced since the admin saw it.
+    The admin chooses the role. The join request does not determine the role, because the user may have
+    replaced the request since the admin reviewed it.
     """
 
     group: str
@@ -71,7 +72,7 @@ class AcceptRequest(Command, Operation[Done], tag="group.accept"):
 
 @Route("DELETE", "/v1/groups/{group}/join-requests/{user}")
 class RejectRequest(Command, Operation[Done], tag="group.reject"):
-    """Reject a user's request to join."""
+    """Reject a user's join request."""
 
     group: str
     user: str
@@ -81,7 +82,7 @@ class RejectRequest(Command, Operation[Done], tag="group.reject"):
 
 @Route("DELETE", "/v1/groups/{group}/join-requests")
 class RejectAllRequests(Command, Operation[Done], tag="group.reject_all"):
-    """Reject all requests to join."""
+    """Reject all join requests."""
 
     group: str
     actor: str = ""
@@ -92,8 +93,8 @@ class RejectAllRequests(Command, Operation[Done], tag="group.reject_all"):
 class LeaveGroup(Command, Operation[Done], tag="group.leave"):
     """Leave a group.
 
-    If the owner leaves, the member who has been admin for longest becomes the owner; without admins, the member who
-    joined first. Disabled users come last. When the last member leaves, the group is deleted.
+    If the owner leaves, the longest-serving admin becomes the owner, or without admins the member who joined
+    first. Disabled users and readers are chosen last. When the last member leaves, the group is deleted.
     """
 
     group: str
@@ -125,7 +126,7 @@ class PromoteMember(Command, Operation[Done], tag="group.promote"):
 
 @Route("DELETE", "/v1/groups/{group}/admins/{user}")
 class DemoteMember(Command, Operation[Done], tag="group.demote"):
-    """Make an admin a plain member, and revoke the invites and access keys that the admin created."""
+    """Make an admin a regular member, and revoke the invites and access keys that the admin created."""
 
     group: str
     user: str
@@ -136,7 +137,7 @@ class DemoteMember(Command, Operation[Done], tag="group.demote"):
 
 @Route("PUT", "/v1/groups/{group}/members/{user}/role")
 class SetRole(Command, Operation[Done], tag="group.role"):
-    """Make a plain member a reader, or a reader a plain member."""
+    """Make a regular member a reader, or a reader a regular member."""
 
     group: str
     user: str

@@ -22,29 +22,32 @@ class CreateInvite(Command, tag="invite.create"):
     actor: str
     at_ms: Milliseconds
     issuer: Issuer | None = None
-    keeps_account_password: bool = (
-        False  # The inviting device has proved that it stores the account's password.
-    )
+    # The inviting device has proved that it stores the account's password.
+    keeps_account_password: bool = False
 
 
 @Route("DELETE", "/v1/invites/{invite_type}/{invite_id}")
 class RevokeInvite(Command, Operation[InvitesRevokedAnswer], tag="invite.revoke"):
     """Revoke an invite or an access key of `group`, or a device invite of the caller.
 
-    The id `all` revokes every invite of the type, except for access keys, whose ids are their names. The join requests
-    that came by an invite are dropped. So are the sessions and tokens of an access key.
+    The id `all` revokes every invite of the type. This does not apply to access keys, whose ids are their
+    names. Revoking an invite drops the join requests that were made with it. Revoking an access key also
+    revokes its sessions and tokens.
     """
 
     invite_type: Annotated[InviteType, InRequest(UserInviteType)]
     invite_id: str
     group: InviteGroup = ""
-    actor: str = ""  # "" for an operator or a node
+    actor: str = ""  # "" for an operator or a node.
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
 
 
 class RevokeAllInvites(Command, tag="invite.revoke_all"):
-    """Revoke every invite, because the CA is replaced. A thief of its key could have posed as a tracker to collect secrets."""
+    """Revoke every invite when the CA is replaced.
+
+    An attacker with the old CA key could have impersonated a tracker to collect the secrets.
+    """
 
     token_expiry_ms: Milliseconds = 0
 
@@ -59,7 +62,7 @@ class EnterGroup(Command, tag="group.enter"):
 
 
 class RegisterWithInvite(Command, tag="user.register_with_invite"):
-    """Register, and redeem a group invite, in one step. If the name is taken, the invite can still be used."""
+    """Register a user and redeem a group invite atomically. If the name is taken, the invite stays valid."""
 
     user: str
     password_hash: str
@@ -69,7 +72,7 @@ class RegisterWithInvite(Command, tag="user.register_with_invite"):
 
 
 class RecoverUser(Command, tag="user.recover"):
-    """Revoke all passwords, sessions and tokens of a user, and create a device invite in their place. By an operator."""
+    """Recover an account as an operator: revoke its passwords, sessions and tokens, and create a device invite."""
 
     user: str
     secret_hash: str
@@ -79,40 +82,40 @@ class RecoverUser(Command, tag="user.recover"):
 
 
 class RedeemDeviceInvite(Command, tag="device.add"):
-    """Bind a peer to the invite's user, with a password that only this device has."""
+    """Bind a peer to the invite's user, with a password that is specific to this device."""
 
     user: str
     secret_hash: str
     peer_id: str
     name: str
-    password_hash: str  # hex SHA-256, because the password is random
+    password_hash: str  # A hex SHA-256, which is sufficient because the password is random.
     at_ms: Milliseconds
-    session_expiry_ms: Milliseconds  # both as in `RemovePeer`
+    session_expiry_ms: Milliseconds  # See `RemovePeer`.
     token_expiry_ms: Milliseconds = 0
 
 
 class RedeemTrackerInvite(Command, tag="node.join"):
-    """Bind an invite to a node, and register its user, in one step. If the name is taken, the invite can still be used."""
+    """Bind an invite to a node and register its user atomically. If the name is taken, the invite stays valid."""
 
     secret_hash: str
-    ca_pin: str  # of the CA whose key the node is about to get
+    ca_pin: str  # The pin of the CA whose key the node is about to receive.
     node: InvitedNode
-    account: tuple[str, str] | None  # name and password hash of a new user
-    address: str  # of the caller, for the log of acts
+    account: tuple[str, str] | None  # The name and password hash of a new user.
+    address: str  # The caller's address, for the operator audit log.
     at_ms: Milliseconds
 
 
 class PutKeyPeer(Command, tag="access.peer"):
-    """Bind a peer to the access key that acts as `user`. At the limit, those that are off for longest make room."""
+    """Bind a peer to the access key that acts as `user`. At the limit, evict the peers that are offline longest."""
 
     peer_id: str
     user: str
-    name: str  # of its computer; several may have the same
+    name: str  # The device name, which need not be unique.
     at_ms: Milliseconds
 
 
 class ForgetKeyPeers(Command, tag="access.forget"):
-    """Forget those of these peers of access keys that are due at `at_ms`. The leader proposes it."""
+    """Remove the given peers of access keys, if they have expired at `at_ms`. The leader proposes this command."""
 
     peer_ids: tuple[str, ...]
     at_ms: Milliseconds

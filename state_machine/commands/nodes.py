@@ -1,4 +1,4 @@
-"""Commands of the nodes themselves, and for operators."""
+"""Commands that operators send, or that the nodes propose themselves."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class PutSigningKey(Command, tag="key.put"):
 
     key_id: str
     node_id: str
-    public_key: bytes  # Ed25519, raw, 32 bytes
+    public_key: bytes  # A raw Ed25519 key of 32 bytes.
     at_ms: Milliseconds
 
 
@@ -31,14 +31,16 @@ ALL_PARTITIONS: Final = tuple(range(PARTITIONS))
 
 
 class Prune(Command, tag="prune"):
-    """Remove revocations, revoked sessions, retired keys, invites and rejections that expired before `before_ms`.
+    """Remove revocations, revoked sessions, retired keys, invites and other rows that expired before `before_ms`.
 
-    The leader proposes it at intervals, with a margin for wrong clocks. The nodes then compare their states.
+    The leader proposes this command periodically, with a margin for clock skew. The nodes then compare their
+    states.
     """
 
     before_ms: Milliseconds
-    is_clock_new: bool = False  # the leader has just started, or its clock was set: only make room
-    partitions: tuple[int, ...] = ALL_PARTITIONS  # only the keys in these partitions of each table
+    # The leader has just started or its clock has jumped, so prune only tables that are filling up.
+    is_clock_new: bool = False
+    partitions: tuple[int, ...] = ALL_PARTITIONS  # The hash partitions of each table to prune.
 
 
 class ForgetNode(Command, tag="node.forget"):
@@ -48,22 +50,26 @@ class ForgetNode(Command, tag="node.forget"):
 
 
 class ClaimTracker(Command, tag="node.claim"):
-    """Note once that a node runs in a user's home. The first claim closes the registration, unless a policy was chosen."""
+    """Record that a node runs on a user's device, which makes the user a tracker owner.
+
+    Only the first claim for a node has an effect. The cluster's first claim makes registration invite-only,
+    unless an operator has set a policy.
+    """
 
     node_id: str
     user: str
-    is_founder: bool
-    invite_hash: str | None  # with which the user registers at the first start
+    is_founder: bool  # This node created the cluster.
+    invite_hash: str | None  # The account invite with which the user registers at the first start.
 
 
 class PutOperator(Command, tag="operator.put"):
-    """List an operator by the key of the certificate, or change when the certificate ends."""
+    """Add an operator, or extend the expiry of an existing operator."""
 
-    key: str  # hex SHA-256 of the public key
+    key: str  # The hex SHA-256 of the certificate's public key.
     name: str
-    node_id: str  # of the node whose data folder has the private key; "" if it is elsewhere
+    node_id: str  # The node whose data directory has the private key, or "" if it is stored elsewhere.
     at_ms: Milliseconds
-    expires_ms: Milliseconds  # when the certificate ends
+    expires_ms: Milliseconds  # When the certificate expires.
 
 
 @Route("DELETE", "/v1/cluster/operators/{key}", Access.OPERATOR, retry="safe")
@@ -75,9 +81,12 @@ class RevokeOperator(Command, Operation[Done], tag="operator.revoke"):
 
 
 class RecordAct(Command, tag="operator.act"):
-    """Note what an operator is about to do. Refused for an operator who is not listed, or was revoked."""
+    """Add an entry to the operator audit log before the action runs.
 
-    key: str  # of the operator; "" for a node, and for programs on the machine of an insecure node
+    Rejected for an unknown or revoked operator.
+    """
+
+    key: str  # The operator's key, or "" for a node and for local clients of an insecure node.
     who: str
     address: str
     action: str
@@ -86,20 +95,20 @@ class RecordAct(Command, tag="operator.act"):
 
 
 class EndAct(Command, tag="operator.act.end"):
-    """Note how an operator's act ended. `number` is the value of its `RecordAct`."""
+    """Record the result of an operator's action. `number` is the result of its `RecordOperatorAction`."""
 
     number: int
-    is_done: bool  # else it was refused
+    is_done: bool  # False if the action was rejected.
 
 
 class NoteCa(Command, tag="ca.note"):
-    """Note that clients were told to trust a new CA. A node whose certificate is older is not ready."""
+    """Record that clients were told to trust a new CA. A node with a certificate from an older CA is not ready."""
 
-    key: str  # hex SHA-256 of the CA's public key
+    key: str  # The hex SHA-256 of the CA's public key.
     at_ms: Milliseconds
 
 
 class RaiseLevel(Command, tag="level.raise"):
-    """Allow the commands up to this level; see `levels.py`. The leader proposes it when every node understands them."""
+    """Raise the cluster version. The leader proposes this command once every node supports the new version."""
 
     level: int

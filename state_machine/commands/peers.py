@@ -20,33 +20,35 @@ from .base import Command
 
 
 class PutPeer(Command, tag="peer.put"):
-    """Bind a peer to a user, after the peer's certificate was issued. Refused for the peer of another user."""
+    """Bind a peer to a user after its certificate was issued. Rejected if the peer belongs to another user."""
 
     peer_id: str
     user: str
     at_ms: Milliseconds
-    session_id: str = ""  # of the session with which the peer is signed in
-    name: str = ""  # of its computer; a peer without a name gets it
-    session_expiry_ms: Milliseconds = 0  # both as in `RemovePeer`, for a peer that this one pushes out
+    session_id: str = ""  # The session with which the peer is signed in.
+    name: str = ""  # The device name. It is ignored if the peer already has a name.
+    # See `RemovePeer`. Both expiries apply to a peer that the new peer evicts.
+    session_expiry_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
 
 
 class RemovePeer(Command, tag="peer.remove"):
-    """Forget a user's peer, end its session, and void the tokens of the user's peers.
+    """Remove a user's peer, revoke its session, and revoke the tokens of all peers of the user.
 
-    The passwords that it keeps end, too, and so do the peers of homes that were copied from it.
+    The passwords that the peer stores are revoked too, and peers whose home directories were cloned from it
+    are removed.
     """
 
     peer_id: str
     actor: str
     at_ms: Milliseconds
-    session_expiry_ms: Milliseconds  # when the last session issued until now expires
+    session_expiry_ms: Milliseconds  # When all sessions issued so far will have expired.
     token_expiry_ms: Milliseconds
-    session_id: str = ""  # of the caller, whose own peer stays even if it is such a copy
+    session_id: str = ""  # The caller's session. The caller's own peer stays even if it is a clone.
 
 
 class NoteHeard(Command, tag="peer.heard"):
-    """Note that a peer of this user has saved the revocations up to `epoch`."""
+    """Record that a user's peer has acknowledged the revocations up to `epoch`."""
 
     peer_id: str
     user: str
@@ -54,14 +56,15 @@ class NoteHeard(Command, tag="peer.heard"):
 
 
 class RunAnswer(Answer, frozen=True, kw_only=True):
-    run: int  # that has the peer's key now
+    run: int  # The run that now owns the peer's key.
 
 
 @Route("POST", "/v1/peers/{peer_id}/runs", own_peer=True, allows_keys=True)
 class ClaimRun(Command, Operation[RunAnswer], tag="peer.run"):
-    """Record which process has the peer's key, so that a cloned home is detected.
+    """Record which process uses the peer's key, so that a cloned home directory is detected.
 
-    Without `run`, a new run begins. With it, that run continues, and `later_run` is the run of a cloned home.
+    A run is one lifetime of the daemon. Without `run`, a new run begins. With `run`, that run takes the key
+    back from `later_run`, which is the run of a clone.
     """
 
     peer_id: Annotated[str, InRequest(PeerId)]
@@ -72,35 +75,35 @@ class ClaimRun(Command, Operation[RunAnswer], tag="peer.run"):
 
 
 class Fact(msgspec.Struct, frozen=True, array_like=True):
-    """A peer has all or a part of one version of a file; with `gone`, it no longer offers any."""
+    """One item of an announcement: the peer has all or part of a version, or with `gone` no longer offers it."""
 
     group: str
     name: str
     manifest_id: str
     complete: bool
     gone: bool = False
-    kept: bool = False  # it is complete in the folder of a keeper
+    kept: bool = False  # The version is complete in a replica folder.
 
 
 class Announcement(msgspec.Struct, frozen=True, array_like=True):
-    """A peer's addresses and what changed in its files. With `whole`, `facts` is the complete list: the peer leaves
-    all swarms that are not in it."""
+    """A peer's addresses and the changes to its swarms, like a BitTorrent announce for many swarms at once."""
 
     peer_id: str
     user: str
     addresses: tuple[str, ...]
     facts: tuple[Fact, ...]
-    whole: bool = False
-    leaving: bool = False  # the peer stops and leaves all swarms
-    machine: str = ""  # the id of its computer; "" if it is not given
-    ends_list: bool = False  # earlier commands have made the peer's holdings complete
+    whole: bool = False  # A full announcement: the peer leaves every swarm that is not listed.
+    leaving: bool = False  # The peer is shutting down, and gives up its lease.
+    machine: str = ""  # The device id, or "" if it is not given.
+    # This is the last part of a full announcement that was split across commands.
+    ends_list: bool = False
 
 
 class AnnouncePeers(Command, tag="peers.announce"):
-    """Apply announcements. Repeating one changes nothing, so the command has no request id.
+    """Apply a batch of announcements. The command is idempotent, so it has no request id.
 
-    The answer has an `AnnounceValue` for each announcement, with the facts that were not accepted: about groups that
-    the user is not in, or versions that are no longer shared.
+    The result has one `AnnounceValue` per announcement. It lists the items that were not accepted, such as
+    items for a group that the user is not in, or for a version that is no longer shared.
     """
 
     announcements: tuple[Announcement, ...]
@@ -114,9 +117,9 @@ class RenewPeers(Command, tag="peers.renew"):
 
 
 class ExpirePeers(Command, tag="peers.expire"):
-    """End the leases of silent peers: (peer id, renewal counter).
+    """Expire the leases of peers that have stopped sending heartbeats.
 
-    A lease with another counter was renewed and stays.
+    Each item is (peer id, renewal counter). A lease with a different counter has been renewed, and stays.
     """
 
     peers: tuple[tuple[str, int], ...]
@@ -124,7 +127,7 @@ class ExpirePeers(Command, tag="peers.expire"):
 
 
 class SweepHoldings(Command, tag="sweep.holdings"):
-    """Remove some of a peer's void holdings in a group. Swarm keys that are not void are ignored."""
+    """Remove some of a peer's tombstoned swarm entries in a group. Other swarm keys are ignored."""
 
     group: str
     peer_id: str

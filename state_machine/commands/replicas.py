@@ -58,8 +58,10 @@ Removals = Annotated[tuple[tuple[Number, bool], ...], _BATCH]
 
 
 class ClaimsAnswer(Answer, frozen=True, kw_only=True):
-    """The names for which the claim or the release was granted. The `deferred` names were not examined, because the
-    request was too much work: send them again."""
+    """The file names whose claim or release was granted.
+
+    The `deferred` names were not evaluated, because the request exceeded its work budget. Send them again.
+    """
 
     claimed: list[str]
     released: list[str]
@@ -76,11 +78,11 @@ class ClaimsAnswer(Answer, frozen=True, kw_only=True):
     body_bytes_max=256 << 10,
 )
 class ChangeClaims(Command, Operation[ClaimsAnswer], tag="keeper.claims"):
-    """Claim and release files, as a replica.
+    """Claim files for a replica, or release them.
 
-    A claim is a file's name and the first version to hold. Repeating a claim reports progress. The replica may delete the
-    files whose release is granted. `removed` corrects which removed files it holds: each item is the revision of a
-    removal, and whether it holds that file.
+    A claim is a file name and the first version to store. Repeating a claim reports progress. The replica may
+    delete the files whose release is granted. `removed` corrects which removed files the replica stores: each
+    item is the revision of a removal, and whether the replica has that file.
     """
 
     group: str
@@ -88,17 +90,20 @@ class ChangeClaims(Command, Operation[ClaimsAnswer], tag="keeper.claims"):
     claims: Annotated[tuple[tuple[str, int], ...], InRequest(Claims)] = ()
     releases: Annotated[tuple[str, ...], InRequest(FileNames)] = ()
     is_full: bool = False
-    silence_ms: Milliseconds = 0  # Replicas that have been offline for so long do not count.
+    silence_ms: Milliseconds = 0  # Replicas that have been offline this long are stale, and do not count.
     actor: str = ""
     at_ms: Milliseconds = 0
     removed: Annotated[tuple[tuple[int, bool], ...], InRequest(Removals)] = ()
 
 
 class PutFollower(Command, tag="follower.put"):
-    """Note how far a peer of the actor is with a group. Without a report, it does not follow the group any more."""
+    """Store the sync status of one of the actor's peers.
+
+    A `report` of None means that the peer has stopped syncing.
+    """
 
     group: str
     peer_id: str
     report: FollowerReport | None
-    after_revision: int
+    after_revision: int  # The report is ignored if the stored report was written after this revision.
     actor: str

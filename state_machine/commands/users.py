@@ -18,35 +18,37 @@ from .base import Command
 
 
 class RegisterUser(Command, tag="user.register"):
+    """Create an account."""
+
     user: str
-    password_hash: str  # argon2id, PHC string
+    password_hash: str  # An Argon2id hash in PHC string format.
     at_ms: Milliseconds
-    invite_hash: str = ""  # hex SHA-256 of an account invite's secret; "" without one
+    invite_hash: str = ""  # The hex SHA-256 of an account invite's secret, or "" without an invite.
 
 
 class ChangePassword(Command, tag="user.password"):
-    """Set a new password. Void all sessions of the user, by raising the session epoch, and the tokens of the user's
-    peers."""
+    """Set a new password, and revoke all sessions and tokens of the user."""
 
     user: str
     password_hash: str
     at_ms: Milliseconds
-    session_epoch: int = 0  # of the caller's session; refused if it has ended. 0 for an operator
-    token_expiry_ms: Milliseconds = 0  # when the last token issued until now expires
+    # The epoch of the caller's session, which must still be current. 0 for an operator.
+    session_epoch: int = 0
+    token_expiry_ms: Milliseconds = 0
 
 
 class RevokeSession(Command, tag="session.revoke"):
-    """End one session, and void the tokens of the user's peers. Those with another session get new tokens."""
+    """Revoke one session and the tokens of all peers of the user. Peers with another session get new tokens."""
 
     user: str
     session_id: str
-    expires_ms: Milliseconds  # when the session expires; the revocation is pruned after that
-    token_expiry_ms: Milliseconds = 0  # as in `ChangePassword`
+    expires_ms: Milliseconds  # When the session expires. The revocation is pruned afterwards.
+    token_expiry_ms: Milliseconds = 0
 
 
 @Route("PUT", "/v1/cluster/users/{user}/disabled", Access.OPERATOR)
 class DisableUser(Command, Operation[Done], tag="user.disable"):
-    """Keep a user from signing in, and revoke all sessions and tokens of the user. The memberships stay."""
+    """Prevent a user from signing in, and revoke the user's sessions and tokens. Memberships are unchanged."""
 
     user: str
     at_ms: Milliseconds = 0

@@ -1,1 +1,1 @@
-"""The rules: one function for each command, which refuses the command or changes the state."""
+"""The rules: one deterministic function per command, which either changes the state or rejects the command."""

@@ -1,4 +1,4 @@
-"""The audit log of a group, which its admins can read. An entry is an action code with parameters, never a phrase."""
+"""The audit log of a group, which its admins can read. An entry is an action code with parameters, not text."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The rule for what a follower says of itself. `state_machine/rollout.py` reads the rows.
+"""The rule that stores the sync status of a device. Rollout reports are computed from these rows.
 
-No event tells of a follower, because no other peer needs to know.
+The rule emits no event, because other peers do not need the status.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ from .validation import check_range
 
 @rule
 def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
-    """Return False if the row has changed since `after_revision`. So a report that was delayed never undoes a later one."""
+    """Store or remove a report. Return False, and change nothing, if the row was written after `after_revision`.
+
+    This check prevents a delayed report from overwriting a newer report.
+    """
     group, peer_id, report = command.group, command.peer_id, command.report
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
@@ -33,9 +36,8 @@ def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
         state.followers.discard(group, peer_id)
         return True
     check_range(report.seen_revision, "seen_revision", 0, state.revision)
-    if len(report.notes) > limits.FOLLOWER_NOTES_MAX or any(
-        map(message_fault, (report.why, *(note.why for note in report.notes)))
-    ):
+    reasons = [report.why, *(note.why for note in report.notes)]
+    if len(report.notes) > limits.FOLLOWER_NOTES_MAX or any(message_fault(reason) for reason in reasons):
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     if len(report.spans) > limits.FOLLOWER_SPANS_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="spans")
@@ -56,6 +58,6 @@ def _check_limits(state: State, command: PutFollower) -> None:
             Error.TOO_MANY_SYNCING_PEERS, group=command.group, limit=limits.FOLLOWERS_PER_GROUP_MAX
         )
     groups = state.role_groups_by_peer.get(command.peer_id, ())
-    followed = sum(state.followers.get(group, command.peer_id) is not None for group in groups)
-    if followed >= limits.FOLLOWED_PER_PEER_MAX:
+    synced_groups = sum(state.followers.get(group, command.peer_id) is not None for group in groups)
+    if synced_groups >= limits.FOLLOWED_PER_PEER_MAX:
         raise RuleError(Error.TOO_MANY_SYNCED_GROUPS, limit=limits.FOLLOWED_PER_PEER_MAX)

@@ -62,13 +62,14 @@ def expiry_ms(grant: AnyGrant, now_ms: int, valid_seconds: int | None) -> int:
         return NEVER_MS
     if seconds > grant.seconds_max:
         raise RuleError(Error.INVITE_LIFETIME_TOO_LONG, type=grant.type, days=grant.seconds_max // 86_400)
-    if isinstance(grant, KeyGrant):  # Its sessions and tokens expire with it, and count in whole seconds.
+    # A key's sessions and tokens expire with the key, and use whole seconds.
+    if isinstance(grant, KeyGrant):
         return (now_ms // 1000 + 1 + seconds) * 1000
     return now_ms + seconds * 1000
 
 
 def require_manager(state: State, invite_type: InviteType, subject: str, actor: str) -> None:
-    """Raise `RuleError` unless the actor manages the invites of this scope. The actor of an operator is ""."""
+    """Raise `RuleError` unless the actor may manage the invites of this scope. An operator's actor is ""."""
     if invite_type in ("group", "key"):
         require_admin(state, subject, actor)
     elif invite_type == "device":
@@ -119,14 +120,14 @@ def _store(state: State, invite: Invite[AnyGrant]) -> Any:
 
 
 def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
-    """Add the member as which a new access key acts."""
+    """Add the member row under which a new access key acts."""
     group, name = key.grant.group, key.grant.name
     if not re.fullmatch(ACCESS_KEY_NAME_PATTERN, name):
         raise RuleError(Error.INVALID_KEY_NAME, limit=limits.ACCESS_KEY_NAME_CHARS_MAX)
     if any(other.id == name for other in state.invites_of(KeyGrant, group).values()):
         raise RuleError(Error.KEY_EXISTS, group=group, name=name)
     if len(state.ended_keys.rows(key.made_by)) >= limits.ENDED_KEYS_PER_MAKER_MAX:
-        # Revoking a key adds a revocation and must never fail, so creating one does.
+        # Revoking a key adds a revocation and must never fail, so the limit applies to creating one.
         raise RuleError(Error.TOO_MANY_REVOKED_KEYS)
     role: Role = "member" if key.grant.write else "reader"
     member = Member(role, key.made_ms, draft.revision, draft.revision, key_hash=key.secret_hash)
@@ -170,7 +171,7 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
 def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
     subject, wanted_id = subject_of(command.invite_type, command.group, command.actor), command.invite_id
     require_manager(state, command.invite_type, subject, command.actor)
-    is_all = wanted_id == ALL and command.invite_type != "key"  # A key may have that name.
+    is_all = wanted_id == ALL and command.invite_type != "key"  # An access key may be named "all".
     invites = state.invites_of(GRANTS[command.invite_type], subject).values()
     revoked = [invite for invite in invites if is_all or invite.id == wanted_id]
     if not revoked and is_all:
@@ -196,9 +197,10 @@ def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) ->
 def prune_invites(
     state: State, draft: Draft, before_ms: int, partitions: Container[int], *, is_clock_new: bool
 ) -> int:
-    """Drop expired invites, and return their number. The tokens of an access key have expired with the key.
+    """Remove expired invites, and return their number. The tokens of an access key expire with the key.
 
-    A new clock may be wrong. Until it is trusted, only scopes that are half full are pruned, and access keys never.
+    A clock that has just started or jumped may be wrong. With `is_clock_new`, only scopes that are at least
+    half full are pruned, and access keys are never pruned.
     """
 
     def is_due(invite: Invite[AnyGrant], scope_size: int) -> bool:

@@ -50,7 +50,7 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
     group, user = command.group, command.actor
     require_user(state, user)
     if state.members.get(group, user) is not None:
-        # This is not an error, so that `join` can be repeated with an invite that it has used up.
+        # This is not an error, so that `join` can be repeated after it has used up the invite.
         is_void = state.valid_invite(GroupGrant, group, command.secret_hash, command.at_ms) is None
         return {"asked": False, "is_invite_void": is_void}
     invite = _require_invite(state, GroupGrant, group, command.secret_hash, command.at_ms)
@@ -100,14 +100,14 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     check_hash(command.password_hash, "password_hash")
     before = state.peers.get(peer_id)
     if before is not None and before.user == user and before.session_id:
-        # The row forgets this session next, and removing the device could then no longer revoke it.
+        # The row is about to lose this session id, so removing the device could not revoke the session later.
         end_session(state, draft, user, before.session_id, command.session_expiry_ms)
     expiries_ms = command.session_expiry_ms, command.token_expiry_ms
     put_peer(state, PutPeer(peer_id, user, command.at_ms, "", command.name, *expiries_ms), draft)
     # The origin is read only now, because the new device may just have evicted the one that invited it.
     invite = state.invites_of(DeviceGrant, user)[command.secret_hash]
     peer, grant = find_own_peer(state, peer_id, user), invite.grant
-    if before is None:  # Otherwise a thief could hide where a known device came from.
+    if before is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
         peer = replace(
             peer, copy_of=grant.copy_of, added_by=grant.added_by, added_through=grant.added_through
         )

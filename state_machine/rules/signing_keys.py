@@ -1,7 +1,7 @@
-"""Rules for signing keys: the public keys of nodes, which verify sessions and tokens.
+"""Rules for signing keys: the nodes' public keys, which verify sessions and tokens.
 
-`machine.py` calls one rule for each command. A node adds its key before it signs anything. A removed node's keys are
-retired; `upkeep.py` removes them later.
+A node adds its key before it signs anything. The keys of a removed node are retired, and `prune` removes them
+later.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Rules for a cluster that runs in people's homes: who owns its trackers, and whom they have let in.
+"""Rules for self-hosted clusters: which users own the trackers, and who may invite new users.
 
-A tracker that `trimaran start` or `trimaran join` made belongs to the user of that home. Such a cluster is closed unless
-an operator opens it: only the trackers' owners and their admins let new people in. A cluster that `trimaran tracker` made
-has no owners, and there every group invite creates accounts.
+A tracker that `trimaran start` or `trimaran join` created belongs to the user of that device. A cluster with
+such owners is *closed* unless an operator opens registration: only invites from the tracker owners and the
+admins that they appointed create accounts. A cluster that `trimaran tracker` created has no owners, and every
+group invite there can create accounts.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ from .permissions import drop_invites
 def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     if command.node_id in state.tracker_owners:
         return
-    is_chosen = any(act.action == "set_policy" for _, act in state.operator_acts.items())
-    if not len(state.tracker_owners) and not is_chosen:
+    has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_acts.items())
+    if not len(state.tracker_owners) and not has_explicit_policy:
         state.registration = "invitation"
     user: str | None = command.user
     if command.user not in state.users:
         if command.invite_hash is None:
-            user = None  # The account is gone, and whoever registers its name must not become an owner.
+            # The account is gone, and a new user with the same name must not become an owner.
+            user = None
         else:
             state.put_invite(
                 Invite(command.invite_hash, AccountGrant(), command.user, 0, NEVER_MS, draft.revision)
@@ -48,7 +50,7 @@ def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
 
 
 def nodes_with_rights(state: State) -> set[str]:
-    """Return the nodes for which `ForgetNode` would change something."""
+    """Return the nodes that still have invites or an owner for `ForgetNode` to revoke."""
     owned = {node for node, owner in state.tracker_owners.items() if owner.user and not owner.is_founder}
     return owned | {node_id for node_id, _ in _invites_of_nodes(state)}
 
@@ -64,20 +66,20 @@ def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
 
 
 def note_invited(state: State, draft: Draft, user: str) -> None:
-    """Remember that a new user came with an invite, if the cluster is closed."""
+    """Record that a new user registered with an invite, if the cluster is closed."""
     if _is_closed(state):
         state.invited_users.put(user, draft.revision)
 
 
 def may_invite_newcomers(state: State, user: str) -> bool:
-    """Whether the group invites of this user create accounts now."""
+    """Return whether this user's group invites can currently create accounts."""
     if not _is_closed(state) or user in _owners(state):
         return True
     return any(_was_appointed(member, owner) for member, owner in _shared_groups(state, user))
 
 
 def is_stranger(state: State, user: str) -> bool:
-    """Whether the user registered before the cluster was closed, and is in no group with a tracker's owner."""
+    """Return whether the user registered before the cluster was closed, and shares no group with a tracker owner."""
     user = state.maker_of(user)
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
@@ -85,12 +87,15 @@ def is_stranger(state: State, user: str) -> bool:
 
 
 def may_see_group(state: State, user: str, group: str) -> bool:
-    """Whether the user may know of the group, if it exists. A stranger must be in it, or have a request to join it."""
+    """Return whether the user may learn that a group exists.
+
+    Uninvited users and access keys see only the groups that they have joined or asked to join.
+    """
     return group in state.groups_by_user.get(user, ()) or sees_all_groups(state, user)
 
 
 def sees_all_groups(state: State, user: str) -> bool:
-    is_key = is_key_user(user) and user not in state.users  # also one that has just ended
+    is_key = is_key_user(user) and user not in state.users  # This includes revoked keys.
     return not is_key and not is_stranger(state, user)
 
 
@@ -105,7 +110,7 @@ def _owners(state: State) -> set[str]:
 
 
 def _shared_groups(state: State, user: str) -> list[tuple[Member, Member]]:
-    """Return the memberships of the user and of a tracker's owner, for each group that has both. In any order."""
+    """Return (user's membership, tracker owner's membership) for each group that both are in, in any order."""
     return [
         (of_user, of_owner)
         for owner in _owners(state)
@@ -115,9 +120,10 @@ def _shared_groups(state: State, user: str) -> list[tuple[Member, Member]]:
 
 
 def _was_appointed(member: Member, by: Member) -> bool:
-    """Whether `by` has promoted the member, or has handed the group over to the member.
+    """Return whether `by` has promoted the member, or has transferred the group to the member.
 
-    The roles alone do not tell: anybody can hand a group to a tracker's owner, and is then one of its admins.
+    The roles alone are not sufficient: any user can transfer a group to a tracker owner, and so become its
+    admin.
     """
     if (member.role, by.role) == ("admin", "owner"):
         return member.role_epoch > by.role_epoch

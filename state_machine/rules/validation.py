@@ -1,4 +1,4 @@
-"""Checks of single command fields. Each raises `RuleError`, and names the field at fault."""
+"""Validators for single command fields. Each raises a `RuleError` that names the invalid field."""
 
 from __future__ import annotations
 

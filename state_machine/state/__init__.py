@@ -1,1 +1,1 @@
-"""The replicated state: rows, tables, derived indexes, remembered answers, and snapshots of all of them."""
+"""The replicated state: rows, tables, derived indexes, the idempotency cache and snapshots."""

@@ -1,7 +1,8 @@
-"""The digest by which nodes compare their states, computed a few rows at a time while the state changes on.
+"""Computes a digest of the state incrementally, so that nodes can detect divergence (like etcd's hash check).
 
-`machine.py` begins one at each `Prune`, which every node applies at the same place of the log. Equal states have equal digests,
-whatever the order of their rows in memory.
+`StateMachine` starts a digest once per round of `Prune` commands, which all nodes apply at the same log
+position. The digest reads a frozen snapshot, so commands continue meanwhile. It is a sum of row hashes, and
+therefore does not depend on the order of rows in memory.
 """
 
 from __future__ import annotations
@@ -15,18 +16,18 @@ import msgspec
 
 from .snapshot import StateSnapshot
 
-_ROWS: Final = 500  # in one step, which takes about a millisecond
+_ROWS_PER_STEP: Final = 500  # Rows per step. A step takes about a millisecond.
 _encoder: Final = msgspec.msgpack.Encoder()
 
 
 class StateDigest(NamedTuple):
-    at_ms: int  # the time in the command after which the state was digested; the same on all nodes
+    at_ms: int  # The time in the `Prune` command that started the digest. It is the same on all nodes.
     revision: int
-    value: int  # 53 bits, so that it is exact in JSON and in a metric
+    value: int  # Limited to 53 bits, so that it is exact in JSON and in a metric.
 
 
 class StateComparison:
-    """`latest` is the last complete digest; None before the first."""
+    """An incremental digest computation. `latest` is the last complete digest, or None before the first."""
 
     def __init__(self) -> None:
         self.latest: StateDigest | None = None
@@ -34,6 +35,7 @@ class StateComparison:
         self._rows: Iterator[object] | None = None
 
     def begin(self, at_ms: int, state: StateSnapshot) -> None:
+        """Start a digest of a snapshot, and abandon any unfinished digest."""
         self._at_ms, self._revision, self._sum = at_ms, state.revision, 0
         self._rows = state.rows()
 
@@ -41,7 +43,7 @@ class StateComparison:
         """Digest some rows. Return False when there is nothing left to do."""
         if self._rows is None:
             return False
-        rows = list(islice(self._rows, _ROWS))
+        rows = list(islice(self._rows, _ROWS_PER_STEP))
         for row in rows:
             self._sum += int.from_bytes(blake2b(_encoder.encode(row), digest_size=8).digest())
         if not rows:

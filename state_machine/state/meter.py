@@ -16,7 +16,10 @@ V = TypeVar("V")
 
 
 class Meter:
-    """A counter that only rises, like a CPU clock. The cost of code without an `await` is the difference of two readings."""
+    """A monotonic counter, like a CPU clock.
+
+    The cost of code without an `await` is the difference of two readings.
+    """
 
     __slots__ = ("accesses",)
 
@@ -35,7 +38,7 @@ def metered(rows: Iterable[V]) -> Iterator[V]:
 
 
 class Rows(Mapping[str, V]):
-    """A read-only view of a dict that meters lookups and iteration. Its length is free."""
+    """A read-only view of a dict that meters lookups and iteration, but not `len`."""
 
     __slots__ = ("_rows",)
 

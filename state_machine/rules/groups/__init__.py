@@ -1,1 +1,1 @@
-"""Rules for groups: their members, the requests to join them, and what their owners allow."""
+"""Rules for groups: members and roles, join requests, and settings."""
