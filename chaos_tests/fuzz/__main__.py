@@ -1,4 +1,4 @@
-"""The command line of the fuzzer. `make campaign NAME=fuzz` calls it."""
+"""The command line of the fuzzer, which `make campaign NAME=fuzz` runs."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Plausible arguments for commands and queries, derived from the types and names of their fields.
+"""Generates plausible arguments for commands and queries from the types and names of their fields.
 
-Booleans, literals, tuples, nested structs and timestamps follow from the declaration. Every other field needs a
-source: a function that picks a value from the current state or from a small pool, given the fields drawn before it.
-A field without a source raises `LookupError`, so a new command cannot escape the fuzzer.
+Booleans, literals, tuples, nested structs and timestamps are generated from the declaration. Every other
+field needs a source in `_SOURCES`: a function that picks a value from the current state or from a small pool,
+given the fields drawn before it. A field without a source raises `LookupError`, so a new command cannot go
+unfuzzed.
 """
 
 from __future__ import annotations
@@ -31,10 +32,8 @@ _GROUPS: Final = ("g", "gg", "x")
 _NAMES: Final = ("x", "y", "z", "ann", "x-2")
 _PEERS: Final = tuple(letter * limits.PEER_ID_CHARS for letter in "abcdefghijkl")
 _MANIFESTS: Final = tuple(digit * 64 for digit in "01234")
-_HASHES: Final = (
-    *(digit * 64 for digit in "abcde"),
-    "a" * 63 + "b",
-)  # The last shares its invite id with the first.
+# The last hash has the same invite id as the first.
+_HASHES: Final = (*(digit * 64 for digit in "abcde"), "a" * 63 + "b")
 _NODES: Final = ("n1", "n2", "n3")
 _ADDRESSES: Final = ("a:1", "b:2")
 
@@ -46,7 +45,8 @@ class Arguments:
         self.rng = rng
         self.state = State()
         self.now_ms = 1_800_000_000_000
-        self.drawn: dict[str, Any] = {}  # The earlier fields of the current struct and of those around it.
+        # The fields drawn so far, of the current struct and the enclosing structs.
+        self.drawn: dict[str, Any] = {}
         self._biases: dict[str, float] = {}
 
     def struct(self, struct_type: type) -> Any:
@@ -217,7 +217,7 @@ def _one_of(*values: object) -> Source:
 
 
 def _key_in_group(table: str, pool: tuple[str, ...]) -> Source:
-    return lambda a: a.pick(getattr(a.state, table).rows(a.earlier("group")) or pool)
+    return lambda draw: draw.pick(getattr(draw.state, table).rows(draw.earlier("group")) or pool)
 
 
 # Each source serves the fields with these names. `Struct.field` takes precedence over `field`. For a tuple of
@@ -235,16 +235,18 @@ _SOURCES: Final[dict[str, Source]] = {
     "secret_hash": Arguments.secret_hash,
     "peers": Arguments.lease,
     "claims": Arguments.claim,
-    "at_ms before_ms": lambda a: a.now_ms - a.rng.choice((0, 0, 0, 60_000)),
-    "invite_hash": lambda a: a.pick(a.state.invites_of(AccountGrant), _HASHES),
-    "key operator_key": lambda a: a.pick(a.state.operators, _HASHES),
+    "at_ms before_ms": lambda draw: draw.now_ms - draw.rng.choice((0, 0, 0, 60_000)),
+    "invite_hash": lambda draw: draw.pick(draw.state.invites_of(AccountGrant), _HASHES),
+    "key operator_key": lambda draw: draw.pick(draw.state.operators, _HASHES),
     "invite_id": Arguments.invite_id,
     "added_by copy_of": Arguments.own_peer_id,
-    "keys": lambda a: a.pick(a.state.swarms_of(a.earlier("peer_id")), a.state.holdings, ["g/x/0"]),
-    "removed": lambda a: (a.revision(), a.rng.random() < 0.7),
-    "number": lambda a: a.state.next_act - a.rng.randrange(3),
-    "account": lambda a: (a.new_user(), _HASHES[0]),
-    "only_for": lambda a: (a.rng.choice(_NODES), _ADDRESSES[0]),
+    "keys": lambda draw: draw.pick(
+        draw.state.swarms_of(draw.earlier("peer_id")), draw.state.holdings, ["g/x/0"]
+    ),
+    "removed": lambda draw: (draw.revision(), draw.rng.random() < 0.7),
+    "number": lambda draw: draw.state.next_act - draw.rng.randrange(3),
+    "account": lambda draw: (draw.new_user(), _HASHES[0]),
+    "only_for": lambda draw: (draw.rng.choice(_NODES), _ADDRESSES[0]),
     "password_hash key_fingerprint": _one_of(*_HASHES[:2]),
     "ca_pin": _one_of(_HASHES[0]),
     "session_id": _one_of(*(f"s{number}" for number in range(20))),
@@ -259,7 +261,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "level": _one_of(LEVEL),
     "uses replication_factor count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),
-    "partitions": lambda a: a.rng.randrange(limits.PARTITIONS),
+    "partitions": lambda draw: draw.rng.randrange(limits.PARTITIONS),
     "token_lifetime_seconds": _one_of(60, 3600),
     "silence_ms": _one_of(60_000, DAY_MS),
     "size_bytes": _one_of(0, limits.PIECE_BYTES_MIN),
@@ -267,21 +269,23 @@ _SOURCES: Final[dict[str, Source]] = {
     "pieces": _one_of(1, 2),
     # The general sources would rarely satisfy these fields, on which many other commands depend.
     "RegisterUser.user RegisterWithInvite.user": Arguments.new_user,
-    "RequestJoin.actor EnterGroup.actor": lambda a: a.pick(a.state.users or _USERS),
-    "RegisterWithInvite.secret_hash EnterGroup.secret_hash": lambda a: a.pick(
-        a.state.invites_of(GroupGrant, a.earlier("group")) or _HASHES
+    "RequestJoin.actor EnterGroup.actor": lambda draw: draw.pick(draw.state.users or _USERS),
+    "RegisterWithInvite.secret_hash EnterGroup.secret_hash": lambda draw: draw.pick(
+        draw.state.invites_of(GroupGrant, draw.earlier("group")) or _HASHES
     ),
     "CreateInvite.actor RevokeInvite.actor": Arguments.invite_manager,
-    "RevokeInvite.group": lambda a: a.drawn["invite"].grant.subject if a.drawn["invite"] else a.group(),
+    "RevokeInvite.group": lambda draw: (
+        draw.drawn["invite"].grant.subject if draw.drawn["invite"] else draw.group()
+    ),
     "AcceptRequest.user RejectRequest.user": _key_in_group("join_requests", _USERS),
     "PublishVersion.manifest_id": _one_of(*_MANIFESTS),
-    "PutKeyPeer.user": lambda a: a.pick(a.key_users(a.group()) or _USERS),
+    "PutKeyPeer.user": lambda draw: draw.pick(draw.key_users(draw.group()) or _USERS),
     "PutKeyPeer.peer_id": _one_of(*_PEERS),
     "Announcement.peer_id PutKeeper.peer_id": Arguments.peer_of_member,
     "Announcement.user PutKeeper.actor ChangeClaims.actor": Arguments.owner_of_peer,
     "ChangeClaims.peer_id AcceptKeeper.peer_id": _key_in_group("keepers", _PEERS),
     "Fact.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
-    "RestoreFile.name PurgeFile.name": lambda a: a.pick(a.removed_names() or _NAMES),
+    "RestoreFile.name PurgeFile.name": lambda draw: draw.pick(draw.removed_names() or _NAMES),
     "Fact.kept": _one_of(True, True, False),
 }
 _SOURCE_BY_FIELD: Final = {field: source for fields, source in _SOURCES.items() for field in fields.split()}
@@ -312,30 +316,30 @@ def _field_source(path: str, field: inspect.Field) -> Source:
     if field.default is False and path in _SOURCE_BY_FIELD:
         return _SOURCE_BY_FIELD[path]
     if field.default is False:  # Most optional flags undo something, such as `Fact.gone`.
-        return lambda a: a.flip(path, (0.03, 0.15, 0.5))
+        return lambda draw: draw.flip(path, (0.03, 0.15, 0.5))
     source = _typed_source(path, field.type)
     if field.default is msgspec.NODEFAULT or field.name in SUPPLIED_FIELDS:
         return source
-    return lambda a: field.default if a.flip(path, (0.15, 0.5, 0.7)) else source(a)
+    return lambda draw: field.default if draw.flip(path, (0.15, 0.5, 0.7)) else source(draw)
 
 
 def _typed_source(path: str, kind: inspect.Type) -> Source:
     if isinstance(kind, inspect.BoolType):
-        return lambda a: a.flip(path, (0.3, 0.6, 0.9))
+        return lambda draw: draw.flip(path, (0.3, 0.6, 0.9))
     if isinstance(kind, inspect.LiteralType):
         return _one_of(*kind.values)
     if isinstance(kind, inspect.NoneType):
         return _one_of(None)
     if isinstance(kind, inspect.StructType):
-        return lambda a: a.struct(kind.cls)
+        return lambda draw: draw.struct(kind.cls)
     if isinstance(kind, inspect.UnionType):
         alternatives = [_typed_source(path, alternative) for alternative in kind.types]
-        return lambda a: a.rng.choice(alternatives)(a)
+        return lambda draw: draw.rng.choice(alternatives)(draw)
     if isinstance(kind, inspect.VarTupleType):
         item = _typed_source(path, kind.item_type)
-        return lambda a: tuple(item(a) for _ in range(a.rng.choice((0, 1, 1, 2, 2, 4))))
+        return lambda draw: tuple(item(draw) for _ in range(draw.rng.choice((0, 1, 1, 2, 2, 4))))
     if isinstance(kind, inspect.DictType) and isinstance(kind.value_type, inspect.StrType):
-        return lambda a: {a.rng.choice(_NAMES): "text" for _ in range(a.rng.randrange(3))}
+        return lambda draw: {draw.rng.choice(_NAMES): "text" for _ in range(draw.rng.randrange(3))}
     return source_of(path)
 
 

@@ -1,4 +1,4 @@
-"""An endless sequence of log entries for one run: valid commands, invalid variants, retries and cleanup."""
+"""Generates the log entries of a fuzzer run: valid commands, corrupted variants, retries and sweeps."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from .arguments import DAY_MS, Arguments, corrupt, corrupt_field
 # Relative frequencies; the default is 1. Without them, deletions would keep the state nearly empty.
 _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.AnnouncePeers: 3,
-    c.CreateInvite: 5,  # one for each type of grant
+    c.CreateInvite: 5,  # One for each type of grant.
     c.RevokeInvite: 4,
     c.ReportPeer: 4,
     c.ChangeClaims: 2,
@@ -57,13 +57,13 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("claims", 2, c.ChangeClaims),
 )
 _FOCUS_WEIGHT: Final = 15
-_ATTEMPTS: Final = 6  # to find arguments with which a command changes the state
-_PAUSE_COMMANDS: Final = 40  # before the next attempt to fill a table, after one has failed
+_ATTEMPTS: Final = 6  # Attempts to find arguments with which a command changes the state.
+_PAUSE_COMMANDS: Final = 40  # Commands to wait after a failed attempt to fill a table.
 
 
 class Proposal(NamedTuple):
     command: c.Command
-    data: bytes  # the encoded entry, perhaps with a request id
+    data: bytes  # The encoded entry, which may have a request id.
 
 
 class Generator:
@@ -87,7 +87,10 @@ class Generator:
         self._recent: deque[Proposal] = deque(maxlen=40)
 
     def next(self, state: State) -> Proposal:
-        """Return the next proposal. Tries out commands on `state` and rolls them back, which may reorder its rows."""
+        """Return the next proposal.
+
+        Trial commands are applied to `state` and rolled back, which may reorder its rows.
+        """
         rng = self._rng
         self._count += 1
         self.arguments.state = state
@@ -112,8 +115,8 @@ class Generator:
             [command_type] = rng.choices(self._types, cum_weights=self._cumulative_weights)
             command = self._search(state, command_type) if rng.random() < 0.85 else None
             if command is None:
-                blind = self.arguments.struct(command_type)
-                self._pending.append(corrupt(rng, blind) if rng.random() < 0.3 else blind)
+                untested = self.arguments.struct(command_type)
+                self._pending.append(corrupt(rng, untested) if rng.random() < 0.3 else untested)
                 return
         # A variant of a command that would succeed gets furthest into the rule before it is rejected.
         if rng.random() < 0.25:
@@ -132,7 +135,7 @@ class Generator:
             return None
         table, command_type = self._rng.choice(goals)
         command = self._search(state, command_type, table)
-        if command is None:  # A limit or a missing row is in the way.
+        if command is None:  # A limit or a missing row prevents the command.
             self._paused_until[table] = self._count + _PAUSE_COMMANDS
         return command
 

@@ -1,4 +1,4 @@
-"""What must hold in every state. Each check raises `AssertionError` with the offending row or index."""
+"""The invariants of the replicated state. Each check raises `AssertionError` with the offending row or index."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random calls of the queries, which warm the caches and must give the same result on every replica."""
+"""Calls random queries, which warms the caches and must give the same results on both state machines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ def _replica_counts(state: State, group: str, peer_id: str, name: str, at_ms: in
         return None
     census = Census(state, group, at_ms, DAY_MS)
     counts = [census.count(name, version) for version in state.history(group, name)]
-    return counts, queries.duty(state, census, group, peer_id, name) if peer_id in census.keepers else None
+    assignment = queries.duty(state, census, group, peer_id, name) if peer_id in census.keepers else None
+    return counts, assignment
 
 
 def _token_epoch(state: State, group: str, user: str) -> object:
@@ -29,13 +30,13 @@ def _unaware_peers(state: State, group: str) -> object:
     return [queries.unaware_peers(state, group, row) for row in queries.revocations(state, group)]
 
 
-def _act_outcomes(state: State) -> object:
+def _action_results(state: State) -> object:
     return [queries.act_outcome(state, act) for _, act in sorted(state.operator_acts.items())]
 
 
 def _rollout(state: State, group: str, name: str) -> object:
-    standings = [sorted(rollout.standings(state, group, name, row)) for row in state.history(group, name)]
-    return standings, rollout.is_list_full(state, group)
+    statuses = [sorted(rollout.standings(state, group, name, row)) for row in state.history(group, name)]
+    return statuses, rollout.is_list_full(state, group)
 
 
 # A query with a precondition, or with a row as an argument, is called through a wrapper.
@@ -43,7 +44,7 @@ _WRAPPERS: Final[dict[str, Callable[..., object]]] = {
     "duty": _replica_counts,
     "token_epoch": _token_epoch,
     "unaware_peers": _unaware_peers,
-    "act_outcome": _act_outcomes,
+    "act_outcome": _action_results,
 }
 
 
@@ -60,7 +61,7 @@ def _all_queries() -> Iterator[Callable[..., object]]:
 _QUERIES: Final = [(query, list(inspect.signature(query).parameters)[1:]) for query in _all_queries()]
 
 
-def compare_queries(arguments: Arguments, state: State, replica: State) -> None:
+def compare_queries(arguments: Arguments, state: State, secondary: State) -> None:
     """Call a few random queries on both states, and read every file to cache its swarm count."""
     for query, parameters in arguments.rng.sample(_QUERIES, 3):
         values: dict[str, Any] = {}
@@ -68,8 +69,8 @@ def compare_queries(arguments: Arguments, state: State, replica: State) -> None:
         for parameter in parameters:
             values[parameter] = source_of(f"{query.__name__}.{parameter}")(arguments)
         arguments.drawn = {}
-        first, second = query(state, **values), query(replica, **values)
-        assert first == second, f"{query.__name__}({values}) gives {first}, but {second} on the replica"
+        first, second = query(state, **values), query(secondary, **values)
+        assert first == second, f"{query.__name__}({values}) gives {first}, but {second} on the secondary"
     for group, files in state.files.items():
         for name in files:
             queries.show_file(state, group, name)

@@ -1,4 +1,4 @@
-"""One run of the fuzzer: a primary and a replica apply the same generated entries, and are checked on the way."""
+"""One fuzzer run: two state machines apply the same generated entries, and are compared and checked throughout."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _NEVER_REJECTED: Final = {
 
 
 class FuzzError(Exception):
-    """A run found a bug. The exception's cause is the failed check, or the exception of the product."""
+    """A run found a bug. The cause is the failed check, or the exception that the state machine raised."""
 
 
 @dataclass
@@ -46,13 +46,14 @@ class Coverage:
 
     commands: int = 0
     changed: Counter[type[c.Command]] = field(default_factory=Counter)
-    rejected: Counter[type[c.Command]] = field(default_factory=Counter)  # by the rule, not before it
+    # Only rejections by the command's rule.
+    rejected: Counter[type[c.Command]] = field(default_factory=Counter)
     errors: Counter[Error] = field(default_factory=Counter)
-    # `CreateInvite` and `RevokeInvite` that changed the state, by the type of invite
+    # The `CreateInvite` and `RevokeInvite` commands that changed the state, by invite type.
     invites: Counter[tuple[type[c.Command], str]] = field(default_factory=Counter)
 
     def rarest(self, count: int) -> list[type[c.Command]]:
-        """Return the commands that have least often changed the state, or been rejected although they can be."""
+        """Return the commands with the fewest state changes or, if they can be rejected, the fewest rejections."""
 
         def occurrences(command: type[c.Command]) -> int:
             if command in _NEVER_REJECTED:
@@ -101,9 +102,10 @@ def fuzz(seed: int, coverage: Coverage, focus: Container[type[c.Command]] = ()) 
 
 
 class _Run:
-    """The primary is never reloaded, so errors accumulate in its indexes and caches.
+    """Applies each entry to a primary and a secondary state machine.
 
-    The replica is often reloaded from a shuffled snapshot, and the generator rolls back trial commands on it.
+    The primary is never reloaded, so errors accumulate in its indexes and caches. The secondary is often
+    reloaded from a shuffled snapshot, and the generator rolls back its trial commands there.
     """
 
     def __init__(self, rng: Random, coverage: Coverage, generator: Generator) -> None:
@@ -115,7 +117,7 @@ class _Run:
         self._changes: list[Change] = []
         self._internal_errors: list[Exception] = []
         self._primary = self._observe(new_machine())
-        self._replica = self._observe(new_machine())
+        self._secondary = self._observe(new_machine())
         self._fingerprint = fingerprint(self._primary.state)
         self._frozen = (self._primary.freeze(), self._fingerprint)
 
@@ -127,20 +129,20 @@ class _Run:
     def execute(self) -> None:
         rng = self._rng
         while self.applied < COMMANDS_PER_RUN:
-            self._apply(self._generator.next(self._replica.state))
+            self._apply(self._generator.next(self._secondary.state))
             if rng.random() < 0.1:
-                compare_queries(self._generator.arguments, self._primary.state, self._replica.state)
+                compare_queries(self._generator.arguments, self._primary.state, self._secondary.state)
             if rng.random() < 0.03:
                 check_references(self._primary.state)
             if rng.random() < 0.01:
-                self._reload_replica()
+                self._reload_secondary()
             if rng.random() < 0.003:
                 self._check_frozen_snapshot()
             if rng.random() < 0.002:
                 self._finish_sweeps()
         self._finish_cleanup()
         check_references(self._primary.state)
-        self._reload_replica()
+        self._reload_secondary()
         self._check_frozen_snapshot()
 
     def _apply(self, proposal: Proposal) -> None:
@@ -149,8 +151,8 @@ class _Run:
         self.last_command = proposal.command
         revision = self._primary.revision
         outcome, changes = self._apply_to(self._primary, proposal.data)
-        on_replica = self._apply_to(self._replica, proposal.data)
-        assert (outcome, changes) == on_replica, f"{outcome, changes}, but {on_replica} on the replica"
+        on_secondary = self._apply_to(self._secondary, proposal.data)
+        assert (outcome, changes) == on_secondary, f"{outcome, changes}, but {on_secondary} on the secondary"
 
         before, self._fingerprint = self._fingerprint, fingerprint(self._primary.state)
         if isinstance(outcome, Applied) and outcome.revision > revision:
@@ -184,18 +186,17 @@ class _Run:
         description = outcome.describe()
         assert description.message
         self._coverage.errors[outcome.error] += 1
-        if description.code is not Code.MALFORMED and not outcome.error.startswith(
-            ("request_", "invalid_request")
-        ):
+        is_request_id_error = outcome.error.startswith(("request_", "invalid_request"))
+        if description.code is not Code.MALFORMED and not is_request_id_error:
             self._coverage.rejected[type(command)] += 1
 
-    def _reload_replica(self) -> None:
-        assert fingerprint(self._replica.state) == self._fingerprint, "the replica has diverged"
+    def _reload_secondary(self) -> None:
+        assert fingerprint(self._secondary.state) == self._fingerprint, "the secondary has diverged"
         rebuilt = restore(self._primary.freeze(), shuffle=self._rng)
         assert fingerprint(rebuilt.state) == self._fingerprint, "the snapshot differs from the state"
         check_indexes(self._primary.state, rebuilt.state)
-        check_indexes(self._replica.state, rebuilt.state)
-        self._replica = self._observe(rebuilt)
+        check_indexes(self._secondary.state, rebuilt.state)
+        self._secondary = self._observe(rebuilt)
 
     def _check_frozen_snapshot(self) -> None:
         """Encode the snapshot that was frozen many commands ago, and freeze the next one."""
@@ -215,14 +216,14 @@ class _Run:
                 len(state.holdings) + len(state.files) + len(state.void_holdings) + len(state.deleted_groups)
             )
 
-        while (sweep := next_sweep(self._replica.state)) is not None:
+        while (sweep := next_sweep(self._secondary.state)) is not None:
             before = rows_left()
             self._apply_own(sweep)
             assert rows_left() < before, "a sweep made no progress"
         assert not state.void_holdings and not state.deleted_groups, "sweeping stopped early"
 
     def _finish_cleanup(self) -> None:
-        """Let every peer go offline and years pass. The leader's cleanup must then remove all that peers left."""
+        """Expire all leases and let years pass. The leader's cleanup must then remove the peers' swarm entries."""
         state, now_ms = self._primary.state, self._generator.arguments.now_ms
         self._apply_own(c.ExpirePeers(tuple(state.leases.items()), now_ms))
         later_ms = now_ms + 1000 * DAY_MS
@@ -233,4 +234,4 @@ class _Run:
         for peer_id in state.swarms_by_peer:
             peer = state.peers.get(peer_id)
             # A corrupted timestamp can put the end of a lease beyond the reach of `Prune`.
-            assert peer is not None and not 0 < peer.off_since_ms <= now_ms, f"holdings of {peer} remain"
+            assert peer is not None and not 0 < peer.off_since_ms <= now_ms, f"swarm entries of {peer} remain"

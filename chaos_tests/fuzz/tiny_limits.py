@@ -1,4 +1,4 @@
-"""Random tiny limits, so that a state of a few hundred rows reaches the code that handles millions."""
+"""Lowers the limits at random, so that a state with a few hundred rows reaches the code that handles millions."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _THRESHOLDS: Final = {
     "UNREACHABLE_WITNESSES": (1, 2),
     "FEW_PEERS_MAX": (0, 1, 8),
     "NAMED_SWARMS_MAX": (1, 16),
-    "_FEW": (0, 0, 1, 2),
+    "_SMALL_SWARM_SIZE": (0, 0, 1, 2),
     "_QUEUES": (1, 3),
     "_CHUNK_ROWS": (1, 3),
 }
