@@ -1,4 +1,4 @@
-"""Followers in the replicated state, and the rollout that is read from them."""
+"""The sync status of devices in the replicated state, and the rollout that is computed from it."""
 
 from __future__ import annotations
 
@@ -49,7 +49,8 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     assert fleet.ok(delayed) is False
     assert fleet.stand(2) == ["failed"]
     fleet.ok(fleet.put("two"))
-    fleet.replace(M0)  # the same content as before, for which the command has not run yet
+    # The content is the same as before, but the device has not processed this version yet.
+    fleet.replace(M0)
     assert (fleet.stand(2), fleet.stand(3)) == (["done"], ["fetching"])
     fleet.ok(c.RenameFile("g", "f", "new", "mem", 9))
     assert fleet.stand(2, "new") == ["fetching"]
@@ -58,7 +59,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     assert fleet.stand(3, "new") == ["off"]
 
 
-def test_a_follower_ends_with_its_membership_and_its_group(fleet: Followers) -> None:
+def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers) -> None:
     for user in ("two", "adm"):
         fleet.ok(fleet.put(user))
     fleet.ok(c.KickMember("g", "two", "own", 9, 99))
@@ -68,7 +69,7 @@ def test_a_follower_ends_with_its_membership_and_its_group(fleet: Followers) -> 
     assert len(fleet.state.followers) == 0
 
 
-def test_the_followers_of_a_key_end_with_it(fleet: Followers) -> None:
+def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers) -> None:
     user, peer = (
         key_user_of(fleet.ok(access_key("g", "ci", "7" * 64, False, 0, "own", 9))),
         peer_id("server"),
@@ -82,7 +83,7 @@ def test_the_followers_of_a_key_end_with_it(fleet: Followers) -> None:
     assert len(fleet.state.followers) == 0
 
 
-def test_a_follower_speaks_for_itself_and_within_limits(
+def test_a_device_reports_only_its_own_status_and_within_limits(
     fleet: Followers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert fleet.code(c.PutFollower("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED

@@ -80,13 +80,13 @@ LOSSES: dict[str, tuple[list[c.AnyCommand], set[str]]] = {
     # A former owner is still an admin.
     "transfer": ([MAKE_OWNER, c.TransferGroup("g", "own", "adm", 9)], set(GRANTS)),
     "transfer by an operator": ([MAKE_OWNER, c.AssignGroup("g", "own", 9)], set(GRANTS)),
-    # The role stays, but a thief may know the secrets.
+    # The role stays, but an attacker may know the secrets.
     "change password": ([c.ChangePassword("adm", "new", 9, 0, 99)], {"own replica", "accepted replica"}),
 }
 
 
 @pytest.mark.parametrize("loss", LOSSES)
-def test_grants_end_with_the_role_of_the_granter(loss: str) -> None:
+def test_grants_are_revoked_with_the_role_of_the_granter(loss: str) -> None:
     world = Granted()
     assert all(is_valid(world) for is_valid in GRANTS.values())
     commands, remaining = LOSSES[loss]
@@ -126,7 +126,7 @@ def test_demotions_cannot_grow_the_list_of_replicas_without_bound(monkeypatch: p
 
 
 @pytest.mark.parametrize(("invite_id", "remaining"), [(INVITE[:8], ["ida", "kim"]), ("all", ["ida"])])
-def test_revoking_an_invite_drops_the_requests_that_came_by_it(invite_id: str, remaining: list[str]) -> None:
+def test_revoking_an_invite_drops_its_join_requests(invite_id: str, remaining: list[str]) -> None:
     world = Granted()
     world.ok(c.RevokeInvite("group", invite_id, "g", "own", 9))
     assert list(queries.list_join_requests(world.state, "g")) == remaining

@@ -1,4 +1,4 @@
-"""Bytes of any kind never raise, never change anything by halves; and the machine is pure."""
+"""Hostile input never crashes the state machine or causes a partial change, and the machine is deterministic."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ _plain = st.recursive(
 
 @settings(max_examples=120, deadline=None)
 @given(st.lists(st.binary(max_size=300) | _plain.map(msgspec.msgpack.encode), max_size=5))
-def test_random_bytes_are_refused(junk: list[bytes]) -> None:
+def test_random_bytes_are_rejected(junk: list[bytes]) -> None:
     machine = populated()
     before = state_digest(machine)
     for data in junk:
         try:
             [outcome] = machine.apply([data])
-        except NewerLogError:  # the junk happens to look like an entry of a newer version
+        except NewerLogError:  # The random bytes happen to look like an entry of a newer release.
             continue
         assert isinstance(outcome, Refused)
         assert outcome.describe().code == Code.MALFORMED
@@ -59,7 +59,9 @@ _tags = [command.__struct_config__.tag for command in RULES]
 
 @settings(max_examples=200, deadline=None)
 @given(st.sampled_from(_tags), st.lists(_plain, max_size=8), st.text(max_size=40), st.text(max_size=40))
-def test_a_known_tag_with_anything_behind_it(tag: str, fields: list[Any], caller: str, id_: str) -> None:
+def test_a_known_tag_with_arbitrary_fields_is_handled(
+    tag: str, fields: list[Any], caller: str, id_: str
+) -> None:
     machine = populated()
     machine.apply([msgspec.msgpack.encode([[tag, *fields], caller, id_, b"h" * 32])])
     assert derived(copy_of(machine).state) == derived(machine.state)
@@ -82,18 +84,18 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
 @pytest.mark.parametrize(
     "data",
     [
-        b"\xdd\xff\xff\xff\xff",  # an array said to hold four thousand million
+        b"\xdd\xff\xff\xff\xff",  # An array that claims four billion items.
         b"\xdf\xff\xff\xff\xff",
         b"\xdb\xff\xff\xff\xff",
         b"\x95\x93\xaepeers.announce\xdd\xff\xff\xff\xff" + b"\xc0" * 1000,
-        b"\x91" * 500_000,  # nested deeper than any stack
+        b"\x91" * 500_000,  # Nested deeper than any stack.
         b"\x95\x91" + b"\x91" * 500_000,
         b"\x95\x92\xabpeers.renew\x91" + b"\x91" * 500_000,
         b"\x81" * 300_000,
         b"\x00" * (2 << 20),
     ],
 )
-def test_huge_and_deep(data: bytes) -> None:
+def test_huge_and_deeply_nested_entries_are_rejected(data: bytes) -> None:
     [outcome] = StateMachine().apply([data])
     assert isinstance(outcome, Refused)
     assert len(outcome.describe().message) < 400
@@ -114,7 +116,7 @@ def test_an_entry_of_a_newer_version_stops_the_node(entry: list[object]) -> None
     assert machine.revision == 0
 
 
-def test_a_snapshot_of_a_higher_level_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_snapshot_of_a_higher_cluster_version_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = StateMachine()
     machine.apply([codec.encode(c.RaiseLevel(LEVEL))])
     data = b"".join(machine.freeze().slices())
@@ -123,7 +125,7 @@ def test_a_snapshot_of_a_higher_level_is_refused(monkeypatch: pytest.MonkeyPatch
         load([data])
 
 
-def test_the_level_rises_and_never_falls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cluster_version_never_decreases(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upkeep, "LEVEL", LEVEL + 1)
     machine = StateMachine()
     assert machine.log_level == FIRST_LEVEL
@@ -138,8 +140,8 @@ def test_fields_appended_by_a_newer_node_are_ignored() -> None:
     assert machine.state.registration == "invitation"
 
 
-def test_queries_take_any_text() -> None:
-    """Texts of a URL, lone surrogates among them."""
+def test_queries_accept_any_text() -> None:
+    """A URL can contain any text, including lone surrogates."""
     state = populated().state
     for text in ("\udcff", "a\udcffb", "", "g/x", "x" * 10_000, "\x00"):
         assert queries.membership(state, text, "ann") is None
@@ -184,7 +186,7 @@ def test_every_timestamp_in_a_command_is_bounded() -> None:
     assert [field for field, bound in bounds.items() if bound is None] == []
 
 
-def test_times_of_any_size_can_be_written() -> None:
+def test_timestamps_of_any_size_can_be_formatted() -> None:
     assert timestamps.rfc3339(1_700_000_000_123) == "2023-11-14T22:13:20.123Z"
     assert timestamps.rfc3339(-(2**63)) == "1970-01-01T00:00:00.000Z"
     assert timestamps.rfc3339(2**64) == "9999-12-31T23:59:59.999Z"
@@ -202,8 +204,8 @@ FORBIDDEN = {
     [*sorted(ROOT.rglob("*.py")), ROOT.parent / "trimaran/hints.py"],
     ids=lambda path: str(path.relative_to(ROOT.parent)),
 )
-def test_pure(path: Path) -> None:
-    """No clocks, no chance, no input or output, no order that depends on a hash."""
+def test_the_state_machine_is_pure(path: Path) -> None:
+    """The code uses no clock, randomness or I/O, and no order that depends on a hash."""
     tree = ast.parse(path.read_text())
     imported = set()
     for node in ast.walk(tree):

@@ -27,7 +27,7 @@ PEER = "a" * 52
 
 @pytest.fixture
 def machine() -> StateMachine:
-    """A group `g` of ann, with an admin and a member, and links of both ann and the admin."""
+    """ann's group `g` has an admin and a member. Both ann and the admin have created invites."""
     machine = StateMachine()
     for user in ("ann", "adm", "mem", "bob"):
         run(machine, c.RegisterUser(user, "h", 1))
@@ -45,7 +45,7 @@ def makers(machine: StateMachine) -> list[str]:
     return [invite.made_by for invite in group_invites_of(machine.state, "g")]
 
 
-def test_a_refusal_is_the_same_for_every_link_that_does_not_count(machine: StateMachine) -> None:
+def test_all_invalid_invites_get_the_same_error(machine: StateMachine) -> None:
     run(machine, c.EnterGroup("g", SECRET, "bob", 2))
     run(machine, c.RevokeInvite("group", OTHER[:8], "g", "ann", 2))
     run(machine, group_invite("g", "c" * 64, 1, 5, False, "ann", 2))
@@ -54,7 +54,7 @@ def test_a_refusal_is_the_same_for_every_link_that_does_not_count(machine: State
     refusals = [run(machine, c.EnterGroup("g", secret, "cia", 9)) for secret in dead.values()]
     refusals.append(run(machine, c.EnterGroup("no such group", SECRET, "cia", 9)))
     refusals += [run(machine, c.RegisterWithInvite(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
-    assert all(isinstance(each, Refused) for each in refusals)
+    assert all(isinstance(outcome, Refused) for outcome in refusals)
     assert all(refusal == refusals[0] for refusal in refusals)
 
 
@@ -87,7 +87,7 @@ def test_a_user_manages_no_invites_of_operators_or_of_other_users(machine: State
         assert len(machine.state.all_invites(create.grant.type)) == 1
 
 
-def test_all_is_only_a_name_among_access_keys(machine: StateMachine) -> None:
+def test_all_is_an_ordinary_name_for_an_access_key(machine: StateMachine) -> None:
     for name, secret_hash in (("all", SECRET), ("ci", OTHER)):
         run(machine, access_key("g", name, secret_hash, False, 0, "ann", 1))
     for invite_type in ("group", "key"):
@@ -95,7 +95,7 @@ def test_all_is_only_a_name_among_access_keys(machine: StateMachine) -> None:
     assert [invite.id for invite in machine.state.all_invites("group", "key")] == ["ci"]
 
 
-def test_a_taken_name_costs_no_use(machine: StateMachine) -> None:
+def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
     taken = run(machine, c.RegisterWithInvite("bob", "h", "g", SECRET, 2))
     assert isinstance(taken, Refused)
     assert taken.describe().code == "conflict"
@@ -115,21 +115,21 @@ def test_a_taken_name_costs_no_use(machine: StateMachine) -> None:
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, c.Command) else "",
 )
-def test_links_end_with_the_right_to_make_them(
+def test_invites_are_revoked_with_the_permission_to_create_them(
     machine: StateMachine, command: c.AnyCommand, left: list[str]
 ) -> None:
     assert isinstance(run(machine, command), Applied)
     assert makers(machine) == left
 
 
-def test_the_log_names_the_link_and_its_maker(machine: StateMachine) -> None:
+def test_the_audit_log_names_the_invite_and_its_creator(machine: StateMachine) -> None:
     run(machine, c.EnterGroup("g", OTHER, "bob", 2))
     entry = queries.group_log(machine.state, "g")[-1]
     assert (entry.actor, entry.action) == ("bob", "enter")
     assert entry.parameters == {"invite": "bbbbbbbb", "invited_by": "adm"}
 
 
-def test_closing_the_registration_ends_no_link(machine: StateMachine) -> None:
+def test_closing_registration_revokes_no_invite(machine: StateMachine) -> None:
     run(machine, c.SetPolicy("invitation"))
     assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
 
@@ -143,7 +143,9 @@ def test_closing_the_registration_ends_no_link(machine: StateMachine) -> None:
         (c.AssignGroup("g", "adm", 2), "ann"),
     ],
 )
-def test_no_group_goes_to_a_disabled_user(machine: StateMachine, command: c.AnyCommand, owner: str) -> None:
+def test_a_disabled_user_cannot_become_an_owner(
+    machine: StateMachine, command: c.AnyCommand, owner: str
+) -> None:
     run(machine, c.DisableUser("adm", 2, 9))
     run(machine, command)
     assert next(iter(list_members(machine.state, "g"))) == owner

@@ -1,4 +1,4 @@
-"""Request ids: the first answer again, never a second execution, and an honest "too old"."""
+"""The idempotency cache: a retry gets the original response or a "too old" error, and is never executed twice."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def register(user: str, at_ms: int = NOW) -> c.RegisterUser:
     return c.RegisterUser(user, "h", at_ms)
 
 
-def test_a_repeated_request_gets_the_first_answer_and_changes_nothing() -> None:
+def test_a_retry_gets_the_original_response_and_changes_nothing() -> None:
     machine = StateMachine()
     request = {"caller": "ann", "request_id": request_id(NOW), "request_hash": request_hash("a")}
     first = run(machine, register("ann"), **request)
@@ -33,7 +33,7 @@ def test_a_repeated_request_gets_the_first_answer_and_changes_nothing() -> None:
     assert state_digest(machine) == digest
 
 
-def test_a_refusal_is_remembered_too() -> None:
+def test_a_rejection_is_cached_too() -> None:
     machine = StateMachine()
     request = {"caller": "ann", "request_id": request_id(NOW), "request_hash": request_hash("a")}
     first = run(machine, c.RequestJoin("g", "ann", NOW), **request)
@@ -45,7 +45,7 @@ def test_a_refusal_is_remembered_too() -> None:
     assert again == msgspec.structs.replace(first, replayed=True)
 
 
-def test_another_body_under_the_same_id_is_refused() -> None:
+def test_reusing_an_id_with_another_body_is_rejected() -> None:
     machine = StateMachine()
     request = {"caller": "ann", "request_id": request_id(NOW)}
     run(machine, register("ann"), **request, request_hash=request_hash("a"))
@@ -55,7 +55,7 @@ def test_another_body_under_the_same_id_is_refused() -> None:
     assert machine.revision == 1
 
 
-def test_an_id_is_the_callers_own() -> None:
+def test_ids_are_scoped_to_the_caller() -> None:
     machine = StateMachine()
     request = {"request_id": request_id(NOW), "request_hash": request_hash("a")}
     run(machine, register("ann"), **request, caller="ann")
@@ -67,7 +67,7 @@ def test_an_id_is_the_callers_own() -> None:
 @pytest.mark.parametrize(
     "bad", ["x", request_id(NOW).upper(), request_id(NOW)[:14] + "4" + request_id(NOW)[15:], "\ud7ff" * 36]
 )
-def test_an_id_that_is_no_uuid7_is_refused(bad: str) -> None:
+def test_an_id_that_is_not_a_uuid7_is_rejected(bad: str) -> None:
     machine = StateMachine()
     outcome = run(machine, register("ann"), caller="ann", request_id=bad, request_hash=request_hash("a"))
     assert isinstance(outcome, Refused)
@@ -76,7 +76,7 @@ def test_an_id_that_is_no_uuid7_is_refused(bad: str) -> None:
 
 
 @pytest.mark.parametrize("request_hash_", [b"", b"x" * 31, b"x" * 33])
-def test_an_id_without_the_hash_of_its_request_is_refused(request_hash_: bytes) -> None:
+def test_an_id_without_a_request_hash_is_rejected(request_hash_: bytes) -> None:
     machine = StateMachine()
     outcome = run(
         machine, register("ann"), caller="ann", request_id=request_id(NOW), request_hash=request_hash_
@@ -85,7 +85,7 @@ def test_an_id_without_the_hash_of_its_request_is_refused(request_hash_: bytes) 
     assert outcome.describe().code == Code.INVALID
 
 
-def test_an_id_from_the_future_is_refused_and_may_come_again_later() -> None:
+def test_an_id_from_the_future_is_rejected_and_can_be_retried_later() -> None:
     machine = StateMachine()
     ahead = NOW + limits.REQUEST_ID_AHEAD_MS_MAX
     request = {"caller": "ann", "request_hash": request_hash("a")}
@@ -95,7 +95,7 @@ def test_an_id_from_the_future_is_refused_and_may_come_again_later() -> None:
     assert isinstance(run(machine, register("ann"), request_id=request_id(ahead), **request), Applied)
 
 
-def test_what_was_forgotten_is_too_old_for_its_caller_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_eviction_watermark_applies_only_to_its_caller(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 2)
     machine = StateMachine()
 
@@ -117,8 +117,8 @@ def test_what_was_forgotten_is_too_old_for_its_caller_only(monkeypatch: pytest.M
     assert ask("ann", 601) is False, "minted after what was forgotten: certainly not executed"
 
 
-def test_the_latest_of_what_was_forgotten_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ids do not come in the order of their minting."""
+def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ids do not arrive in the order of their timestamps."""
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 3)
     machine = StateMachine()
     run(machine, register("ann"))
@@ -154,7 +154,7 @@ def test_outcomes_are_bounded_by_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     assert 5 < len(machine.state.requests) < 20
 
 
-def test_pruning_folds_old_callers_into_one_floor(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
     machine = StateMachine()
 
@@ -215,7 +215,7 @@ def test_no_request_is_ever_executed_twice(asked: list[tuple[str, int, bool]]) -
         limits.REQUESTS_KEPT_MAX = usual
 
 
-def test_nothing_secret_is_kept() -> None:
+def test_no_secret_is_cached() -> None:
     machine = StateMachine()
     command = c.RegisterUser("ann", "the-password-hash", NOW)
     run(machine, command, caller="ann", request_id=request_id(NOW), request_hash=request_hash("a"))
@@ -230,7 +230,7 @@ def test_the_clusters_own_commands_need_no_id() -> None:
     assert len(machine.state.requests) == 0
 
 
-def test_encoding_gives_back_the_entry() -> None:
+def test_an_entry_survives_an_encoding_round_trip() -> None:
     entry = codec.decode(
         codec.encode(register("ann"), caller="ann", request_id=request_id(1), request_hash=b"h" * 32)
     )

@@ -104,7 +104,7 @@ def test_repeating_a_name_in_a_release_adds_no_work(world: World) -> None:
     world.add_file("f", 50)
     first, *others = replicas = world.add_peers("eve", 16)
     world.replicate(replicas, "f", 50)
-    for other in others:  # the release is denied only at the last version that is checked
+    for other in others:  # The release is denied only at the last version that is checked.
         world.state.holdings.drop(swarm_key("g", "f", manifest(49)), other)
     once = world.cost(release(first, ["f"]))
     assert world.cost(release(first, ["f"] * 200)) == once < 2 * 50 * 16
@@ -144,7 +144,7 @@ def test_a_seeder_that_joins_a_large_offline_swarm_is_announced_without_a_full_s
     assert [event.type for event in world.changes[-1].events] == ["swarm.changed"]
 
 
-def test_a_rename_writes_few_entries_for_each_holding(world: World) -> None:
+def test_a_rename_makes_few_writes_per_swarm_entry(world: World) -> None:
     world.add_file("f")
     world.hold(world.add_peers("eve", 1_000), "f")
     assert world.cost(c.RenameFile("g", "f", "new", "eve", 0)) < 6_000

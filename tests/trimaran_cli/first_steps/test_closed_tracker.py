@@ -50,7 +50,7 @@ async def ask_for_the_cas_key(ana: Person, link: str) -> None:
 
 async def test_a_stranger_gets_no_account(ana: Person, link: str) -> None:
     async with stranger(ana, link) as client:
-        with pytest.raises(TrackerError, match="needs an invite"):
+        with pytest.raises(TrackerError, match="requires an invite"):
             await client.register("mal", "any-password")
 
 
