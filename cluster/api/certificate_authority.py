@@ -1,8 +1,8 @@
-"""The authority that certifies peers, and what it shares with other authorities.
+"""X.509 certificate issuance: a base class for certificate authorities (CAs), and the CA that certifies
+peers.
 
-In a cluster, each node has a `PeerAuthority`, which the cluster's CA has certified
-(`cluster/node/certificates/authority.py`). Peers without a cluster derive theirs from the secret of a file link
-(`peer/trackerless/keys.py`).
+In a cluster, each node has a `PeerAuthority`, an intermediate CA under the cluster's root CA. Peers that
+transfer a file without a cluster derive their CA from the secret in the send link.
 """
 
 from __future__ import annotations
@@ -24,8 +24,7 @@ from cluster.api.certificates import PEER_URI, CertificateError
 NODE_DAYS = 365
 PEER_DAYS = 7
 CLOCK_SKEW = timedelta(days=1)
-"""Certificates are valid from this long before they were made, because the clocks of other machines may be behind: by
-hours, where a time zone is set wrong."""
+"""How far certificates are backdated. A device with the wrong time zone can be hours behind."""
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
 
@@ -35,9 +34,10 @@ def utc_now() -> datetime:
 
 
 class CertificateAuthority:
-    """A certificate that may issue others, with its key.
+    """A CA certificate and its private key. Raises `CertificateError` if the two do not match.
 
-    After a rotation of the cluster's CA, `chain` leads back to the first CA. Every issued certificate comes with it.
+    `chain` is empty until the cluster's CA is rotated. After a rotation it leads back to the first CA, and
+    must be sent along with every issued certificate.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class CertificateAuthority:
         chain: Sequence[x509.Certificate] = (),
     ) -> None:
         if certificates.spki(certificate.public_key()) != certificates.spki(key.public_key()):
-            raise CertificateError("the authority's certificate and key do not belong together")
+            raise CertificateError("the CA certificate does not match the CA key")
         self.certificate = certificate
         self.key = key
         self.chain = chain
@@ -62,9 +62,10 @@ class CertificateAuthority:
 
     @classmethod
     def load(cls, certificate: Path, key: Path) -> Self:
-        own = certificates.load_certificate(certificate)
+        """Load a CA from PEM files. Any further certificates in `certificate` become the chain."""
+        leaf = certificates.load_certificate(certificate)
         return cls(
-            own, certificates.load_key(key), certificates.certificates_in(certificate.read_bytes())[1:]
+            leaf, certificates.load_key(key), certificates.certificates_in(certificate.read_bytes())[1:]
         )
 
     def issue(
@@ -79,11 +80,17 @@ class CertificateAuthority:
         constraints: x509.BasicConstraints | None = None,
         forbidden: x509.NameConstraints | None = None,
     ) -> x509.Certificate:
-        # No certificate outlives that of its issuer.
+        """Sign a certificate that is valid for `days`. Raises `CertificateError` if this CA has expired.
+
+        `names` are the subject alternative names, and `usages` the extended key usages. Pass `constraints` to
+        issue an intermediate CA, and `forbidden` to restrict the names that the intermediate may certify.
+        """
+        # A certificate never outlives its issuer.
         until = min(now + timedelta(days=days), self.certificate.not_valid_after_utc)
         if until <= now:
-            raise CertificateError(f"the authority's own certificate ended at {until:%Y-%m-%d %H:%M} UTC")
-        # A clock that is ahead for a moment must not make certificates that are refused as not yet valid afterwards.
+            raise CertificateError(f"the CA certificate expired at {until:%Y-%m-%d %H:%M} UTC")
+        # Long-lived certificates are backdated to the start of the CA. Otherwise, a certificate issued while
+        # the clock was ahead would be rejected as not yet valid after the clock is corrected.
         begin = now - CLOCK_SKEW
         if days >= NODE_DAYS:
             begin = min(begin, self.certificate.not_valid_before_utc)
@@ -105,15 +112,18 @@ class CertificateAuthority:
 
 @dataclass(frozen=True, slots=True)
 class PeerCertificate:
-    pem: str  # the chain that a peer shows: its certificate, then that of the node's peer authority
+    pem: str  # The full chain: the peer's certificate, then the issuing CAs.
     expires_at: datetime
 
 
 class PeerAuthority(CertificateAuthority):
-    """A node's own authority, which certifies peers only."""
+    """An intermediate CA that issues only peer certificates."""
 
     def certify(self, request_pem: str, peer_id: str, *, now: datetime | None = None) -> PeerCertificate:
-        """Certify a peer for `PEER_DAYS`. Raises `CertificateError` when the request is not for that peer's key."""
+        """Issue a peer certificate for `PEER_DAYS`.
+
+        Raises `CertificateError` if the CSR is not for the peer's key.
+        """
         key = certificates.request_key(request_pem)
         if certificates.peer_id_of_key(key) != peer_id:
             raise CertificateError("the certificate request is for another peer's key")
@@ -131,7 +141,7 @@ class PeerAuthority(CertificateAuthority):
 def root_certificate(
     common_name: str, key: ec.EllipticCurvePrivateKey, begin: datetime, end: datetime
 ) -> x509.Certificate:
-    """Return the certificate of an authority that no other has certified."""
+    """Return a self-signed root CA certificate that is valid from `begin` to `end`."""
     builder = _builder(common_name, _name(common_name), key.public_key(), begin, end)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=1), critical=True)
     builder = builder.add_extension(_key_usage(is_authority=True), critical=True)

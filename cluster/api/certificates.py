@@ -1,13 +1,12 @@
-"""Keys, certificate requests, the identities in certificates, and the TLS contexts of clients and peers.
+"""Helpers for keys, certificate signing requests (CSRs), certificate identities and TLS contexts.
 
-Nodes (`cluster/node/`), peers (`peer/home/identity.py`) and the trackers' client load their keys and certificates with
-this module. `cluster/node/certificates/authority.py` issues the certificates of nodes and operators, and owns the TLS
-contexts of nodes. `certificate_authority.py` issues the certificates of peers.
+Nodes, peers and the tracker client all use these helpers. Certificates are issued by `ClusterAuthority` (for
+nodes and operators) and by `PeerAuthority` (for peers).
 
-A certificate names its holder by a URI in the subject alternative name: `trimaran:node:<id>`,
-`trimaran:operator:<name>` or `trimaran:peer:<peer_id>`. A `peer_id` is the SHA-256 of the key's SubjectPublicKeyInfo
-in base32 (RFC 4648, lower case, no padding). So it follows from the key, and no authority can give one peer's id to
-another peer's key.
+A certificate identifies its holder by a URI in the subject alternative name: `trimaran:node:<id>`,
+`trimaran:operator:<name>` or `trimaran:peer:<peer_id>`. A peer id is the SHA-256 of the key's
+SubjectPublicKeyInfo in base32 (RFC 4648, lower case, no padding). Because the id is derived from the key, not
+even a CA can assign one peer's id to another key.
 """
 
 from __future__ import annotations
@@ -27,19 +26,19 @@ from cryptography.x509.oid import NameOID
 
 from cluster.api.durable_files import write_durably
 
-CA_NAME = "Trimaran cluster "  # followed by the cluster's id
+CA_NAME = "Trimaran cluster "  # The prefix of a cluster CA's common name. The cluster id follows.
 NODE_URI = "trimaran:node:"
 OPERATOR_URI = "trimaran:operator:"
 PEER_URI = "trimaran:peer:"
-DATE_ERRORS = (9, 10)  # `verify_code` of OpenSSL: a certificate is not valid yet, or has expired
+DATE_ERRORS = (9, 10)  # OpenSSL verify codes for "not yet valid" and "expired".
 
 
 class CertificateError(Exception):
-    """A key, a certificate or a certificate request is not valid. The message says which one, and why."""
+    """A key, certificate or CSR is invalid or unreadable."""
 
 
 class SSLInfo(Protocol):
-    """The common method of `ssl.SSLObject` and `ssl.SSLSocket` that this module needs."""
+    """The part of `ssl.SSLObject` and `ssl.SSLSocket` that gives access to the remote certificate."""
 
     def getpeercert(self, binary_form: bool = ...) -> object: ...
 
@@ -59,12 +58,13 @@ def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def parse_key(data: bytes, where: str) -> ec.EllipticCurvePrivateKey:
+    """Parse an unencrypted EC private key in PEM. Raises `CertificateError`; `where` names the source in it."""
     try:
         key = serialization.load_pem_private_key(data, password=None)
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"{where} does not hold a private key: {error}") from error
+        raise CertificateError(f"{where} does not contain a private key: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateError(f"{where} holds a key of another kind; an EC key is needed")
+        raise CertificateError(f"{where} does not contain an EC key")
     return key
 
 
@@ -77,6 +77,7 @@ def load_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def load_or_make_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    """Load the key at `path`. If the file does not exist, generate a key and save it with mode 0600."""
     if path.exists():
         return load_key(path)
     key = new_key()
@@ -85,18 +86,19 @@ def load_or_make_key(path: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def spki(public_key: PublicKeyTypes) -> bytes:
+    """Return the key's SubjectPublicKeyInfo in DER."""
     return public_key.public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
 def key_fingerprint(public_key: PublicKeyTypes) -> str:
-    """Return the hex SHA-256 of the SubjectPublicKeyInfo. The cluster's membership lists a node's key by it."""
+    """Return the hex SHA-256 of the SubjectPublicKeyInfo, which identifies a node's key in the membership."""
     return hashlib.sha256(spki(public_key)).hexdigest()
 
 
 def peer_id_of_key(public_key: PublicKeyTypes) -> str:
-    """Return the id of the peer that has this key: 52 characters."""
+    """Return the 52-character peer id that is derived from this key."""
     digest = hashlib.sha256(spki(public_key)).digest()
     return base64.b32encode(digest).decode().rstrip("=").lower()
 
@@ -105,7 +107,7 @@ def peer_id_of_key(public_key: PublicKeyTypes) -> str:
 
 
 def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
-    """Return a certificate request in PEM. It proves that the sender has the key; authorities ignore the name in it."""
+    """Return a CSR in PEM. The CSR only proves possession of the key; CAs ignore its common name."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(
         x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name[:64])])
     )
@@ -113,22 +115,23 @@ def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
 
 
 def peer_request(key: ec.EllipticCurvePrivateKey) -> str:
-    """Return the certificate request of a peer, for `PeerBody.csr_pem`."""
+    """Return a peer's CSR, for `PeerBody.csr_pem`."""
     return make_request(key, peer_id_of_key(key.public_key()))
 
 
 def request_key(request_pem: str) -> ec.EllipticCurvePublicKey:
-    """Return the key of a certificate request, after checking its signature. Raises `CertificateError`."""
+    """Verify a CSR's signature and return its P-256 public key. Raises `CertificateError`."""
     try:
         request = x509.load_pem_x509_csr(request_pem.encode())
         key = request.public_key()
     except (ValueError, TypeError, InvalidSignature) as error:
         raise CertificateError("this is not a certificate request in PEM") from error
     if not isinstance(key, ec.EllipticCurvePublicKey):
-        raise CertificateError("the certificate request is for a key of another kind than EC")
+        raise CertificateError("the certificate request is not for an EC key")
     if not isinstance(key.curve, ec.SECP256R1):
         raise CertificateError("the certificate request's key is not on the curve P-256")
-    if not request.is_signature_valid:  # checked last, because other kinds of key can make this slow
+    # The signature is checked last, because an attacker could choose a key type that is slow to verify.
+    if not request.is_signature_valid:
         raise CertificateError("the certificate request is not signed by the key it names")
     return key
 
@@ -153,7 +156,7 @@ def load_certificate(path: Path) -> x509.Certificate:
 
 
 def certificates_in(pem: bytes) -> list[x509.Certificate]:
-    """Return all certificates in a PEM text; none if it has none, or is damaged."""
+    """Return all certificates in a PEM text, or an empty list if the text is invalid."""
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError:
@@ -169,30 +172,30 @@ def _uris_of(certificate: x509.Certificate) -> list[str]:
 
 
 def identity_of(certificate: x509.Certificate, prefix: str) -> str | None:
-    """Return the identity after `prefix`, such as `PEER_URI`. None when the certificate names none, or several."""
+    """Return the identity that follows `prefix` (such as `PEER_URI`), or None unless there is exactly one."""
     found = [uri[len(prefix) :] for uri in _uris_of(certificate) if uri.startswith(prefix)]
     return found[0] if len(found) == 1 else None
 
 
 def certificate_of(connection: SSLInfo | None) -> x509.Certificate | None:
-    """Return the verified certificate of the other side of a TLS connection.
+    """Return the verified certificate of the remote side of a TLS connection.
 
-    None without a connection, without a certificate, or when the connection is broken. asyncio gives the `connection`
-    as `transport.get_extra_info("ssl_object")`.
+    Return None if there is no connection, no certificate, or the connection is broken. With asyncio, pass
+    `transport.get_extra_info("ssl_object")`.
     """
     if connection is None:
         return None
     try:
         der = connection.getpeercert(True)
-    except ValueError:  # OpenSSL undoes the handshake when the other side then sends something else than TLS
+    except ValueError:  # OpenSSL resets the handshake state if the remote side sends non-TLS data.
         return None
     return x509.load_der_x509_certificate(der) if isinstance(der, bytes) and der else None
 
 
 def peer_id_of(connection: SSLInfo | None) -> str | None:
-    """Return the id of the peer at the other end of a verified connection; None when it is no peer.
+    """Return the peer id of the remote side of a verified connection, or None if the remote is not a peer.
 
-    The id in the certificate counts only if it belongs to the certificate's key.
+    The id in the certificate is accepted only if it is derived from the certificate's key.
     """
     certificate = certificate_of(connection)
     if certificate is None:
@@ -205,18 +208,19 @@ def peer_id_of(connection: SSLInfo | None) -> str | None:
 
 
 def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | None = None) -> ssl.SSLContext:
-    """Return the context for connections to trackers.
+    """Return a client TLS context for connections to trackers. Raises `CertificateError`.
 
-    A tracker's certificate must name the host in its URL, and be issued by `ca`, or without `ca` by an authority that
-    the system trusts. `client_certificate` is (certificate, key) of an operator. Our own client also accepts a
-    node at another address (`cluster/client/trusted_ca.py`).
+    The tracker's certificate must match the host name and be issued by `ca`, or by a system CA if `ca` is
+    None. `client_certificate` is an operator's (certificate, key). `TrustedCa` builds on this context, and
+    replaces the host name check with a role check.
     """
     try:
         context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=str(ca) if ca else None)
     except (OSError, ssl.SSLError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    # The name constraints of a node's peer authority cover only the alternative names, not the common name.
+    # The name constraints on a peer CA apply only to subject alternative names, so the common name must not
+    # be accepted as a host name.
     context.hostname_checks_common_name = False
     if client_certificate is not None:
         load_chain(context, *client_certificate)
@@ -224,14 +228,14 @@ def tracker_context(ca: Path | None, client_certificate: tuple[Path, Path] | Non
 
 
 def peer_server_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the context with which a peer accepts connections. `peer_id_of` then tells which peer has connected."""
+    """Return the TLS context for a peer's incoming connections. Use `peer_id_of` to identify the client."""
     return mutual_context(ssl.PROTOCOL_TLS_SERVER, ca, certificate, key)
 
 
 def peer_client_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the context with which a peer connects to another peer.
+    """Return the TLS context for outgoing connections to peers.
 
-    Pass the id of that peer as `server_hostname`. The handshake fails when another peer answers.
+    Pass the expected peer id as `server_hostname`. The handshake fails if a different peer responds.
     """
     context = mutual_context(ssl.PROTOCOL_TLS_CLIENT, ca, certificate, key)
     context.sslobject_class = _PeerConnection
@@ -239,6 +243,8 @@ def peer_client_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContex
 
 
 class _PeerConnection(ssl.SSLObject):
+    """A TLS connection that checks the remote peer id against `server_hostname`."""
+
     def do_handshake(self) -> None:
         super().do_handshake()
         if peer_id_of(cast(SSLInfo, self)) != self.server_hostname:
@@ -246,38 +252,39 @@ class _PeerConnection(ssl.SSLObject):
 
 
 def mutual_context(protocol: int, ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return a context in which both sides must show a certificate of the cluster.
+    """Return a mutual TLS context that requires a certificate from the cluster's CA.
 
-    It does not check which node or peer the other side is. The caller does so after the handshake.
+    The context does not check which node or peer is on the other side. The caller must do that after the
+    handshake.
     """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0  # no client resumes a session, and the tickets take a fifth of a handshake
+        context.num_tickets = 0  # Clients never resume sessions, and tickets cost a fifth of the handshake.
     load_chain(context, certificate, key)
     trust(context, ca, certificate)
     return context
 
 
 def trust(context: ssl.SSLContext, ca: Path, own_certificate: Path) -> None:
-    """Accept the certificates of nodes, operators and peers from the cluster's CA, and from those before a rotation.
+    """Make `context` trust the cluster's current CA and, after a rotation, its first CA.
 
-    A former CA's key gives no rights here, because the cluster knows all three by their keys. After a rotation every
-    chain ends with the cluster's first CA.
+    After a rotation, every certificate chain ends with the first CA. The key of an old CA grants no access
+    here, because the cluster identifies nodes, operators and peers by their own keys.
     """
     try:
         context.load_verify_locations(cafile=str(ca))
         chain = certificates_in(own_certificate.read_bytes())
-        if chain and (last := chain[-1]).subject == last.issuer:
-            context.load_verify_locations(cadata=last.public_bytes(serialization.Encoding.DER))
+        if chain and chain[-1].subject == chain[-1].issuer:
+            context.load_verify_locations(cadata=chain[-1].public_bytes(serialization.Encoding.DER))
     except (OSError, ssl.SSLError) as error:
         raise CertificateError(f"cannot use {ca} as the cluster's CA: {_reason(error)}") from error
 
 
 def load_chain(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    """Load a certificate and its key. A context in use shows them from the next handshake on."""
+    """Load a certificate chain and its key. A context that is in use presents them from the next handshake."""
     try:
         context.load_cert_chain(str(certificate), str(key))
     except (OSError, ssl.SSLError) as error:

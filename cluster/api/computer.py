@@ -1,4 +1,8 @@
-"""Tells one computer from another, and names it. Copies of a file count only if they are on different computers."""
+"""The id and display name of this device.
+
+The tracker uses the id to count replicas: copies of a file are redundant only if they are on different
+devices.
+"""
 
 from __future__ import annotations
 
@@ -21,19 +25,19 @@ _ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))
 
 
 def machine_id() -> str:
-    """Return 32 hex digits that all homes on this computer share. `TRIMARAN_MACHINE` names another computer.
+    """Return this device's id as 32 hex digits, which is the same for all homes on the device.
 
-    The system's id is a secret, so only a hash of it leaves the computer (machine-id(5)). Clones of one disk image
-    have the same id, and count as one computer.
+    `TRIMARAN_MACHINE` overrides the system's machine id. The system id is confidential (see machine-id(5)),
+    so only a hash of it is returned. Clones of a disk image have the same id and count as one device.
     """
     source = os.environ.get(VARIABLE) or _system_id()
     return hashlib.sha256(b"trimaran machine " + os.fsencode(source)).hexdigest()[:32]
 
 
 def computer_name() -> str:
-    """Return the name that `device list` shows for this computer: `TRIMARAN_MACHINE`, or the host name."""
-    given = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
-    name = re.sub(r"[^\w.]+", "-", given).strip("-")[:COMPUTER_NAME_CHARS_MAX]
+    """Return the name shown by `device list`: `TRIMARAN_MACHINE` or the short host name, sanitized."""
+    raw_name = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
+    name = re.sub(r"[^\w.]+", "-", raw_name).strip("-")[:COMPUTER_NAME_CHARS_MAX]
     return "computer" if name_fault(name, "name") else name
 
 

@@ -1,6 +1,6 @@
-"""Writing files so that they survive a crash or a power failure, on Linux and on macOS.
+"""Atomic file writes and fsync helpers that survive a crash or power failure, on Linux and macOS.
 
-Nodes and peers write their keys, certificates and settings with `write_durably`. All functions in this module block.
+Nodes and peers write their keys, certificates and settings with `write_durably`. All functions block.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ _DROP_CACHE: Final = getattr(os, "POSIX_FADV_DONTNEED", 0)
 
 
 def sync_data(descriptor: int) -> None:
-    """Wait until the content and the size of an open file are on the disk."""
-    if not _sync_drive(descriptor):
+    """Flush an open file's content and size to disk (fdatasync)."""
+    if not _full_fsync(descriptor):
         getattr(os, "fdatasync", os.fsync)(descriptor)
 
 
 def sync_all(descriptor: int) -> None:
-    """Wait until an open file or folder is on the disk, with its mode and times, or the names in the folder."""
-    if not _sync_drive(descriptor):
+    """Flush an open file or directory to disk, including its metadata (fsync)."""
+    if not _full_fsync(descriptor):
         os.fsync(descriptor)
 
 
-def _sync_drive(descriptor: int) -> bool:
-    """Sync as macOS needs it: its `fsync` leaves the data in the drive's own cache, which a power failure clears.
+def _full_fsync(descriptor: int) -> bool:
+    """Sync with F_FULLFSYNC. On macOS, plain `fsync` leaves the data in the drive's volatile cache.
 
-    Return False on other systems, and on file systems that cannot do this, such as network drives.
+    Return False on other systems, and on file systems without support, such as network drives.
     """
     if not hasattr(fcntl, "F_FULLFSYNC"):
         return False
@@ -44,18 +44,18 @@ def _sync_drive(descriptor: int) -> bool:
 
 
 def drop_cache(descriptor: int) -> None:
-    """Let the next reads of a synced file come from the disk. macOS has no such call, and may read from its cache."""
+    """Evict a synced file from the page cache, so that the next read hits the disk. Does nothing on macOS."""
     if hasattr(os, "posix_fadvise"):
         os.posix_fadvise(descriptor, 0, 0, _DROP_CACHE)
 
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
-    """Write a file, replacing an existing one. After a crash the file has either its old or its new content.
+    """Create or replace a file atomically: after a crash it has either the old or the new content.
 
-    The data is synced under a temporary name with the permissions `mode`, then renamed.
+    The data is written to a temporary file with the permissions `mode`, synced, and renamed. Raises OSError.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
-    # The name is unique, because two threads may write the same file.
+    # The name is random, because two threads may write the same file concurrently.
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
@@ -67,7 +67,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
-    # Not `sync_folder`: for keys and settings, a folder that cannot be synced is an error.
+    # `sync_folder` ignores file systems that cannot sync a directory. For keys and settings that is an error.
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         sync_all(folder)
@@ -76,7 +76,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the names in `folder` survive a power failure."""
+    """Flush the directory entries of `folder` to disk, if the file system supports that."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_open_folder(descriptor)
@@ -85,9 +85,9 @@ def sync_folder(folder: Path) -> None:
 
 
 def sync_open_folder(descriptor: int) -> None:
-    """Make the names in an open folder survive a power failure."""
+    """Like `sync_folder`, for an open directory descriptor."""
     try:
         sync_all(descriptor)
-    except OSError as error:  # some network file systems cannot sync a folder
+    except OSError as error:  # Some network file systems cannot sync a directory.
         if error.errno not in (errno.EINVAL, errno.ENOTSUP):
             raise

@@ -1,4 +1,4 @@
-"""The text form of an invite, which its creator sends to its user:
+"""Formatting and parsing of invite links and access keys.
 
     trimaran-join:GROUP/WHERE/SECRET/PIN      a group invite
     trimaran-key:GROUP/WHERE/SECRET/PIN       an access key
@@ -7,11 +7,12 @@
     trimaran-tracker:NODE/WHERE/SECRET/PIN    a tracker invite for one node id and Raft address
     trimaran-tracker:AS/WHERE/SECRET/PIN      a tracker invite that is also a device invite
 
-`WHERE` is the base64 of `HOST:PORT+HOST:PORT…`, `NODE` that of `ID@HOST:PORT`, and `AS` that of `user:USER`. A chat
-program therefore finds nothing in a link that it could make clickable (decision 408).
+`WHERE` is `HOST:PORT+HOST:PORT…`, `NODE` is `ID@HOST:PORT`, and `AS` is `user:USER`. All three are
+base64url-encoded, so that chat programs do not turn parts of the link into hyperlinks.
 
-`SECRET` has 128 random bits, and the trackers store only its hash. `PIN` is a prefix of the SHA-256 of the public key of
-the cluster's CA. A device that trusts nothing yet uses the pin to authenticate the cluster before it sends the secret.
+`SECRET` is 128 random bits, of which the trackers store only a hash. `PIN` is the first 128 bits of the
+SHA-256 of the cluster CA's public key. A new device uses the pin to authenticate the cluster before it sends
+the secret.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ from trimaran.hints import command_line
 ADDRESSES_MAX = 8
 _BITS_128 = re.compile(r"[A-Za-z0-9_-]{22}")
 _NODE = re.compile(r"(?P<id>[a-z0-9-]+)@(?P<raft>.+:[0-9]+)")
-_AS_USER = "user:"  # no id of a node has a colon
-AROUND = "<>\"'“”‘’„«»()[]*`.,;:!"  # what chats and people put around a link
-_OWN_FORM = re.compile(r"trimaran-(?P<kind>[a-z0-9]+):(?P<fields>.*)", re.IGNORECASE)
+_AS_USER = "user:"  # Cannot be confused with a node id, which never contains a colon.
+AROUND = "<>\"'“”‘’„«»()[]*`.,;:!"  # Punctuation that people and chat programs put around a link.
+_LINK_PATTERN = re.compile(r"trimaran-(?P<kind>[a-z0-9]+):(?P<fields>.*)", re.IGNORECASE)
 _KINDS = ("join", "key", "tracker", "device")
 _EXAMPLE = "It looks like this: trimaran-join:GROUP/…"
 
 
 class LinkError(ValueError):
-    """The text is not an invite link. `hint` says what to do."""
+    """The text is not a valid link. `hint` suggests the next step."""
 
     def __init__(self, message: str, hint: str) -> None:
         super().__init__(message)
@@ -51,24 +52,26 @@ LinkType = Literal["group", "key", "device", "tracker"]
 
 
 class InviteLink(NamedTuple):
-    """The parts of a link. `str` gives its text; `repr` leaves out the secret."""
+    """A parsed link. `str` returns the link text; `repr` omits the secret."""
 
     type: LinkType
-    subject: str  # the group, or the user as whom a device signs in; a tracker invite may have none
-    tracker: str  # the URL of a node
+    subject: str  # The group, or the user that a device signs in as. May be empty for a tracker invite.
+    tracker: str  # The URL of a tracker node.
     secret: str
     pin: str
-    others: tuple[str, ...] = ()  # further URLs of the cluster
-    node: tuple[str, str] | None = None  # the only node id and Raft address that a tracker invite admits
+    others: tuple[str, ...] = ()  # More URLs of the same cluster.
+    node: tuple[str, str] | None = None  # Restricts a tracker invite to this (node id, Raft address).
 
     def __str__(self) -> str:
         if self.type != "tracker":
-            names = [_quoted(self.subject)]
+            names = [_percent_encode(self.subject)]
         elif self.node is not None:
-            names = [_coded("@".join(self.node))]
+            names = [_base64_encode("@".join(self.node))]
+        elif self.subject:
+            names = [_base64_encode(_AS_USER + self.subject)]
         else:
-            names = [_coded(_AS_USER + self.subject)] if self.subject else []
-        where = _coded("+".join(url.removeprefix("https://") for url in (self.tracker, *self.others)))
+            names = []
+        where = _base64_encode("+".join(url.removeprefix("https://") for url in (self.tracker, *self.others)))
         kind = "join" if self.type == "group" else self.type
         return f"trimaran-{kind}:{'/'.join([*names, where, self.secret, self.pin])}"
 
@@ -76,17 +79,17 @@ class InviteLink(NamedTuple):
         return f"<{self.type} invite {self.subject}>"
 
 
-def _quoted(name: str) -> str:
-    """Percent-encode a name, with its dots: a chat would take `example.org` for a web address."""
+def _percent_encode(name: str) -> str:
+    """Percent-encode a name, including dots, so that chat programs do not treat it as a web address."""
     return quote(name, safe="").replace(".", "%2E")
 
 
-def _coded(text: str) -> str:
+def _base64_encode(text: str) -> str:
     return base64.urlsafe_b64encode(text.encode()).decode().rstrip("=")
 
 
-def _decoded(code: str) -> str:
-    """Raises `ValueError`."""
+def _base64_decode(code: str) -> str:
+    """Decode unpadded base64url. Raises `ValueError`."""
     return base64.b64decode(code + "=" * (-len(code) % 4), altchars=b"-_", validate=True).decode()
 
 
@@ -103,52 +106,58 @@ def hash_of(secret: str) -> str:
 
 
 def pin_of(ca_pem: bytes | str) -> str:
-    """Return the pin of a CA's certificate in PEM. Raises `CertificateError`."""
+    """Return the public key pin of a CA certificate in PEM. Raises `CertificateError`."""
     key = certificates.parse_certificate(ca_pem, "the CA's certificate").public_key()
     digest = hashlib.sha256(certificates.spki(key)).digest()
     return base64.urlsafe_b64encode(digest[:16]).decode().rstrip("=")
 
 
 def parse_link(text: str) -> InviteLink:
-    """Parse a group, device or tracker invite, ignoring what a chat has put around and into it. Raises `LinkError`."""
+    """Parse a group, device or tracker invite, ignoring whitespace and surrounding punctuation.
+
+    Raises `LinkError`.
+    """
     text = "".join(text.split()).strip(AROUND)
-    own = _OWN_FORM.fullmatch(text)
-    if own is None:
+    parsed = _LINK_PATTERN.fullmatch(text)
+    if parsed is None:
         raise _not_an_invite(text)
-    kind = own["kind"].lower()
+    kind = parsed["kind"].lower()
     if kind == "key":
-        raise LinkError("That is an access key, not an invite.", "Put it into the variable TRIMARAN_KEY.")
+        raise LinkError(
+            "That is an access key, not an invite.", "Set it as the environment variable TRIMARAN_KEY."
+        )
     if kind not in _KINDS:
         raise LinkError(
             "That link was made by a newer version of Trimaran.",
             "Install the newest version, then try again.",
         )
     try:
-        return _parse_fields(kind, own["fields"])
+        return _parse_fields(kind, parsed["fields"])
     except ValueError:
-        raise LinkError("That is not a whole link.", "Copy all of it, up to its end.") from None
+        raise LinkError("The link is incomplete.", "Copy the entire link.") from None
 
 
 def parse_access_key(text: str) -> InviteLink:
-    """Parse an access key. Raises `LinkError`, which repeats nothing of the text."""
-    own = _OWN_FORM.fullmatch(text.strip())
+    """Parse an access key. Raises `LinkError`, whose message never quotes the key."""
+    parsed = _LINK_PATTERN.fullmatch(text.strip())
     with suppress(ValueError):
-        if own and own["kind"] == "key":
-            return _parse_fields("key", own["fields"])
+        if parsed and parsed["kind"] == "key":
+            return _parse_fields("key", parsed["fields"])
     raise LinkError(
-        "That is not a whole access key.", "Copy all of it. It looks like this: trimaran-key:GROUP/…"
+        "The access key is incomplete.", "Copy the entire key. It looks like this: trimaran-key:GROUP/…"
     )
 
 
 def _parse_fields(kind: str, fields: str) -> InviteLink:
     """Parse the text after the colon. Raises `ValueError`."""
     *names, where, secret, pin = fields.split("/")
-    urls = [f"https://{host}" for host in _decoded(where).split("+")]
-    has_keys = _BITS_128.fullmatch(secret) and _BITS_128.fullmatch(pin)
-    if not has_keys or len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
+    urls = [f"https://{host}" for host in _base64_decode(where).split("+")]
+    has_secret_and_pin = _BITS_128.fullmatch(secret) and _BITS_128.fullmatch(pin)
+    if not has_secret_and_pin or len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
         raise ValueError(kind)
     link = InviteLink("tracker", "", urls[0], secret, pin, tuple(urls[1:]))
-    match kind, list(map(_decoded if kind == "tracker" else unquote, names)):
+    decode_name = _base64_decode if kind == "tracker" else unquote
+    match kind, [decode_name(name) for name in names]:
         case "join", [group] if group:
             return link._replace(type="group", subject=group)
         case ("key" | "device") as link_type, [subject] if subject:

@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, built from the route table (`routes.py`). `cluster/http/health.py` serves it."""
+"""Generates the tracker's OpenAPI 3.1 document from the route table. Trackers serve it at `/openapi.json`."""
 
 from __future__ import annotations
 
@@ -32,9 +32,10 @@ _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
 
 
 def document(version: str) -> dict[str, Any]:
+    """Return the OpenAPI document as JSON-compatible data. `version` is the Trimaran version."""
     bodies = [route.body for route in ROUTES if route.body is not None]
-    answers = [route.answer for route in ROUTES if route.answer is not None]
-    types: list[Any] = list(dict.fromkeys([*bodies, *answers, t.Problem, t.WatchMessage, t.RelayMessage]))
+    responses = [route.answer for route in ROUTES if route.answer is not None]
+    types: list[Any] = list(dict.fromkeys([*bodies, *responses, t.Problem, t.WatchMessage, t.RelayMessage]))
     schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
     references = dict(zip(types, schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
@@ -95,15 +96,14 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
-    """Return the parameters of the route's query, each with its name, schema and description."""
+    """Return (name, JSON schema, description) for each query parameter of the route."""
     _, components = msgspec.json.schema_components([route.query_type])
     parameters = []
     for name, schema in components[route.query_type.__name__]["properties"].items():
-        about = schema.pop("description")
-        # A query cannot say null, so an optional parameter has the schema of its value.
-        parameters.append(
-            (name, schema["anyOf"][0] if "anyOf" in schema else {"type": "string"} | schema, about)
-        )
+        description = schema.pop("description")
+        # A query string cannot express null, so an optional parameter uses the schema of its non-null value.
+        value_schema = schema["anyOf"][0] if "anyOf" in schema else {"type": "string"} | schema
+        parameters.append((name, value_schema, description))
     return parameters
 
 
@@ -118,8 +118,8 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
         for name in _PARAMETER.findall(route.path)
     ]
     parameters += [
-        {"name": name, "in": "query", "required": False, "schema": schema, "description": about}
-        for name, schema, about in query_parameters(route)
+        {"name": name, "in": "query", "required": False, "schema": schema, "description": description}
+        for name, schema, description in query_parameters(route)
     ]
     if route.writes:
         parameters.append(
@@ -128,7 +128,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
                 "in": "header",
                 "required": True,
                 "schema": {"type": "string", "pattern": f"^{UUID7_PATTERN}$"},
-                "description": "A UUIDv7, new for each request and the same for its repetitions",
+                "description": "A UUIDv7, unique to each request and reused for its retries",
             }
         )
     return parameters

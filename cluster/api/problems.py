@@ -1,7 +1,7 @@
-"""The kinds of problems: every refusal that the HTTP API can give.
+"""The catalogue of errors that the HTTP API returns as problem details (RFC 9457).
 
-Handlers raise them as `ProblemError` (`cluster/service/problems.py`) with the details of the single case. The client
-reports them by their code. `docs/reference/problems/` is generated from this module.
+Handlers raise `ProblemError` with one of these kinds and the details of the case. Clients branch on `code`.
+The error reference in the manual is generated from this module.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ from trimaran.hints import command_line
 
 @dataclass(frozen=True, slots=True)
 class Kind:
+    """One type of API error."""
+
     code: str
-    status: int  # of HTTP
+    status: int  # The HTTP status code.
     title: str
-    about: str  # the cause
-    advice: str  # what the caller can do next
-    outcome: Outcome = "definite"  # whether the request certainly had no effect, or may have had one
-    retry: bool = False  # whether the same request can succeed later, or at another node
+    about: str  # The cause.
+    advice: str  # The next step for the caller.
+    outcome: Outcome = "definite"  # "definite": the request had no effect. "indefinite": it may have had one.
+    retry: bool = False  # Whether the same request can succeed later or at another node.
 
     @property
     def type(self) -> str:
@@ -31,39 +33,37 @@ UNAUTHENTICATED = Kind(
     "unauthenticated",
     401,
     "Not signed in",
-    "The request has no session, or the session is malformed, has expired, or was ended by signing out or by a "
-    "change of password.",
+    "The session is missing, malformed or expired, or was revoked by a sign-out or a password change.",
     f"Sign in again: `{command_line('login', 'USER')}`.",
 )
 BAD_CREDENTIALS = Kind(
     "bad-credentials",
     401,
     "Wrong user or password",
-    "No user has this name and this password. The answer does not say which of the two is wrong.",
-    f"Check both. Without an account yet, make one: `{command_line('register', 'USER')}`.",
+    "The user name or password is wrong. The response does not say which.",
+    f"Check both, or create an account: `{command_line('register', 'USER')}`.",
 )
 DENIED = Kind(
     "denied",
     403,
     "Not allowed",
-    "The caller is not a member of the group, or does not have the role that the request needs. For a group that "
-    "does not exist, the answer is the same.",
+    "The caller is not a member of the group or lacks the required role. A group that does not exist gives the "
+    "same error.",
     f"Ask to join (`{command_line('group join', 'GROUP')}`), or ask an admin of the group.",
 )
 OPERATORS_ONLY = Kind(
     "operators-only",
     403,
     "For operators only",
-    "The request needs an operator's client certificate, which each tracker has in its data folder. No account can "
-    "become an operator.",
-    "Run the command on the tracker's computer, or with the operator's certificate.",
+    "The request requires an operator's client certificate. A user account cannot act as an operator.",
+    "Run the command on the tracker's device, or with an operator's certificate.",
 )
 NOT_FOUND = Kind(
     "not-found",
     404,
     "Not found",
     "The group, file, user or peer in the request does not exist, or no longer exists.",
-    f"See what there is: `{command_line('group list')}`, `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
+    f"List what exists: `{command_line('group list')}`, `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
 )
 NO_SUCH_ROUTE = Kind(
     "no-such-route",
@@ -76,15 +76,15 @@ METHOD_NOT_ALLOWED = Kind(
     "method-not-allowed",
     405,
     "Method not allowed",
-    "The resource exists, but not with this method. The header `Allow` lists its methods.",
+    "The resource does not support this method. The `Allow` header lists the supported methods.",
     "See `/openapi.json`.",
 )
 CONFLICT = Kind(
     "conflict",
     409,
     "Conflict",
-    "The request does not fit the present state: for example, the name is taken, or the user is already a member.",
-    f"See the present state (`{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`), then decide.",
+    "The request conflicts with the current state: for example, the name is taken, or the user is already a member.",
+    f"Check the current state: `{command_line('ls', 'GROUP')}`, `{command_line('member list', 'GROUP')}`.",
 )
 INVALID = Kind(
     "invalid",
@@ -105,7 +105,7 @@ TOO_LARGE = Kind(
     413,
     "Too large",
     "The body is larger than this route accepts.",
-    "Send less at once. An announcement can be split.",
+    "Send a smaller request. An announcement can be split.",
 )
 TOO_SLOW = Kind(
     "too-slow",
@@ -119,7 +119,7 @@ OVER_LIMIT = Kind(
     "over-limit",
     422,
     "Over a limit",
-    "The request would exceed one of the documented limits. `field` names what is too large or too many.",
+    "The request would exceed one of the documented limits. `field` names the limit.",
     "Remove something first, or ask an operator.",
 )
 REQUEST_MISMATCH = Kind(
@@ -127,31 +127,30 @@ REQUEST_MISMATCH = Kind(
     422,
     "Idempotency-Key used twice",
     "The caller has already used this Idempotency-Key for another request. Nothing was done.",
-    "Use a new UUIDv7 for every new request, and the same one only to repeat it.",
+    "Use a new UUIDv7 for every new request, and reuse it only for retries.",
 )
 REQUEST_TOO_OLD = Kind(
     "request-too-old",
     409,
     "Request too old",
-    "The cluster no longer keeps the answers to requests as old as this Idempotency-Key. It did not execute the "
-    "request now, but may have done so earlier.",
-    "Look at the present state. If the change is missing, send it as a new request.",
+    "This Idempotency-Key is older than the cluster's idempotency cache. The request was not executed now, but "
+    "may have been executed earlier.",
+    "Check the current state. If the change is missing, send it as a new request.",
     outcome="indefinite",
 )
 HISTORY_GONE = Kind(
     "history-gone",
     410,
     "History no longer kept",
-    "The node cannot send all events after this revision. They are older than the kept history, or too many, or "
-    "the cluster was restored from a backup that is older than the revision.",
-    "List the resources again, then watch from the revision of that answer.",
+    "The node cannot replay the events after this revision. They have been compacted or are too many, or the "
+    "cluster was restored from an older backup.",
+    "List the resources again, then watch from the revision of that response.",
 )
 RATE_LIMITED = Kind(
     "rate-limited",
     429,
     "Too many attempts",
-    "There were too many failed sign-ins, or too many wrong links, for this account or from this address. Or this user "
-    "made too many changes, or too many accounts were made from this address.",
+    "This account or address exceeded a rate limit on failed sign-ins, invalid links, changes or new accounts.",
     "Wait for `retry_after_seconds`.",
     retry=True,
 )
@@ -159,7 +158,7 @@ UNAVAILABLE = Kind(
     "unavailable",
     503,
     "Cluster unavailable",
-    "The node cannot reach a majority of the cluster now, knows no leader, or is stopping. Nothing was done.",
+    "The node has no quorum, has no leader, or is stopping. Nothing was done.",
     "Try another node, or try again in a moment.",
     retry=True,
 )
@@ -175,9 +174,9 @@ DISK_FULL = Kind(
     "disk-full",
     503,
     "Disk full",
-    "The disk of the leader, or of a majority of the nodes, is full, so the cluster refuses writes. Earlier "
+    "The disk of the leader, or of a majority of the nodes, is full, so the cluster rejects writes. Earlier "
     "writes are kept. Nothing was done.",
-    "Make room on the tracker's disk. Writes then work again without a restart.",
+    "Free up space on the tracker's disk. Writes resume without a restart.",
     retry=True,
 )
 BEHIND = Kind(
@@ -194,7 +193,7 @@ OUTCOME_UNKNOWN = Kind(
     "Outcome unknown",
     "The cluster did not confirm the change in time. The change may or may not take effect.",
     "Send the same request with the same Idempotency-Key, to any node. It takes effect at most once, and gets the "
-    "first answer.",
+    "original response.",
     outcome="indefinite",
     retry=True,
 )
@@ -202,15 +201,15 @@ UNSUPPORTED = Kind(
     "unsupported",
     501,
     "Not supported",
-    "This cluster cannot carry out the request: it runs an older version, or was set up without certificates.",
+    "This cluster does not support the request: it runs an older version, or was set up without certificates.",
     "Upgrade the nodes, or see the detail.",
 )
 INTERNAL = Kind(
     "internal",
     500,
     "Unexpected error",
-    "The tracker has a defect. The node's log has the details. The change may or may not have taken effect.",
-    "Look at the present state. Report the defect with the node's log.",
+    "The tracker hit a bug. The node's log has the details. The change may or may not have taken effect.",
+    "Check the current state, and report the bug with the node's log.",
     outcome="indefinite",
 )
 

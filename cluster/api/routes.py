@@ -1,4 +1,7 @@
-"""The route table, which collects the operations that `state_machine.commands` and `cluster.api.types` declare."""
+"""The route table of the tracker's HTTP API.
+
+Each operation in `state_machine.commands` and `cluster.api.types` registers its route when it is imported.
+"""
 
 from __future__ import annotations
 

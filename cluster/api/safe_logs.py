@@ -1,7 +1,7 @@
-"""Keeps secrets out of logs.
+"""Redaction of secrets in logs.
 
-Our own messages name no secret, but the errors of libraries quote their input. So every log and crash log passes through
-`without_secrets`.
+Trimaran's own messages contain no secrets, but exceptions from libraries may quote their input. All logs and
+crash reports therefore pass through `without_secrets`.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ _SECRET: Final = re.compile(
       \beyJ[\w.-]{16,}                                      # a session or a token
     | -----BEGIN[A-Z ]*PRIVATE[ ]KEY-----[^-]*
     | (?P<before>
-          /s/                                               # a guest link
-        | Bearer[ ]                                         # the page's token
+          /s/                                               # a public link
+        | Bearer[ ]                                         # the web UI's token
         | /\#                                               # the web UI's sign-in code
-        | trimaran-\w{1,16}:                                # a link to a group, for a tracker or for a computer
-        | trimaran:[^\s/]{0,1024}/                          # a file link
+        | trimaran-\w{1,16}:                                # an invite or an access key
+        | trimaran:[^\s/]{0,1024}/                          # a send link
       ) [^\s'"]{16,}
     """,
     re.VERBOSE,
@@ -27,10 +27,12 @@ _SECRET: Final = re.compile(
 
 
 def without_secrets(text: str) -> str:
-    """Replace the secrets that can be known by their form. A password has no such form."""
+    """Replace recognizable secrets with `[secret]`. Passwords have no fixed format, so they are not redacted."""
     return _SECRET.sub(r"\g<before>[secret]", text)
 
 
 class SafeFormatter(logging.Formatter):
+    """A log formatter that redacts secrets, including those in tracebacks."""
+
     def format(self, record: logging.LogRecord) -> str:
         return without_secrets(super().format(record))

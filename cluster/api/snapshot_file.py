@@ -1,12 +1,11 @@
-"""The file of a saved snapshot: a description, the replicated state, and a digest over both.
+"""The file format of a cluster backup (a saved snapshot).
 
-A tracker sends it (`cluster/http/nodes.py`), `trimaran cluster snapshot` keeps it, and `trimaran tracker restore`
-begins a new cluster with it.
+A tracker streams this format, `trimaran cluster snapshot` saves it, and `trimaran tracker restore` reads it.
 
-    trimaran snapshot 3       the format
-    {"cluster_id": ...}       `SnapshotDescription`, in one line
-    ...                       the state, in the format of `state_machine/state/snapshot.py`
-    32 bytes                  SHA-256 of everything before
+    trimaran snapshot 3       magic and format version
+    {"cluster_id": ...}       `SnapshotDescription` as one line of JSON
+    ...                       the replicated state, in the state machine's snapshot format
+    32 bytes                  SHA-256 of all preceding bytes
 """
 
 from __future__ import annotations
@@ -25,22 +24,24 @@ _PART_BYTES = 1 << 20
 
 
 class SnapshotFileError(Exception):
-    """The file is no snapshot, or it is damaged."""
+    """The file is not a snapshot, has an unsupported version, or is corrupt."""
 
 
 class SnapshotDescription(msgspec.Struct, frozen=True, kw_only=True):
+    """The metadata at the start of a snapshot file."""
+
     cluster_id: str
-    node: str  # the node that wrote the snapshot
+    node: str  # The id of the node that wrote the snapshot.
     created_at_ms: int
     revision: int
-    log_level: int  # the lowest that a version of Trimaran must understand to read the state
-    version: str  # of Trimaran
-    ca_pem: str = ""  # the cluster's CA; "" in an insecure cluster
-    sealed_ca_key: str = ""  # the CA's key, encrypted with a passphrase; "" when it was left out
+    log_level: int  # The minimum cluster version that a release must support to read the state.
+    version: str  # The Trimaran release that wrote the snapshot.
+    ca_pem: str = ""  # The cluster's CA certificate. Empty for an insecure cluster.
+    sealed_ca_key: str = ""  # The CA key, encrypted with a passphrase. Empty if it was not included.
 
 
 def encode(description: SnapshotDescription, state: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the parts of the file."""
+    """Yield the snapshot file as a sequence of byte strings."""
     digest = hashlib.sha256()
     head = MAGIC + msgspec.json.encode(description) + b"\n"
     digest.update(head)
@@ -52,16 +53,18 @@ def encode(description: SnapshotDescription, state: Iterable[bytes]) -> Iterator
 
 
 class SnapshotFile:
+    """A streaming reader for a snapshot file. The checksum is verified only by reading `state` to the end."""
+
     def __init__(self, path: Path) -> None:
         """Read the description. Raises `SnapshotFileError` and `OSError`."""
         self.path = path
         with path.open("rb") as file:
             self._head = file.readline(len(MAGIC))
             if not self._head.startswith(_MAGIC_PREFIX):
-                raise SnapshotFileError(f"{path} is no snapshot of Trimaran")
+                raise SnapshotFileError(f"{path} is not a Trimaran snapshot")
             if self._head != MAGIC:
                 raise SnapshotFileError(
-                    f"{path} was written by another version of Trimaran, and only that can read it"
+                    f"{path} was written by another version of Trimaran; use that version to read it"
                 )
             line = file.readline(DESCRIPTION_BYTES_MAX)
             self._head += line
@@ -71,7 +74,7 @@ class SnapshotFile:
             raise SnapshotFileError(f"{path} is damaged: {error}") from None
 
     def state(self) -> Iterator[bytes]:
-        """Yield the state in parts. Raises `SnapshotFileError` at its end if anything in the file was changed."""
+        """Yield the state in parts. Raises `SnapshotFileError` after the last part if the checksum is wrong."""
         digest = hashlib.sha256(self._head)
         remaining = self.path.stat().st_size - len(self._head) - _DIGEST_BYTES
         with self.path.open("rb") as file:
@@ -81,4 +84,4 @@ class SnapshotFile:
                 digest.update(part)
                 yield part
             if remaining or file.read() != digest.digest():
-                raise SnapshotFileError(f"{self.path} is damaged or cut short: its checksum does not match")
+                raise SnapshotFileError(f"{self.path} is damaged or truncated: its checksum does not match")

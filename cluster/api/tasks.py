@@ -1,4 +1,4 @@
-"""The end of background tasks, for trackers and peers."""
+"""Helpers for cancelling asyncio tasks, shared by trackers and peers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,7 +7,7 @@ from typing import TypeVar
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
-    """Cancel tasks and wait until they have ended; their errors are dropped. None is a task that was never started."""
+    """Cancel the tasks and wait for them to finish. Exceptions are discarded, and None is skipped."""
     started = [task for task in tasks if task is not None]
     for task in started:
         task.cancel()
@@ -18,8 +18,11 @@ T = TypeVar("T")
 
 
 async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
-    """Return the result of `work`. If the caller is cancelled, call `hurry`, wait for the end of `work`, and then raise
-    CancelledError. For work in a thread, which cannot be cancelled."""
+    """Await `work`, and let it finish even if the caller is cancelled.
+
+    On cancellation, call `hurry` (to ask the work to stop early), wait for `work`, and re-raise
+    CancelledError. Use this for work in a thread, which cannot be cancelled.
+    """
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)
@@ -29,5 +32,5 @@ async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], objec
             with suppress(asyncio.CancelledError):
                 await asyncio.wait({task})
         if not task.cancelled():
-            task.exception()  # or asyncio would log it
+            task.exception()  # Retrieve the exception, so that asyncio does not log it.
         raise

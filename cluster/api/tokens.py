@@ -1,15 +1,13 @@
-"""Signed tokens and sessions: signing and verifying them, and the revocations that void tokens.
+"""Signing, verification and revocation of access tokens and sessions.
 
-Trackers sign with this module (`cluster/service/signing_keys.py`) and check sessions (`cluster/service/sessions.py`).
-Peers check each other's tokens (`peer/swarm/authorization.py`).
+Both are JWTs (RFC 7519) that a tracker signs with Ed25519 (RFC 8037):
+* A session authenticates a user to the trackers.
+* A token authorizes a peer to download a group's pieces from other peers, which verify the token offline. It
+  states that `user` has been a member of `group` since revision `epoch`, and is valid for `peer_id` until it
+  expires.
 
-A token lets a peer fetch pieces of a group's files from other peers. A tracker signs it, and every peer can verify it
-without asking a tracker. It states that `user` has been a member of `group` since revision `epoch`, and that the
-user's peer `peer_id` may fetch pieces until `exp`. A revocation voids the tokens whose epoch is lower than its own. A
-session lets a user call the trackers. Both are JWTs (RFC 7519), signed with Ed25519 (RFC 8037).
-
-Trackers read the verifying keys and the revocations from the replicated state, and peers learn them from the event
-stream.
+A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
+revocations from the replicated state; peers receive them through the event stream.
 """
 
 from __future__ import annotations
@@ -27,24 +25,26 @@ from msgspec import Struct
 
 ALGORITHM = "EdDSA"
 TOKEN_CHARS_MAX = 2_048
-SKEW_MS = 60_000  # how far the clocks of trackers and peers may differ
+SKEW_MS = 60_000  # The tolerated clock skew between trackers and peers.
 
 _P = TypeVar("_P")
 
 
 class TokenFault(StrEnum):
+    """The reason why a token or session was rejected."""
+
     MALFORMED = "malformed"
-    ALGORITHM = "algorithm"  # not EdDSA: "none", HMAC with the public key, ...
-    KEY_UNKNOWN = "key_unknown"  # the key may be new: fetch the keys again
+    ALGORITHM = "algorithm"  # Not EdDSA, for example "none" or HMAC keyed with the public key.
+    KEY_UNKNOWN = "key_unknown"  # The key may be new, so the verifier should fetch the keys again.
     KEY_RETIRED = "key_retired"
     SIGNATURE = "signature"
-    PURPOSE = "purpose"  # a session in the place of a token, or a token in the place of a session
+    PURPOSE = "purpose"  # A session was presented as a token, or the reverse.
     EXPIRED = "expired"
-    NOT_YET = "not_yet"  # issued in the future, beyond the allowed skew
+    NOT_YET = "not_yet"  # Issued in the future by more than the tolerated skew.
 
 
 class TokenError(Exception):
-    """A token or a session is not valid. The message is for people, and contains no part of the token."""
+    """A token or session is invalid. The message never contains any part of the token."""
 
     def __init__(self, fault: TokenFault, message: str) -> None:
         super().__init__(message)
@@ -52,24 +52,30 @@ class TokenError(Exception):
 
 
 class VerifyingKey(Struct, frozen=True):
-    """A node's public key. `valid_until_ms` is set for a retired key, whose signatures are valid until then."""
+    """A node's public signing key.
+
+    A retired key has `valid_until_ms`, after which its signatures are rejected.
+    """
 
     key_id: str
-    public_key: bytes  # raw Ed25519
+    public_key: bytes  # The 32 raw bytes of an Ed25519 key.
     valid_until_ms: int | None = None
 
     @classmethod
     def from_raw(cls, key_id: str, raw: bytes, valid_until_ms: int | None = None) -> VerifyingKey:
-        """Create a key from its 32 raw bytes. Raises `ValueError` when they are no key."""
+        """Create a key from its 32 raw bytes. Raises `ValueError` if the bytes are invalid."""
         try:
             return cls(key_id, Ed25519PublicKey.from_public_bytes(raw).public_bytes_raw(), valid_until_ms)
         except UnsupportedAlgorithm as error:  # pragma: no cover - a build of OpenSSL without Ed25519
-            raise ValueError("this computer's OpenSSL has no Ed25519") from error
+            raise ValueError("the installed OpenSSL does not support Ed25519") from error
 
 
 class Claims(Struct, frozen=True, kw_only=True):
-    """The content of a token. `epoch` is the revision at which the user became a member. `group_id` distinguishes groups
-    that had the same name; 0 in file links."""
+    """The claims of an access token.
+
+    `epoch` is the revision at which the user became a member. `group_id` distinguishes groups that have had
+    the same name, and is 0 for send links.
+    """
 
     user: str
     peer_id: str
@@ -82,7 +88,7 @@ class Claims(Struct, frozen=True, kw_only=True):
 
 
 class SessionClaims(Struct, frozen=True, kw_only=True):
-    """The content of a session. A change of password raises the user's session epoch, and voids older sessions."""
+    """The claims of a session. A password change increases the user's `epoch`, which revokes older sessions."""
 
     user: str
     session_id: str
@@ -128,6 +134,7 @@ def sign_token(claims: Claims, key: Ed25519PrivateKey, key_id: str) -> str:
 
 
 def sign_session(claims: SessionClaims, key: Ed25519PrivateKey, key_id: str) -> str:
+    """Return a signed session. Times are rounded down to whole seconds."""
     payload = {
         "aud": "session",
         "sub": claims.user,
@@ -142,9 +149,9 @@ def sign_session(claims: SessionClaims, key: Ed25519PrivateKey, key_id: str) -> 
 def verify_token(
     token: str, keys: Mapping[str, VerifyingKey], now_ms: int, *, skew_ms: int = SKEW_MS
 ) -> Claims:
-    """Return the content of a valid token. Raises `TokenError`.
+    """Verify a token's signature and lifetime, and return its claims. Raises `TokenError`.
 
-    The caller checks its peer and its group, and the revocations by `Revocations.covers`.
+    The caller must still check the peer id, the group and `Revocations.covers`.
     """
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _TokenPayload, "pieces")
@@ -169,7 +176,7 @@ def verify_session(
     skew_ms: int = SKEW_MS,
     check_times: bool = True,
 ) -> SessionClaims:
-    """Return the content of a valid session. Raises `TokenError`. The caller checks whether the session was revoked."""
+    """Verify a session and return its claims. Raises `TokenError`. The caller must check for revocation."""
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _SessionPayload, "session")
     if check_times:
@@ -191,7 +198,7 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
         header = _header(token.partition(".")[0])
     except jwt.PyJWTError as error:
         raise TokenError(TokenFault.MALFORMED, "not a token") from error
-    # The sender writes the header, so the sender must not choose the algorithm (RFC 8725, 3.1).
+    # The header is untrusted, so it must not select the algorithm (RFC 8725, section 3.1).
     if header.get("alg") != ALGORITHM:
         raise TokenError(TokenFault.ALGORITHM, "the token is not signed with EdDSA")
     key_id = header.get("kid")
@@ -205,9 +212,10 @@ def _verify(token: str, keys: Mapping[str, VerifyingKey], now_ms: int) -> tuple[
 
 @lru_cache(maxsize=4096)
 def _signed_payload(token: str, public_key: bytes) -> dict[str, Any]:
-    """Check the signature of a token, and return its payload. Raises `TokenError`.
+    """Verify a token's signature and return its payload. Raises `TokenError`.
 
-    It is cached, because a session comes with every request, and the check costs as much as the rest of a write.
+    The result is cached, because every request carries a session, and verification costs as much as the rest
+    of a write. Callers must not modify the returned dict.
     """
     try:
         decoded: dict[str, Any] = jwt.decode(
@@ -247,8 +255,8 @@ def _convert(decoded: dict[str, Any], payload: type[_P], audience: str) -> _P:
 
 
 def _check_times(issued_at: int, expires_at: int, now_ms: int, skew_ms: int) -> None:
-    # A token ends exactly at its expiry, because a revocation is kept no longer than that. Differing clocks are
-    # allowed for only in the time of issue.
+    # Skew is tolerated only for the issue time. Expiry is exact, because revocations are kept only until the
+    # affected tokens expire.
     if now_ms >= expires_at * 1000:
         raise TokenError(TokenFault.EXPIRED, "the token has expired")
     if issued_at * 1000 > now_ms + skew_ms:
@@ -256,26 +264,27 @@ def _check_times(issued_at: int, expires_at: int, now_ms: int, skew_ms: int) -> 
 
 
 class Revocations:
-    """The revocations that a peer knows.
+    """A peer's token revocation list.
 
-    A revocation voids the older tokens of a group: all of them, those of one user, or those for one version of a file.
+    A revocation applies to a whole group, to one user, or to one version of a file. It invalidates the tokens
+    in that scope that have a lower epoch.
     """
 
     def __init__(self) -> None:
-        # By group, and then by (user, manifest id). None means all users, or all versions.
+        # Maps group -> (user, manifest id) -> epoch. None in the scope means all users or all versions.
         self._epochs: dict[str, dict[tuple[str | None, str | None], int]] = {}
 
     def __len__(self) -> int:
         return sum(map(len, self._epochs.values()))
 
     def add(self, group: str, epoch: int, *, user: str | None = None, manifest_id: str | None = None) -> None:
-        """Add a revocation. Of several for the same tokens, the one with the highest epoch counts."""
+        """Add a revocation. Within one scope, the highest epoch wins."""
         epochs = self._epochs.setdefault(group, {})
-        scope = (user or None, manifest_id or None)  # trackers send "" for all
+        scope = (user or None, manifest_id or None)  # Trackers send "" to mean all.
         epochs[scope] = max(epoch, epochs.get(scope, epoch))
 
     def replace(self, group: str, revocations: Iterable[tuple[str, str, int]]) -> None:
-        """Replace all revocations of a group by those that a tracker listed: (user, manifest id, epoch)."""
+        """Replace a group's revocations with a tracker's list of (user, manifest id, epoch)."""
         self._epochs.pop(group, None)
         for user, manifest_id, epoch in revocations:
             self.add(group, epoch, user=user, manifest_id=manifest_id)
@@ -285,7 +294,7 @@ class Revocations:
         self._epochs.get(group, {}).pop((None, manifest_id), None)
 
     def covers(self, claims: Claims, manifest_id: str | None = None) -> bool:
-        """Whether a token with these claims is void, for the group or for this version of a file."""
+        """Return whether the token is revoked, either entirely or for the file version `manifest_id`."""
         epochs = self._epochs.get(claims.group, {})
         scopes = ((None, None), (claims.user, None), (None, manifest_id))
         return any(claims.epoch < epochs[scope] for scope in scopes if scope in epochs)

@@ -1,1 +1,1 @@
-"""What trackers and peers share about connections: accepting and limiting them, addresses, and waiting after a failure."""
+"""Networking helpers shared by trackers and peers: connection limits, addresses, ports and backoff."""

@@ -1,6 +1,5 @@
-"""Closing a connection at once, without sending what is still queued.
-
-A tracker's HTTP server, Raft's connections and the piece server of a peer call `abort`.
+"""A safe wrapper around `transport.abort()`, used by the HTTP server, the Raft transport and the piece
+server.
 """
 
 from __future__ import annotations
@@ -10,10 +9,9 @@ from contextlib import suppress
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
-    """Abort the connection, or do nothing when it is lost already.
+    """Close the connection without flushing its buffer. Does nothing if the connection is already lost.
 
-    With TLS, `transport.abort()` raises an AttributeError on a lost connection in Python 3.11.2, the version of
-    Debian 12.
+    In Python 3.11.2 (Debian 12), `transport.abort()` raises AttributeError on a lost TLS connection.
     """
     with suppress(AttributeError):
         transport.abort()

@@ -1,8 +1,8 @@
-"""The acceptor of connections, and the slots that limit them.
+"""An accept loop with connection limits and TLS handshake rate limiting, to resist connection floods.
 
-Trackers use it for their users and for other nodes. Anyone can open connections, so their number is limited before
-anything is known about the other side. When all slots are taken, the owner with the most connections loses its oldest one,
-and a new connection always gets a slot. So an attacker mostly closes the attacker's own connections.
+Trackers use it for both HTTP clients and Raft connections. Anyone can connect, so the limits apply before
+authentication. A new connection is never turned away. Instead, when all slots are in use, the owner with the
+most connections loses its oldest connection, so a flood mostly evicts the attacker's own connections.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from cluster.api.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
-# Of the event loop, so that other tasks run while many connections arrive.
+# The accept loop yields after this many connections, so that a burst does not starve other tasks.
 _ACCEPTED_PER_ITERATION: Final = 32
-_PAUSE_SECONDS: Final = 0.1  # when the system has no resources for a new connection
-_ROUND_SECONDS: Final = 0.25  # of handshakes; a client waits at least twice as long for its connection
+_PAUSE_SECONDS: Final = 0.1  # The pause after a failed accept, such as when descriptors run out.
+_ROUND_SECONDS: Final = 0.25  # The handshake rate limit's window. Clients wait at least twice this long.
 
 
 def plain_address(address: str) -> str:
-    """Return an IPv4 address as such, also if a socket for IPv4 and IPv6 reports it as `::ffff:192.0.2.1`."""
+    """Convert an IPv4-mapped address such as `::ffff:192.0.2.1` to plain IPv4. Other addresses are unchanged."""
     return address.removeprefix("::ffff:") if "." in address else address
 
 
 def network_of(address: str) -> str:
-    """Return the network that counts as one owner: an IPv4 address, or the /64 network of an IPv6 address.
+    """Return the key for per-client limits: the IPv4 address, or the /64 prefix of an IPv6 address.
 
-    Every machine with IPv6 has at least a /64 network, and can use all its addresses.
+    An IPv6 host usually controls a whole /64, so limits on single addresses would be easy to evade.
     """
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
@@ -50,13 +50,16 @@ def network_of(address: str) -> str:
 
 
 class ConnectionSlots(Generic[T]):
-    """A limited number of slots for connections, each with an owner: a network, a user or a peer."""
+    """A fixed number of slots with fair eviction. Each slot has an owner: a network, a user or a peer.
+
+    Not thread-safe.
+    """
 
     def __init__(self, slots_max: int) -> None:
         assert slots_max > 0
         self.slots_max = slots_max
         self._owners: dict[T, str] = {}
-        self._by_owner: dict[str, dict[T, None]] = {}  # the oldest connection first
+        self._by_owner: dict[str, dict[T, None]] = {}  # The inner dicts are ordered sets, oldest first.
 
     def __len__(self) -> int:
         return len(self._owners)
@@ -69,16 +72,20 @@ class ConnectionSlots(Generic[T]):
         return self._owners.get(connection, "")
 
     def take(self, connection: T, owner: str) -> T | None:
-        """Give the connection a slot. Return the connection that lost its slot and must be closed, or None."""
-        loser = None
+        """Give the connection a slot. Return the evicted connection, which the caller must close, or None."""
+        evicted = None
         if len(self._owners) >= self.slots_max:
-            # For the most crowded owner, count the new connection too.
-            crowded = max(self._by_owner, key=lambda each: len(self._by_owner[each]) + (each == owner))
-            loser = next(iter(self._by_owner[crowded]))
-            self.release(loser)
+
+            def slot_count(candidate: str) -> int:
+                # The new connection counts towards its owner's total.
+                return len(self._by_owner[candidate]) + (1 if candidate == owner else 0)
+
+            largest_owner = max(self._by_owner, key=slot_count)
+            evicted = next(iter(self._by_owner[largest_owner]))
+            self.release(evicted)
         self._owners[connection] = owner
         self._by_owner.setdefault(owner, {})[connection] = None
-        return loser
+        return evicted
 
     def release(self, connection: T) -> bool:
         """Free the slot of a connection. Return whether it had one."""
@@ -93,10 +100,10 @@ class ConnectionSlots(Generic[T]):
 
 
 class _Pending:
-    """An accepted connection that `receive` has not returned from."""
+    """An accepted connection for which `receive` has not returned yet."""
 
     def __init__(self, opened: socket.socket) -> None:
-        self.opened: socket.socket | None = opened  # None once `receive` has it
+        self.opened: socket.socket | None = opened  # None once `receive` owns the socket.
         self.task: asyncio.Task[None] | None = None
 
     def cancel(self) -> None:
@@ -107,10 +114,11 @@ class _Pending:
 
 
 class Acceptor:
-    """Accepts connections, and lets only a limited number of them be unproved at the same time.
+    """Accepts connections, and limits the number of unauthenticated ones to `pending_max`.
 
-    `receive` gets each new socket with the other side's address, and owns the socket. It returns once the other side has
-    proved enough, for example by a TLS handshake. Before that, it is cancelled when the connection loses its slot.
+    `receive` is called with each new socket and its remote address, and takes ownership of the socket. It
+    returns when the connection is established, for example after the TLS handshake. If the connection is
+    evicted before that, `receive` is cancelled.
     """
 
     def __init__(
@@ -120,7 +128,7 @@ class Acceptor:
         pending_max: int,
         log: logging.Logger,
     ) -> None:
-        self.dropped = 0
+        self.dropped = 0  # The number of pending connections evicted so far.
         self._receive = receive
         self._log = log
         self._pending: ConnectionSlots[_Pending] = ConnectionSlots(pending_max)
@@ -136,9 +144,9 @@ class Acceptor:
         self._accepting = asyncio.create_task(self._accept(listener))
 
     async def stop(self) -> None:
-        """Accept nothing more, and cancel what is pending. The caller closes the listener."""
+        """Stop accepting and cancel pending connections. The caller closes the listener."""
         await cancel_and_wait(self._accepting)
-        await asyncio.sleep(0)  # lets each `receive` begin, and so close its socket
+        await asyncio.sleep(0)  # Let every `receive` task start, so that it closes its socket when cancelled.
         await cancel_and_wait(*self._tasks)
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -149,7 +157,7 @@ class Acceptor:
             try:
                 opened, address = await loop.sock_accept(listener)
             except OSError as error:
-                if error.errno != errno.ECONNABORTED:  # else the other side has closed the connection already
+                if error.errno != errno.ECONNABORTED:  # ECONNABORTED only means that the client gave up.
                     if not is_paused:
                         self._log.warning("new connections must wait: %s", error.strerror or str(error))
                     is_paused = True
@@ -162,12 +170,12 @@ class Acceptor:
                 await asyncio.sleep(0)
 
     def add(self, opened: socket.socket, address: str) -> None:
-        """Receive a connection from this address, as if it had been accepted."""
+        """Handle a socket that was opened elsewhere as if it had been accepted from `address`."""
         pending = _Pending(opened)
-        loser = self._pending.take(pending, network_of(address))
-        if loser is not None:
+        evicted = self._pending.take(pending, network_of(address))
+        if evicted is not None:
             self.dropped += 1
-            loser.cancel()
+            evicted.cancel()
         pending.task = asyncio.create_task(self._run(pending, address))
         self._tasks.add(pending.task)
         pending.task.add_done_callback(self._tasks.discard)
@@ -182,38 +190,43 @@ class Acceptor:
 
 
 class HandshakePace:
-    """Limits the handshakes that begin in each second, and shares them between networks.
+    """A fixed-window rate limiter for TLS handshakes that shares the budget fairly between networks.
 
-    A handshake keeps the event loop busy for a millisecond or two. A thousand in a second would leave no time for Raft.
-    They begin in several rounds, because those of a whole second at once could delay a leader until it is deposed.
+    A handshake blocks the event loop for one or two milliseconds, so a thousand per second would starve Raft.
+    The window is shorter than a second, because a whole second's budget in one burst could delay the leader's
+    heartbeats enough to cause an election.
     """
 
     def __init__(self, per_second: int) -> None:
         self._per_round = round(per_second * _ROUND_SECONDS)
-        self._begun: dict[str, int] = {}  # by network, in the present round
+        self._started_by_network: dict[str, int] = {}  # Handshakes in the current window.
         self._total = 0
         self._round_ends_at = 0.0
 
     async def wait_for_turn(self, opened: socket.socket, network: str) -> None:
-        """Raises ConnectionResetError if the other side has given up: its turn goes to one that still waits."""
+        """Wait until a handshake may start. Raises ConnectionResetError if the client disconnects first.
+
+        The first half of a window's budget is open to all. After that, each network is limited to its fair
+        share.
+        """
         loop = asyncio.get_running_loop()
-        while not _has_left(opened):
+        while not _is_closed_by_remote(opened):
             now = loop.time()
             if now >= self._round_ends_at:
-                self._begun.clear()
+                self._started_by_network.clear()
                 self._total, self._round_ends_at = 0, now + _ROUND_SECONDS
-            begun = self._begun.get(network, 0)
-            share = max(1, self._per_round // (len(self._begun) + 1))
-            if self._total < self._per_round // 2 or begun < share:
-                self._begun[network] = begun + 1
+            started = self._started_by_network.get(network, 0)
+            fair_share = max(1, self._per_round // (len(self._started_by_network) + 1))
+            if self._total < self._per_round // 2 or started < fair_share:
+                self._started_by_network[network] = started + 1
                 self._total += 1
                 return
             await asyncio.sleep(self._round_ends_at - now)
-        raise ConnectionResetError("the caller has left")
+        raise ConnectionResetError("the client has disconnected")
 
 
-def _has_left(opened: socket.socket) -> bool:
-    """Whether the other side has closed the connection, behind bytes that are not read yet. Only Linux tells that."""
+def _is_closed_by_remote(opened: socket.socket) -> bool:
+    """Return whether the remote side has closed the socket, even if unread data remains. Linux only."""
     if not hasattr(select, "POLLRDHUP"):
         return False
     poll = select.poll()
@@ -228,8 +241,11 @@ async def shake_hands(
     seconds: float,
     turn: Callable[[], Awaitable[None]] | None = None,
 ) -> None:
-    """Do the TLS handshake on an accepted socket, if there is `tls`, and connect a protocol to it. Close the socket if
-    the other side speaks no TLS, has no valid certificate or is too slow, or if the caller is cancelled."""
+    """Attach a protocol to an accepted socket, after a TLS handshake if `tls` is given.
+
+    `seconds` limits the wait for the first byte and, separately, the handshake. `turn` is awaited between the
+    two. If the handshake fails, times out or is cancelled, the socket is closed and no exception is raised.
+    """
     try:
         if tls is not None:
             await until_readable(opened, seconds, turn)
@@ -237,17 +253,17 @@ async def shake_hands(
             make_protocol, opened, ssl=tls, ssl_handshake_timeout=seconds if tls is not None else None
         )
     except (OSError, asyncio.CancelledError) as error:
-        # The error and its frames refer to each other. Without this, TLS buffers of 256 KiB would stay in memory until the
-        # next garbage collection.
+        # Break the reference cycle between the exception and its frames. The cycle would keep 256 KiB of TLS
+        # buffers alive until the next garbage collection.
         traceback.clear_frames(error.__traceback__)
 
 
 async def until_readable(
     opened: socket.socket, seconds: float, turn: Callable[[], Awaitable[None]] | None = None
 ) -> None:
-    """Wait for the first byte, then for the connection's turn.
+    """Wait for the first byte, then await `turn`. Closes the socket on `TimeoutError` or cancellation.
 
-    The buffers of TLS take 100 KiB, which a silent connection must not cost. Closes the socket if nothing arrives (`TimeoutError`), or when cancelled.
+    Waiting before TLS is set up keeps an idle connection from costing 100 KiB of TLS buffers.
     """
     loop = asyncio.get_running_loop()
     readable = asyncio.Event()

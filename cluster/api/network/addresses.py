@@ -1,8 +1,8 @@
-"""The addresses of peers: which URLs a peer may be reached at.
+"""Strict validation of peer addresses, to prevent server-side request forgery (SSRF).
 
-Trackers and other peers say where a peer can be reached, and any member can make them say something else. A URL with a
-path, a query or another scheme would make this machine send a request of the member's choice, to any server that it
-can reach. So every address from the network goes through `host_and_port` before a connection is opened to it.
+Any group member can choose the address that trackers and peers pass on. A URL with a path, a query or another
+scheme would let that member make this device send a chosen request to any server it can reach. Every address
+received from the network must therefore pass `host_and_port` before it is dialled.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-HELLO_PATH: Final = "/v1/hello"  # where a peer tells its id, without a token
+HELLO_PATH: Final = "/v1/hello"  # Returns the peer's id. Needs no token.
 
 _ADDRESS: Final = re.compile(
     r"(?P<scheme>https?)://(?:(?P<host>[A-Za-z0-9._-]{1,253})|\[(?P<ipv6>[0-9A-Fa-f:.]{2,45})\])(?::(?P<port>[0-9]{1,5}))?"
@@ -28,5 +28,5 @@ def host_and_port(address: str, *, is_encrypted: bool = True) -> tuple[str, int]
         raise ValueError(f"not an address like {scheme}://host:7300: {address[:300]!a}")
     port = int(match["port"] or port)
     if not 0 < port < 1 << 16:
-        raise ValueError(f"no port between 1 and 65535: {address[:300]!a}")
+        raise ValueError(f"the port is not between 1 and 65535: {address[:300]!a}")
     return match["host"] or match["ipv6"], port

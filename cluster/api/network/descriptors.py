@@ -1,4 +1,4 @@
-"""The limit of open files and connections, which trackers and peers raise when they start."""
+"""Raises the file descriptor limit (RLIMIT_NOFILE). Trackers and peers do this at start-up."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import resource
 
 
 def raise_descriptor_limit(wanted: int) -> None:
-    """Let this process open so many files and connections, or as many as the system allows. Often only 1,024 are set."""
+    """Raise the soft limit, often only 1,024, to `wanted` or as close as the system allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = min(wanted, hard)
     while soft < wanted:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (OSError, ValueError):  # macOS allows less than its hard limit says
+        except (OSError, ValueError):  # On macOS, the real maximum is below the reported hard limit.
             wanted //= 2
         else:
             return

@@ -1,6 +1,7 @@
-"""The IPv4 addresses at which other computers may reach this one.
+"""Discovery of this device's IPv4 addresses.
 
-A home's tracker is made with them (`peer/background/tracker.py`), and follows them (`cluster/node/moves.py`).
+An embedded tracker (one that runs in a user's home) uses them for its initial configuration and to detect
+address changes.
 """
 
 from __future__ import annotations
@@ -14,31 +15,34 @@ import ifaddr
 
 LOOPBACK: Final = "127.0.0.1"
 HOSTS_MAX: Final = 4
-_FAR_AWAY: Final = "192.0.2.1"  # for documentation (RFC 5737); the route to unknown networks leads there
-# Bridges to the containers and virtual machines on this computer.
-_INNER_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
+_DEFAULT_ROUTE_PROBE: Final = (
+    "192.0.2.1"  # A documentation address (RFC 5737), so only the default route matches it.
+)
+# Name prefixes of bridges to local containers and virtual machines.
+_VIRTUAL_INTERFACES: Final = ("docker", "br-", "virbr", "veth", "lxcbr", "lxdbr", "podman", "cni", "vmnet")
 
 
 def own_hosts(towards: Iterable[str] = ()) -> list[str]:
-    """Return this computer's addresses; none without a network. Blocks while it resolves host names.
+    """Return up to `HOSTS_MAX` addresses, excluding loopback and link-local. May block on DNS.
 
-    First come those from which it reaches the hosts `towards`, then that of its default route, then the others.
+    The source addresses for the hosts in `towards` come first, then the source address of the default route,
+    then the addresses of other interfaces. The list is empty if the device has no network.
     """
-    routed = [_host_towards(host) for host in (*towards, _FAR_AWAY)]
+    routed = [_source_address_for(host) for host in (*towards, _DEFAULT_ROUTE_PROBE)]
     assigned = [
-        each.ip
+        address.ip
         for adapter in ifaddr.get_adapters()
-        for each in adapter.ips
-        if isinstance(each.ip, str) and not adapter.name.startswith(_INNER_INTERFACES)
+        for address in adapter.ips
+        if isinstance(address.ip, str) and not adapter.name.startswith(_VIRTUAL_INTERFACES)
     ]
     hosts = map(IPv4Address, dict.fromkeys([*routed, *assigned]))
     return [str(host) for host in hosts if not host.is_loopback and not host.is_link_local][:HOSTS_MAX]
 
 
-def _host_towards(target: str) -> str:
+def _source_address_for(target: str) -> str:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            probe.connect((target, 9))  # the kernel chooses the local address, and sends nothing
+            probe.connect((target, 9))  # Connecting a UDP socket selects a source address but sends nothing.
             return str(probe.getsockname()[0])
         except OSError:
             return LOOPBACK

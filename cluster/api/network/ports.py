@@ -1,4 +1,4 @@
-"""Free ports of this machine, for the peer and the tracker of a home, and for the demo."""
+"""Finds free TCP ports for a home's peer and embedded tracker, and for the demo."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from trimaran.errors import TrimaranError
 
 
 def free_port(first: int, *, also_above: Sequence[int] = ()) -> int:
-    """The first port from this one on that is free on all interfaces, as are those that are `also_above` higher."""
+    """Return the lowest free port among the 1,000 from `first`. Raises `TrimaranError` if there is none.
+
+    For each offset in `also_above`, the port plus that offset must be free too.
+    """
     for port in range(first, first + 1000):
         if all(_is_free(port + offset) for offset in (0, *also_above)):
             return port
@@ -17,7 +20,7 @@ def free_port(first: int, *, also_above: Sequence[int] = ()) -> int:
 
 
 def _is_free(port: int) -> bool:
-    for host in ("127.0.0.1", ""):  # on macOS, a program on one of the two does not hinder binding the other
+    for host in ("127.0.0.1", ""):  # On macOS, a listener on one of these does not block binding the other.
         with socket.socket() as attempt:
             attempt.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:

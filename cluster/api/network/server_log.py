@@ -1,4 +1,4 @@
-"""Keeps the bytes of strangers out of logs. Every HTTP server gives aiohttp the logger that `server_log` returns."""
+"""A logger for aiohttp servers that keeps untrusted request data out of the log. Every HTTP server uses it."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import Final
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.web import RequestPayloadError
 
-SERVER_ERROR_SECONDS: Final = 10.0  # at least, between two errors in the log of one server
+SERVER_ERROR_SECONDS: Final = 10.0  # The minimum interval between two logged errors of one server.
 
 
 def server_log(name: str) -> logging.Logger:
-    """Return the logger for one aiohttp server. It never quotes a request, and callers cannot flood it."""
+    """Return a rate-limited logger for one aiohttp server. The logger never quotes a request."""
     logger = logging.getLogger(f"{name}.requests")
     logger.filters[:] = [_OwnErrorsOnly()]
     return logger
 
 
 class _OwnErrorsOnly(logging.Filter):
-    """Drops what the caller is to blame for. Of other errors it keeps the type and the place, but not the message."""
+    """Drops client errors. For server errors, logs the type and traceback but not the exception's message."""
 
     _logged_at = float("-inf")
 

@@ -1,4 +1,4 @@
-"""Waiting times between failing attempts."""
+"""Exponential backoff with jitter."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from cluster.api.network.backoff import backoff_seconds
 
 
-def test_the_time_doubles_up_to_a_bound() -> None:
+def test_delay_doubles_up_to_the_maximum() -> None:
     assert [backoff_seconds(failures, 0.5, 3.0) for failures in (1, 2, 3, 4, 1000)] == [
         0.5,
         1.0,
@@ -21,6 +21,6 @@ def test_the_time_doubles_up_to_a_bound() -> None:
 
 
 @given(st.integers(1, 100), st.integers())
-def test_jitter_takes_away_up_to_half(failures: int, seed: int) -> None:
+def test_jitter_reduces_the_delay_by_at_most_half(failures: int, seed: int) -> None:
     whole = backoff_seconds(failures, 0.1, 2.0)
     assert whole / 2 <= backoff_seconds(failures, 0.1, 2.0, random.Random(seed)) <= whole

@@ -1,4 +1,4 @@
-"""Certificates in real handshakes: who is let in, as whom, and who is not."""
+"""Certificate issuance and authentication, tested with real TLS handshakes."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def files(tmp_path: Path) -> Files:
 async def meet(
     server: ssl.SSLContext, client: ssl.SSLContext, hostname: str = "localhost"
 ) -> tuple[ssl.SSLObject, ssl.SSLObject]:
-    """A whole handshake over a real socket, and a byte each way: (as the server sees it, as the client)."""
+    """Do a handshake over a real socket and send a byte each way. Return the (server, client) views."""
     arrived: asyncio.Future[ssl.SSLObject] = asyncio.get_running_loop().create_future()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -117,7 +117,7 @@ async def test_users_need_the_right_ca_and_host(files: Files, tmp_path: Path) ->
         await meet(server, certs.tracker_context(None))
 
 
-async def test_our_client_knows_a_tracker_by_its_role_at_any_address(files: Files, tmp_path: Path) -> None:
+async def test_client_accepts_a_node_certificate_at_any_address(files: Files, tmp_path: Path) -> None:
     client = TrustedCa(files.ca, None)
     await meet(tls.https_context(files.ca, *files.node("n1", ["localhost"])), client, hostname="10.9.0.77")
 
@@ -138,8 +138,8 @@ async def test_our_client_knows_a_tracker_by_its_role_at_any_address(files: File
             await meet(posing, client)
 
 
-async def test_another_authority_vouches_only_for_the_host_that_it_names(files: Files) -> None:
-    """Such as that of a load balancer. It may write any role into a stranger's certificate."""
+async def test_foreign_ca_requires_a_matching_host_name(files: Files) -> None:
+    """A foreign CA, such as a load balancer's, could put any role into an unrelated certificate."""
     key, now = certs.new_key(), utc_now()
     company = ClusterAuthority(root_certificate("Company", key, now - timedelta(1), now + timedelta(1)), key)
     files.ca.write_text(files.authority.pem + company.pem)
@@ -150,7 +150,7 @@ async def test_another_authority_vouches_only_for_the_host_that_it_names(files: 
         await meet(server, TrustedCa(files.ca, None), hostname="elsewhere.example")
 
 
-async def test_an_operator_is_one_by_certificate_alone(files: Files) -> None:
+async def test_operator_is_identified_by_client_certificate(files: Files) -> None:
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     ca = files.authority.certificate
     seen, _ = await meet(server, certs.tracker_context(files.ca))
@@ -165,8 +165,8 @@ async def test_an_operator_is_one_by_certificate_alone(files: Files) -> None:
         assert tls.operator_of(seen, ca) is None
 
 
-async def test_a_nodes_peer_authority_cannot_make_operators_nodes_or_hosts(files: Files) -> None:
-    """What a stolen intermediate could sign: it must open nothing."""
+async def test_peer_ca_cannot_certify_operators_nodes_or_hosts(files: Files) -> None:
+    """A stolen intermediate CA must not grant any further access."""
     key, ca = certs.new_key(), files.authority.certificate
     server = tls.https_context(files.ca, *files.node("n1", ["localhost"]))
     for uri in (certs.OPERATOR_URI + "eve", certs.NODE_URI + "n1"):
@@ -195,7 +195,7 @@ async def test_a_nodes_peer_authority_cannot_make_operators_nodes_or_hosts(files
             await meet(posing, certs.tracker_context(files.ca), hostname=str(name.value))
 
 
-async def test_an_issuer_cannot_lend_a_peers_name(files: Files) -> None:
+async def test_ca_cannot_assign_a_peer_id_to_another_key(files: Files) -> None:
     victim, _ = files.peer()
     key = certs.new_key()
     forged = files.peer_authority.issue(
@@ -214,7 +214,7 @@ async def test_an_issuer_cannot_lend_a_peers_name(files: Files) -> None:
     assert certs.peer_id_of(seen) is None
 
 
-def test_a_connection_that_was_garbled_after_its_handshake_is_nobodys(files: Files) -> None:
+def test_connection_corrupted_after_the_handshake_has_no_identity(files: Files) -> None:
     one, one_files = files.peer()
     two, two_files = files.peer()
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -235,7 +235,7 @@ def test_a_connection_that_was_garbled_after_its_handshake_is_nobodys(files: Fil
     assert certs.peer_id_of(server) is None
 
 
-async def test_peers_know_each_other(files: Files, tmp_path: Path) -> None:
+async def test_peers_authenticate_each_other(files: Files, tmp_path: Path) -> None:
     one, one_files = files.peer()
     two, two_files = files.peer()
     assert len(one) == 52
@@ -262,7 +262,7 @@ async def test_peers_know_each_other(files: Files, tmp_path: Path) -> None:
         await meet(certs.peer_server_context(files.ca, *one_files), certs.tracker_context(files.ca))
 
 
-async def test_nodes_know_each_other(files: Files) -> None:
+async def test_nodes_authenticate_each_other(files: Files) -> None:
     one, two = files.node("n1", ["localhost"]), files.node("n2", ["localhost"])
     seen, shown = await meet(tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *two))
     ca = files.authority.certificate
@@ -272,7 +272,7 @@ async def test_nodes_know_each_other(files: Files) -> None:
     assert certificates[0] is not None
     assert certs.key_fingerprint(certificates[0].public_key()) == fingerprint
     assert tls.issued_by(certificates[0], ca)
-    # A peer's certificate comes from the same cluster; it is still not a node's.
+    # A peer's certificate is from the same cluster, but must not pass as a node's.
     seen, _ = await meet(
         tls.raft_server_context(files.ca, *one), tls.raft_client_context(files.ca, *files.peer()[1])
     )
@@ -281,7 +281,7 @@ async def test_nodes_know_each_other(files: Files) -> None:
     assert not tls.issued_by(certificate, ca)
 
 
-async def test_an_expired_certificate_is_refused_and_a_renewed_one_serves_at_once(files: Files) -> None:
+async def test_expired_certificate_is_rejected_and_renewal_applies_immediately(files: Files) -> None:
     key = certs.new_key()
     request = certs.make_request(key, "?")
     long_ago = utc_now() - timedelta(days=NODE_DAYS + 1)
@@ -303,12 +303,12 @@ def test_renewal_is_due_after_two_thirds(files: Files) -> None:
     assert tls.renewal_due(certificate, now + timedelta(days=NODE_DAYS * 0.7))
 
 
-def test_nothing_outlives_its_issuer(files: Files) -> None:
+def test_certificate_never_outlives_its_issuer(files: Files) -> None:
     late = files.authority.certificate.not_valid_after_utc
     key = certs.new_key()
     pem = files.authority.issue_operator(certs.make_request(key, "?"), "o", now=late - timedelta(days=1))
     assert certs.parse_certificate(pem).not_valid_after_utc == late
-    with pytest.raises(CertificateError, match="ended"):
+    with pytest.raises(CertificateError, match="expired"):
         files.authority.issue_operator(certs.make_request(key, "?"), "o", now=late + timedelta(days=1))
 
 
@@ -325,7 +325,7 @@ def test_a_peer_is_certified_for_its_own_key_only(files: Files) -> None:
             files.peer_authority.certify(nonsense, certs.peer_id_of_key(mine.public_key()))
 
 
-def test_requests_must_be_signed_by_their_key_and_be_of_our_kind() -> None:
+def test_csr_must_be_self_signed_with_a_p256_key() -> None:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec, rsa
@@ -344,7 +344,7 @@ def test_requests_must_be_signed_by_their_key_and_be_of_our_kind() -> None:
         certs.request_key(tampered.public_bytes(serialization.Encoding.PEM).decode())
 
 
-def test_private_keys_are_for_their_user_alone(tmp_path: Path) -> None:
+def test_private_keys_are_readable_only_by_their_owner(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "node.key"
     key = certs.load_or_make_key(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -355,7 +355,7 @@ def test_private_keys_are_for_their_user_alone(tmp_path: Path) -> None:
         certs.load_key(path)
 
 
-def test_a_common_name_is_no_host_name() -> None:
+def test_common_name_is_not_accepted_as_a_host_name() -> None:
     """The name constraints of a node's peer authority do not cover common names."""
     assert not certs.tracker_context(None).hostname_checks_common_name
 

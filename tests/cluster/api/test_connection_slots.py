@@ -1,11 +1,11 @@
-"""The slots for connections: which connection loses its slot."""
+"""Fair eviction of connections."""
 
 from __future__ import annotations
 
 from cluster.api.network.acceptor import ConnectionSlots, network_of
 
 
-def test_the_most_crowded_owner_loses_its_oldest_connection() -> None:
+def test_owner_with_most_connections_loses_its_oldest() -> None:
     slots: ConnectionSlots[str] = ConnectionSlots(4)
     for connection, owner in (("a1", "a"), ("b1", "b"), ("a2", "a"), ("a3", "a")):
         assert slots.take(connection, owner) is None
@@ -16,14 +16,14 @@ def test_the_most_crowded_owner_loses_its_oldest_connection() -> None:
     assert len(slots) == 3
 
 
-def test_an_owner_that_takes_a_slot_counts_with_it() -> None:
+def test_new_connection_counts_towards_its_owner() -> None:
     slots: ConnectionSlots[str] = ConnectionSlots(2)
     slots.take("quiet", "a")
     slots.take("first", "b")
     assert slots.take("second", "b") == "first"
 
 
-def test_a_machine_with_ipv6_is_one_network() -> None:
+def test_ipv6_addresses_are_grouped_by_prefix() -> None:
     assert network_of("2001:db8:1:2::1") == network_of("2001:db8:1:2:ffff::9") == "2001:db8:1:2::/64"
     assert network_of("2001:db8:1:3::1") != network_of("2001:db8:1:2::1")
     assert network_of("fe80::1%eth0") == "fe80::/64"

@@ -1,4 +1,4 @@
-"""Syncing a file where the drive has a cache of its own that `fsync` does not empty, as on macOS."""
+"""F_FULLFSYNC, for systems such as macOS where `fsync` does not flush the drive's cache."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from cluster.api.durable_files import sync_all, sync_data, write_durably
 
 
 @pytest.mark.parametrize("sync", [sync_data, sync_all])
-def test_a_failed_sync_is_an_error_but_one_that_the_file_system_lacks_is_replaced(
+def test_full_fsync_raises_on_failure_and_falls_back_if_unsupported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sync: object
 ) -> None:
     assert callable(sync)

@@ -1,4 +1,4 @@
-"""Links as people paste them: whole ones are read, and each kind of broken one gets the sentence that helps."""
+"""Parsing of pasted invite links, and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ OWN = f"trimaran-join:crew/{WHERE}/{SECRET}/{PIN}"
 
 
 @given(st.text(min_size=1, max_size=64).filter(lambda name: not any(0xD800 <= ord(c) < 0xE000 for c in name)))
-def test_every_group_name_survives(group: str) -> None:
+def test_group_names_round_trip(group: str) -> None:
     link = InviteLink("group", group, "https://[::1]:7000", new_secret(), PIN)
     assert parse_link(str(link)) == link
     assert re.fullmatch(r"trimaran-join:[\w%~/-]+", str(link), re.ASCII), "nothing looks like a web address"
 
 
-def test_a_link_carries_further_addresses() -> None:
+def test_link_with_several_addresses_round_trips() -> None:
     others = ("https://10.8.0.2:7000", "https://[::1]:7001")
     link = InviteLink("group", "a+b", "https://192.168.1.20:7000", SECRET, PIN, others)
-    for each in (link, link._replace(type="device"), link._replace(type="tracker", subject="")):
-        assert "." not in str(each)
-        assert parse_link(str(each)) == each
-        assert SECRET not in without_secrets(str(each))
-        assert SECRET not in repr(each)
+    for variant in (link, link._replace(type="device"), link._replace(type="tracker", subject="")):
+        assert "." not in str(variant)
+        assert parse_link(str(variant)) == variant
+        assert SECRET not in without_secrets(str(variant))
+        assert SECRET not in repr(variant)
 
 
-def test_a_link_for_a_tracker_is_another_kind() -> None:
+def test_tracker_invite_has_its_own_link_type() -> None:
     link = InviteLink("tracker", "", "https://192.168.1.20:7000", SECRET, PIN)
     assert str(link) == f"trimaran-tracker:{WHERE}/{SECRET}/{PIN}"
     assert parse_link(str(link)) == link
@@ -63,17 +63,17 @@ def test_a_tracker_link_may_name_its_node(raft: str) -> None:
         OWN.replace("trimaran", "Trimaran"),
     ],
 )
-def test_what_a_chat_adds_does_no_harm(pasted: str) -> None:
+def test_text_added_by_chat_programs_is_ignored(pasted: str) -> None:
     assert str(parse_link(pasted)) == OWN
 
 
-def test_a_link_that_is_cut_anywhere_is_refused() -> None:
+def test_truncated_link_is_rejected() -> None:
     for end in range(len("trimaran-join:c"), len(OWN)):
-        with pytest.raises(LinkError, match="not a whole link"):
+        with pytest.raises(LinkError, match="link is incomplete"):
             parse_link(OWN[:end])
 
 
-CUT, FOREIGN = "not a whole link", "not a link to a group"
+CUT, FOREIGN = "link is incomplete", "not a link to a group"
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ CUT, FOREIGN = "not a whole link", "not a link to a group"
         (OWN.replace("join", "join2"), "newer version"),
     ],
 )
-def test_a_bad_link_gets_the_sentence_that_helps(pasted: str, says: str) -> None:
+def test_invalid_link_gets_a_helpful_message(pasted: str, says: str) -> None:
     with pytest.raises(LinkError, match=says) as caught:
         parse_link(pasted)
     assert caught.value.hint

@@ -1,4 +1,4 @@
-"""Connections that are ended when they are lost already."""
+"""Aborting a connection that is already lost."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from asyncio import sslproto
 from cluster.api.network.abort import abort
 
 
-def test_a_tls_connection_that_was_lost_can_be_ended() -> None:
-    """Python 3.11.2 raises here; later ones do not."""
+def test_aborting_a_lost_tls_connection_does_not_raise() -> None:
+    """`transport.abort()` raises here in Python 3.11.2, but not in later versions."""
 
     async def lost() -> None:
         abort(sslproto._SSLProtocolTransport(asyncio.get_running_loop(), None))

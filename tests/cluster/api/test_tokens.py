@@ -1,4 +1,4 @@
-"""The right to pieces: what is accepted, and precisely why anything else is not."""
+"""Token and session verification, the reasons for rejection, and revocation."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ TOKEN = sign_token(CLAIMS, KEY, "n1-a")
 def fault(token: str, now_ms: int = NOW_MS, keys: dict[str, VerifyingKey] = KEYS) -> TokenFault:
     with pytest.raises(TokenError) as caught:
         verify_token(token, keys, now_ms)
-    assert token[:20] not in str(caught.value), "a refusal tells nothing of the token"
+    assert token[:20] not in str(caught.value), "the error must not quote the token"
     return caught.value.fault
 
 
@@ -52,11 +52,11 @@ def part(value: object) -> str:
     return base64.urlsafe_b64encode(orjson.dumps(value)).rstrip(b"=").decode()
 
 
-def test_a_good_token_says_what_was_signed() -> None:
+def test_valid_token_returns_its_claims() -> None:
     assert verify_token(TOKEN, KEYS, NOW_MS) == CLAIMS
 
 
-def test_its_time() -> None:
+def test_token_is_valid_only_during_its_lifetime() -> None:
     last_ms = CLAIMS.expires_at_ms - 1
     assert verify_token(TOKEN, KEYS, last_ms) == CLAIMS
     assert fault(TOKEN, last_ms + 1) is TokenFault.EXPIRED
@@ -64,14 +64,14 @@ def test_its_time() -> None:
     assert fault(TOKEN, NOW_MS - 60_001) is TokenFault.NOT_YET
 
 
-def test_a_token_that_was_accepted_is_refused_when_its_key_is_replaced_or_gone() -> None:
+def test_cached_token_is_rejected_after_its_key_is_replaced_or_removed() -> None:
     assert verify_token(TOKEN, KEYS, NOW_MS) == CLAIMS
     replaced = {"n1-a": VerifyingKey("n1-a", Ed25519PrivateKey.generate().public_key().public_bytes_raw())}
     assert fault(TOKEN, keys=replaced) is TokenFault.SIGNATURE
     assert fault(TOKEN, keys={}) is TokenFault.KEY_UNKNOWN
 
 
-def test_another_key_and_an_old_key() -> None:
+def test_unknown_and_retired_keys() -> None:
     assert fault(sign_token(CLAIMS, Ed25519PrivateKey.generate(), "n1-a")) is TokenFault.SIGNATURE
     assert fault(sign_token(CLAIMS, KEY, "n9-z")) is TokenFault.KEY_UNKNOWN
     retired = {"n1-a": VerifyingKey("n1-a", KEY.public_key().public_bytes_raw(), NOW_MS)}
@@ -79,7 +79,7 @@ def test_another_key_and_an_old_key() -> None:
     assert verify_token(TOKEN, retired, NOW_MS - 1) == CLAIMS, "what it signed counts until it is retired"
 
 
-def test_the_algorithm_is_ours_whatever_the_header_says() -> None:
+def test_header_cannot_select_the_algorithm() -> None:
     _, payload, signature = TOKEN.split(".")
     public = KEY.public_key().public_bytes_raw()
     for algorithm in ("none", "None", "HS256", "ES256", "RS256", "", None, 7, ["EdDSA"]):
@@ -96,7 +96,7 @@ def test_the_algorithm_is_ours_whatever_the_header_says() -> None:
     )
 
 
-def test_a_session_is_no_token_and_a_token_no_session() -> None:
+def test_sessions_and_tokens_are_not_interchangeable() -> None:
     session = SessionClaims(
         user="anna",
         session_id="s",
@@ -139,24 +139,24 @@ def test_garbage_is_malformed() -> None:
 
 
 @given(position=st.integers(0, len(TOKEN) - 1), letter=st.sampled_from("AbZz09-_.=\0é"))
-def test_one_changed_letter_is_refused(position: int, letter: str) -> None:
+def test_token_with_one_changed_character_is_rejected(position: int, letter: str) -> None:
     changed = TOKEN[:position] + letter + TOKEN[position + 1 :]
     try:
         claims = verify_token(changed, KEYS, NOW_MS)
     except TokenError:
         return
-    # The last letter of base64 carries bits that decode to nothing: the same bytes were signed.
+    # The last base64 character has unused bits, so changing it may leave the signed bytes the same.
     assert claims == CLAIMS
     assert changed == TOKEN or position in (len(TOKEN) - 1, TOKEN.index(".") - 1)
 
 
 @given(text=st.text(max_size=200))
-def test_no_text_raises_anything_else(text: str) -> None:
+def test_arbitrary_text_raises_only_token_error(text: str) -> None:
     with pytest.raises(TokenError):
         verify_token(text, KEYS, NOW_MS)
 
 
-def test_revocations_cover_what_is_older_and_what_they_name() -> None:
+def test_revocation_covers_older_tokens_in_its_scope() -> None:
     known = Revocations()
     assert not known.covers(CLAIMS, "m")
     known.add("ships", 99)
@@ -189,7 +189,7 @@ _ROWS = st.lists(st.tuples(st.sampled_from("gh"), _NAMES, _NAMES, st.integers(0,
     manifest=_NAMES,
     epoch=st.integers(0, 9),
 )
-def test_revocations_against_a_naive_reading(
+def test_revocations_match_a_reference_model(
     rows: list[tuple[str, str, str, int]], group: str, user: str, manifest: str, epoch: int
 ) -> None:
     known = Revocations()

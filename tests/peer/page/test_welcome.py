@@ -45,7 +45,7 @@ async def test_a_file_goes_from_one_newcomer_to_another_by_the_page_alone(
         link = await anas.get_by_label("Link", exact=True).input_value()
 
         await begin(bens, "ben", link[:-4])
-        await bens.get_by_text("That is not a whole link.").wait_for()
+        await bens.get_by_text("The link is incomplete.").wait_for()
         await begin(bens, "ana", link)
         await bens.get_by_text("is taken").wait_for()
         await begin(bens, "ben", link)

@@ -65,7 +65,7 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
 @pytest.mark.parametrize(
     ("change", "code", "says"),
     [
-        (lambda link: str(link)[:-5], 2, "That is not a whole link."),
+        (lambda link: str(link)[:-5], 2, "The link is incomplete."),
         (
             lambda link: str(link._replace(secret=new_secret())),
             4,
@@ -129,7 +129,7 @@ def test_a_home_belongs_to_two_clusters(
 
 def test_the_link_can_be_typed_so_that_no_process_list_shows_it(link_to_crew: str, tmp_path: Path) -> None:
     done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=link_to_crew[:-9] + "\n")
-    assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "That is not a whole link.")
+    assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "The link is incomplete.")
 
 
 def test_links_are_listed_and_revoked_without_their_secrets(ana: Person, link_to_crew: str) -> None:
