@@ -1,1 +1,1 @@
-"""The client of the trackers. Begin with `client.py`."""
+"""The client for the tracker cluster's HTTP API, with failover. `TrackerClient` is the entry point."""

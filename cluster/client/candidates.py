@@ -1,13 +1,15 @@
-"""The order in which a client asks the trackers, and how long it waits for each. `failover.py` and `watch_stream.py`
-follow both.
+"""Tracker selection: the order in which a client tries the trackers, and its connect timeout.
 
-The trackers that the user gave come first, in the user's order, then those learnt from the cluster. A tracker that
-failed is asked last for a while: for `OPEN_SECONDS` after the first failure, and for twice as long after each further
-failure, up to `OPEN_SECONDS_MAX` (a circuit breaker). Random jitter keeps clients from returning all at once. No
-tracker is ever left out. But an address that keeps failing, and that the cluster does not name, stays behind the others: its
-tracker has probably moved. The computers of a fleet all have the same list, so each takes an order of its own (`spread`).
+Configured trackers come first, in the user's order, followed by those discovered from the cluster. `spread`
+switches to a random order, so that a fleet of devices with the same configuration balances its load.
 
-This module does no I/O: the caller gives the time, in seconds of a monotonic clock, and the random generator.
+Each tracker has a circuit breaker. A failure opens the circuit for `OPEN_SECONDS`, doubling with each further
+failure up to `OPEN_SECONDS_MAX`, with jitter. Unlike the usual circuit breaker, an open circuit only moves
+the tracker to the end of the order, so no tracker is ever skipped. An address that keeps failing and that the
+cluster no longer advertises also stays behind the others, because its tracker has probably moved.
+
+`Failover` and `WatchStream` use this module. It does no I/O: callers pass in the time, in seconds on a
+monotonic clock, and the random generator.
 """
 
 from __future__ import annotations
@@ -21,56 +23,63 @@ from cluster.api.network.backoff import backoff_seconds
 
 OPEN_SECONDS = 1.0
 OPEN_SECONDS_MAX = 30.0
-ROUND_SECONDS = 0.1  # the pause after the first round in which no tracker could answer
+ROUND_SECONDS = 0.1  # The initial backoff after a round in which every tracker failed.
 ROUND_SECONDS_MAX = 2.0
-LEARNT_MAX = 16
-LEFT_AFTER_FAILURES = 3
+LEARNT_MAX = 16  # The maximum number of discovered trackers.
+STALE_AFTER_FAILURES = 3
 PATIENCE_SECONDS_MIN = 0.5
 PATIENCE_SECONDS_MAX = 4.0
-PATIENCE_FACTOR = 4.0  # times the duration of recent attempts
+PATIENCE_FACTOR = 4.0  # The connect timeout as a multiple of the duration of recent attempts.
 
 
 @dataclass(slots=True)
 class Candidate:
+    """One tracker URL and its circuit breaker."""
+
     url: str
-    is_given: bool  # by the user, not learnt from the cluster
-    failures: int = 0  # in a row
+    is_configured: bool  # True if set by the user, False if discovered from the cluster.
+    failures: int = 0  # Consecutive failures.
     open_until: float = float("-inf")
-    is_named: bool = True  # by the cluster, as far as that is known
-    place: float = 0.0  # random after `spread`
+    is_advertised: bool = True  # False if the cluster's latest status did not list this URL.
+    tiebreak: float = 0.0  # Zero until `spread` assigns a random value.
 
     def rank(self, now: float) -> tuple[float, bool, float]:
-        is_left = not self.is_named and self.failures >= LEFT_AFTER_FAILURES
-        return self.open_until if self.is_open(now) else 0.0, is_left, self.place
+        """Return the sort key. Lower keys are tried first."""
+        is_stale = not self.is_advertised and self.failures >= STALE_AFTER_FAILURES
+        open_until = self.open_until if self.is_open(now) else 0.0
+        return open_until, is_stale, self.tiebreak
 
     def is_open(self, now: float) -> bool:
-        """Whether the circuit is open: the tracker failed a short time ago."""
+        """Return whether the circuit is open, which means that the tracker failed recently."""
         return now < self.open_until
 
 
 class Candidates:
+    """The trackers that a client knows, ranked by their recent health. Not thread-safe."""
+
     def __init__(self, urls: Iterable[str], jitter: random.Random) -> None:
         self._jitter = jitter
-        self._by_url = {url: Candidate(url, is_given=True) for url in urls}
+        self._by_url = {url: Candidate(url, is_configured=True) for url in urls}
         self._is_spread = False
-        self.node_count: int | None = None  # of the cluster; None until a tracker has told it
-        self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # the durations of the latest attempts
+        self.node_count: int | None = None  # The cluster's size, or None until a status has reported it.
+        self._recent_seconds = deque([0.0, 0.0], maxlen=2)  # The durations of the last two attempts.
 
     def spread(self) -> None:
-        """Ask the trackers in a random order from now on. It stays the same, so that connections are used again."""
+        """Switch to a random order. The order then stays fixed, so that connections are reused."""
         self._is_spread = True
         for candidate in self._by_url.values():
-            candidate.place = candidate.place or self._jitter.random()
+            candidate.tiebreak = candidate.tiebreak or self._jitter.random()
 
     def attempt_took(self, seconds: float) -> None:
-        """Record how long an attempt lasted, whether the tracker answered or not."""
+        """Record the duration of an attempt, whether or not it succeeded."""
         self._recent_seconds.append(seconds)
 
     def patience_seconds(self, round_number: int = 1) -> float:
-        """Return how long to wait for a connection. The time doubles with each round over all trackers.
+        """Return the adaptive connect timeout, which doubles with each round over all trackers.
 
-        One slow attempt may mean a dead tracker, which the client must leave soon. Two in a row mean a slow network or a
-        busy cluster. Then the client waits longer, because each new connection costs a tracker another TLS handshake.
+        One slow attempt may indicate a dead tracker, so the timeout stays short. Two in a row indicate a slow
+        network or a busy cluster. The timeout then grows, because every new connection costs a tracker a TLS
+        handshake.
         """
         first_round = max(PATIENCE_SECONDS_MIN, PATIENCE_FACTOR * min(self._recent_seconds))
         return backoff_seconds(round_number, first_round, PATIENCE_SECONDS_MAX)
@@ -79,28 +88,31 @@ class Candidates:
         return list(self._by_url)
 
     def learn(self, urls: Iterable[str]) -> None:
-        """Replace the learnt trackers by `urls`, at most `LEARNT_MAX` of them."""
+        """Replace the discovered trackers with the first `LEARNT_MAX` distinct `urls`."""
         learnt = list(dict.fromkeys(urls))[:LEARNT_MAX]
-        for url in [c.url for c in self._by_url.values() if not c.is_given and c.url not in learnt]:
-            del self._by_url[url]
+        for candidate in list(self._by_url.values()):
+            if not candidate.is_configured and candidate.url not in learnt:
+                del self._by_url[candidate.url]
         for url in learnt:
-            self._by_url.setdefault(url, Candidate(url, is_given=False))
+            self._by_url.setdefault(url, Candidate(url, is_configured=False))
         for candidate in self._by_url.values():
-            candidate.is_named = not learnt or candidate.url in learnt
+            candidate.is_advertised = not learnt or candidate.url in learnt
         if self._is_spread:
             self.spread()
 
     def ranked(self, now: float) -> list[str]:
-        """Return all trackers in the order in which to ask them."""
-        return [c.url for c in sorted(self._by_url.values(), key=lambda c: c.rank(now))]
+        """Return all tracker URLs in the order in which to try them."""
+        ranked = sorted(self._by_url.values(), key=lambda candidate: candidate.rank(now))
+        return [candidate.url for candidate in ranked]
 
     def answered(self, url: str) -> None:
+        """Record a success, which closes the tracker's circuit."""
         if (candidate := self._by_url.get(url)) is not None:
             candidate.failures = 0
             candidate.open_until = float("-inf")
 
     def failed(self, url: str, now: float) -> bool:
-        """Record a failure. Return whether it is the first one since the tracker answered."""
+        """Record a failure and open the circuit. Return True if this is the first consecutive failure."""
         if (candidate := self._by_url.get(url)) is None:
             return False
         candidate.failures += 1

@@ -1,14 +1,14 @@
-"""The exceptions of the trackers' client. `peer/errors.py` translates them for users.
+"""The tracker client's exceptions. `translate_tracker_error` converts them to user-facing errors.
 
     TrackerError            has `message`, `code`, `outcome` and `hint`
-    ├── ApiProblem          a tracker refused the request; `code` says why, and `hint` what to do
-    │   └── HistoryGone     the trackers no longer keep the events that a watch asked for
-    ├── Unavailable         no tracker could answer; the request had no effect
+    ├── ApiProblem          a tracker rejected the request
+    │   └── HistoryGone     the events that a watch asked for have been compacted
+    ├── Unavailable         no tracker could serve the request, which had no effect
     └── UnknownOutcome      the request may have taken effect, or may still do so
 
-`outcome` is "definite" when the request certainly had no effect, and "indefinite" when it may have had one. After an
-attempt whose end is not known, the client raises a definite error only if the replicated state refused the request.
-Other refusals, such as that of an ended session, say nothing about the earlier attempt.
+`outcome` is "definite" if the request certainly had no effect, and "indefinite" otherwise. Once an attempt
+has an unknown outcome, the client raises a definite error only if the state machine rejected the request.
+Other rejections, such as an expired session, say nothing about the earlier attempt.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from trimaran.errors import Outcome
 
 
 class TrackerError(Exception):
-    """Base of all; never raised itself."""
+    """The base class of all client errors."""
 
     def __init__(self, message: str, *, code: str, outcome: Outcome, hint: str = "") -> None:
         super().__init__(message)
@@ -29,7 +29,7 @@ class TrackerError(Exception):
 
 
 class ApiProblem(TrackerError):
-    """A tracker answered with `problem`, a problem document (RFC 9457)."""
+    """A tracker responded with a problem document (RFC 9457)."""
 
     def __init__(self, problem: Problem) -> None:
         super().__init__(
@@ -46,14 +46,14 @@ class ApiProblem(TrackerError):
 
 
 class HistoryGone(ApiProblem):
-    """The trackers no longer keep all events after the requested revision.
+    """The trackers no longer have all events after the requested revision.
 
-    Read the resources again, then watch from the revision of that answer.
+    List the resources again, then watch from the revision of that response.
     """
 
 
 class Unavailable(TrackerError):
-    """No tracker has handled the request. `is_busy` says that one was reached, and asked to try again later."""
+    """No tracker handled the request. `is_busy` is true if at least one was reachable but overloaded."""
 
     def __init__(
         self,
@@ -70,7 +70,10 @@ class Unavailable(TrackerError):
 
 
 class UnknownOutcome(TrackerError):
-    """A write with an `idempotency_key` can safely be repeated with that key. For other requests the key is ""."""
+    """The request may or may not have taken effect.
+
+    If `idempotency_key` is not empty, the request can safely be retried with that key.
+    """
 
     def __init__(self, message: str, *, idempotency_key: str = "", hint: str = "") -> None:
         super().__init__(message, code="outcome-unknown", outcome="indefinite", hint=hint)

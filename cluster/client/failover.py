@@ -1,18 +1,20 @@
-"""One call over several trackers: the order of the attempts, the waits between them, and the end of the call.
+"""Retries, failover and request hedging for a single call to the tracker cluster.
 
-`TrackerPool` (`tracker_pool.py`) passes each request of the client to `Failover.call`. A call proceeds in rounds. A
-round asks each tracker once, in the order of `candidates.py`. When a tracker cannot be reached or cannot answer now (it
-has no leader, say), the call asks the next one at once. When a tracker is silent for too long, the call asks the
-next one as well, and takes the first answer (a hedged request). Between two rounds there is a pause, which grows.
+A call proceeds in rounds, with exponential backoff between them. Each round tries every tracker once, in the
+order given by `Candidates`. If a tracker is unreachable or cannot serve the request (for example, it has no
+leader), the next tracker is tried immediately. If a tracker is slow, the next is tried in parallel and the
+first response wins (a hedged request). Routes with `retry == "never"` are not hedged, and are not retried
+after an unknown outcome.
 
-A refusal that depends on the clock or the knowledge of one node, such as that of an expired session, is final only when
-a second node refuses, too. Until then it counts as a failure of the first node.
+A rejection that depends on one node's clock or local state, such as an expired session, is final only when a
+second node confirms it. Until then it counts as a failure of the first node.
 
-All attempts of a write carry the same idempotency key, so the cluster carries the write out at most once. A node can
-refuse a write before it reaches the log, for example for a wrong password. That says nothing about the other attempts,
-so the call waits for their ends. They may even run at the same node, if it has two URLs.
+All attempts of a write carry the same idempotency key, so the cluster executes the write at most once. A node
+can reject a write before it reaches the Raft log, for example because of a wrong password. Such a rejection
+says nothing about the attempts still in flight, so the call waits for them. They may even be running on the
+same node, if it has two URLs.
 
-`http_exchange.py` performs a single attempt.
+`TrackerPool` passes its requests to `Failover.call`, and `Exchange` performs each attempt.
 """
 
 from __future__ import annotations
@@ -34,19 +36,21 @@ from trimaran.hints import command_line
 
 _log = logging.getLogger("trimaran.trackers")
 
-ATTEMPT_SECONDS = 6.0
-ANSWER_SECONDS = 0.2  # after the time for a connection and this time, the next tracker is asked as well
+ATTEMPT_SECONDS = 6.0  # The timeout of one attempt at a retryable request.
+ANSWER_SECONDS = 0.2  # The hedging delay is the connect timeout plus this time.
 
 
 @dataclass(slots=True)
 class _Call:
+    """The state of one call across all of its attempts."""
+
     request: Request
-    ends_at: float
+    ends_at: float  # The deadline, on the monotonic clock.
     rounds: int = 0
-    is_indefinite: bool = False  # an attempt may have taken effect
-    refusal: Problem | None = None  # of a write; it counts if no other attempt takes effect
-    retry_after_seconds: float = 0.0  # the longest wait that a tracker asked for in this round
-    failures: dict[str, Failed] = field(default_factory=dict)  # the latest of each tracker, by URL
+    is_indefinite: bool = False  # True once an attempt may have taken effect.
+    rejection: Problem | None = None  # A node's rejection of a write. Final unless another attempt succeeds.
+    retry_after_seconds: float = 0.0  # The longest Retry-After of the current round.
+    failures: dict[str, Failed] = field(default_factory=dict)  # The latest failure for each tracker URL.
 
     def add_failure(self, url: str, failure: Failed) -> None:
         self.failures[url] = failure
@@ -56,12 +60,12 @@ class _Call:
 
     @property
     def is_over(self) -> bool:
-        """Whether no further attempt can or may be made."""
-        if self.refusal is not None:
+        """Whether the call must stop retrying."""
+        if self.rejection is not None:
             return True
-        return (
-            self.is_indefinite and self.request.route.retry == "never"
-        ) or self.has_only_permanent_failures
+        if self.is_indefinite and self.request.route.retry == "never":
+            return True
+        return self.has_only_permanent_failures
 
     @property
     def has_only_permanent_failures(self) -> bool:
@@ -69,6 +73,8 @@ class _Call:
 
 
 class Failover:
+    """Sends requests to the cluster, retrying and hedging across trackers until a deadline."""
+
     def __init__(
         self,
         exchange: Exchange,
@@ -83,13 +89,13 @@ class Failover:
         self._jitter = jitter
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
-        """Return the decoded answer. Raises a `TrackerError`, at the deadline at the latest."""
+        """Return the decoded response, or raise `TrackerError` no later than the deadline."""
         call = _Call(request, self._clock() + deadline_seconds)
         while True:
             call.rounds += 1
-            answer = await self._ask_all(call)
-            if answer is not None:
-                return answer.value
+            response = await self._run_round(call)
+            if response is not None:
+                return response.value
             pause = max(
                 backoff_seconds(call.rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter),
                 call.retry_after_seconds,
@@ -99,8 +105,8 @@ class Failover:
                 raise _error(call)
             await asyncio.sleep(pause)
 
-    async def _ask_all(self, call: _Call) -> Answered | None:
-        """Ask each tracker once, until one answers. Return None when none did. Raises a refusal that is final."""
+    async def _run_round(self, call: _Call) -> Answered | None:
+        """Try each tracker once. Return the first success or None. Raises `ApiProblem` for a final rejection."""
         waiting = deque(self._candidates.ranked(self._clock()))
         running: dict[asyncio.Task[End], str] = {}
         try:
@@ -115,14 +121,14 @@ class Failover:
                 )
                 for task in done:
                     url = running.pop(task)
-                    answer = self._handle_end(call, url, task.result())
-                    if answer is not None:
-                        for silent in running.values():
-                            self._candidates.failed(silent, self._clock())
-                        return answer
+                    response = self._handle_result(call, url, task.result())
+                    if response is not None:
+                        for slow_url in running.values():
+                            self._candidates.failed(slow_url, self._clock())
+                        return response
                 if call.is_indefinite and call.request.route.retry == "never":
                     break
-                if call.refusal is not None:
+                if call.rejection is not None:
                     waiting.clear()
             # The attempts cancelled below may have reached a tracker.
             call.is_indefinite |= bool(running) and not call.request.is_read
@@ -132,65 +138,70 @@ class Failover:
 
     async def _attempt(self, call: _Call, url: str) -> End:
         started_at = self._clock()
-        remaining = max(call.ends_at - started_at, 0.001)  # for aiohttp, 0 means no limit
-        end = await self._exchange.perform(
+        remaining = max(call.ends_at - started_at, 0.001)  # aiohttp treats 0 as no timeout.
+        is_retryable = call.request.route.retry != "never"
+        result = await self._exchange.perform(
             url,
             call.request,
             connect_seconds=self._candidates.patience_seconds(call.rounds),
-            total_seconds=min(ATTEMPT_SECONDS, remaining)
-            if call.request.route.retry != "never"
-            else remaining,
+            total_seconds=min(ATTEMPT_SECONDS, remaining) if is_retryable else remaining,
         )
         self._candidates.attempt_took(self._clock() - started_at)
-        return end
+        return result
 
     def _wait_seconds(self, call: _Call, *, has_next: bool) -> float:
-        """Return how long to wait for the running attempts before the next tracker is asked as well."""
+        """Return how long to wait for the running attempts before hedging with the next tracker."""
         remaining = max(0.0, call.ends_at - self._clock())
         hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
-        return (
-            min(remaining, hedge_seconds) if has_next and call.request.route.retry != "never" else remaining
-        )
+        if has_next and call.request.route.retry != "never":
+            return min(remaining, hedge_seconds)
+        return remaining
 
-    def _handle_end(self, call: _Call, url: str, end: End) -> Answered | None:
-        """Return the answer of an attempt, or None if it has none. Raises a refusal that holds for all attempts."""
-        if isinstance(end, Refused) and not self._is_confirmed(call, end):
-            detail = end.problem.detail or end.problem.title
-            end = Failed(f"only this node refused it: {detail}", is_indefinite=False, problem=end.problem)
-        if isinstance(end, Failed):
-            call.add_failure(url, end)
+    def _handle_result(self, call: _Call, url: str, result: End) -> Answered | None:
+        """Record an attempt's result, and return it if it is a success.
+
+        Raises `ApiProblem` for a final rejection.
+        """
+        if isinstance(result, Refused) and not self._is_confirmed(call, result):
+            detail = result.problem.detail or result.problem.title
+            result = Failed(
+                f"only this node rejected the request: {detail}", is_indefinite=False, problem=result.problem
+            )
+        if isinstance(result, Failed):
+            call.add_failure(url, result)
             if self._candidates.failed(url, self._clock()):
-                _log.info("tracker %s cannot answer, so other trackers are asked first: %s", url, end.message)
+                _log.info("tracker %s failed, trying other trackers first: %s", url, result.message)
             return None
         self._candidates.answered(url)
-        if isinstance(end, Answered):
-            return end
-        if call.request.is_read or end.is_replicated:
-            raise ApiProblem(end.problem)
-        call.refusal = end.problem
+        if isinstance(result, Answered):
+            return result
+        if call.request.is_read or result.is_replicated:
+            raise ApiProblem(result.problem)
+        call.rejection = result.problem
         return None
 
-    def _is_confirmed(self, call: _Call, refused: Refused) -> bool:
-        """Whether a refusal is the cluster's word, and not only that of the node that answered.
+    def _is_confirmed(self, call: _Call, rejected: Refused) -> bool:
+        """Return whether a rejection holds for the whole cluster, not just for the node that sent it.
 
-        While the number of nodes is not known, one refusal is enough: `TrackerPool.call` then asks for it.
+        While the cluster size is unknown, one rejection is enough. `TrackerPool.call` then fetches the size
+        and retries if there are more nodes.
         """
-        problem = refused.problem
+        problem = rejected.problem
         if not rests_on_one_node(problem) or (self._candidates.node_count or 1) == 1:
             return True
         earlier = [failure.problem for failure in call.failures.values() if failure.problem is not None]
-        return any(each.code == problem.code and each.node != problem.node for each in earlier)
+        return any(other.code == problem.code and other.node != problem.node for other in earlier)
 
 
 def _error(call: _Call) -> TrackerError:
-    """Return the error for a call that no tracker carried out."""
-    if call.refusal is not None:
-        refused = ApiProblem(call.refusal)
-        return _unknown_outcome(call, refused.message) if call.is_indefinite else refused
+    """Return the error to raise for a call that did not succeed."""
+    if call.rejection is not None:
+        rejected = ApiProblem(call.rejection)
+        return _unknown_outcome(call, rejected.message) if call.is_indefinite else rejected
     reasons = "; ".join(
         f"{url}: {failure.message.removesuffix('.')}" for url, failure in call.failures.items()
     )
-    reasons = reasons or "no answer came in time"
+    reasons = reasons or "timed out"
     if call.is_indefinite:
         return _unknown_outcome(call, reasons)
     if call.has_only_permanent_failures:
@@ -200,7 +211,7 @@ def _error(call: _Call) -> TrackerError:
         return Unavailable(f"no tracker can be used: {reasons}", code=first.code, hint=first.hint)
     hint = next((failure.hint for failure in call.failures.values() if failure.hint), "")
     return Unavailable(
-        f"no tracker could answer: {reasons}",
+        f"no tracker is available: {reasons}",
         hint=hint or f"nothing was changed; see `{command_line('cluster status')}`, and try again",
         is_busy=any(failure.code == "overloaded" for failure in call.failures.values()),
         reasons={url: failure.message for url, failure in call.failures.items()},
@@ -208,13 +219,14 @@ def _error(call: _Call) -> TrackerError:
 
 
 def _unknown_outcome(call: _Call, reason: str) -> UnknownOutcome:
-    reason = reason.replace("; nothing was done", "")  # a node says that only of the attempt that it refused
+    # That claim was true of one attempt, not of the whole call.
+    reason = reason.replace("; nothing was done", "")
     if call.request.idempotency_key:
-        hint = "repeating it with the same idempotency key cannot do it twice"
+        hint = "it is safe to retry with the same idempotency key"
     else:
-        hint = "see whether it was done before you try again"
+        hint = "check whether it took effect before you retry"
     return UnknownOutcome(
-        f"the trackers could not say whether it was done: {reason}",
+        f"the trackers did not confirm the request: {reason}",
         idempotency_key=call.request.idempotency_key,
         hint=hint,
     )

@@ -1,8 +1,10 @@
-"""One HTTP exchange with one tracker, and how it ended. `failover.py` performs one for each attempt.
+"""A single HTTP request to a single tracker, and the classification of its result.
 
-* `Answered`: the tracker carried the request out.
-* `Refused`: the tracker refused the request, and every other tracker would.
-* `Failed`: the tracker could not answer now; another one may.
+* `Answered`: the tracker executed the request.
+* `Refused`: the tracker rejected the request (a 4xx problem document).
+* `Failed`: this tracker could not serve the request, but another tracker might.
+
+`Failover` makes one exchange for each attempt.
 """
 
 from __future__ import annotations
@@ -24,17 +26,19 @@ from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
 from state_machine.operations import Access, Operation, Route
 
-ANSWER_BYTES_MAX = 64 << 20  # far above any answer, because lists come in pages
-CONNECT_SECONDS = 5.0  # for a download
-SILENCE_SECONDS = 30.0  # within a download
-WRONG_DATES_HINT = "look at this computer's date and time: one of the two clocks is wrong"
+ANSWER_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
+CONNECT_SECONDS = 5.0  # The connect timeout for downloads.
+SILENCE_SECONDS = 30.0  # The read timeout for downloads.
+WRONG_DATES_HINT = "check the date and time on this device and on the tracker"
 UNTRUSTED_HINT = "check the tracker's address, and give the cluster's CA with --ca or TRIMARAN_CA"
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
+    """An encoded request that can be sent to any tracker."""
+
     route: Route
-    path: str  # percent-encoded, with the query
+    path: str  # Percent-encoded, including the query string.
     body: bytes | None = None
     session: str | None = None
     idempotency_key: str = ""
@@ -56,9 +60,9 @@ class Request:
 
 
 def rests_on_one_node(problem: Problem) -> bool:
-    """Whether a refusal depends on the clock or the knowledge of the one node that answered.
+    """Return whether a rejection may be caused by one node's clock or local state.
 
-    A node with a wrong clock takes valid sessions for expired, and new idempotency keys for keys from the future.
+    A node with a wrong clock sees valid sessions as expired, and new idempotency keys as dated in the future.
     """
     return problem.code == "unauthenticated" or (
         problem.code == "invalid" and problem.field == "Idempotency-Key"
@@ -76,9 +80,11 @@ class Refused:
 
     @property
     def is_replicated(self) -> bool:
-        """Whether the replicated state refused the request, and so every earlier attempt with the same idempotency key.
+        """Whether the rejection came from the state machine, and so holds for every attempt with the same
+        key.
 
-        Sessions, slow and large bodies, media types and rates are checked by each node before that.
+        Authentication, body timeouts, size limits, media types and rate limits are checked locally by each
+        node, before the request reaches the log.
         """
         return self.problem.status not in (401, 408, 413, 415, 429)
 
@@ -86,12 +92,12 @@ class Refused:
 @dataclass(frozen=True, slots=True)
 class Failed:
     message: str
-    is_indefinite: bool  # the request may have taken effect
+    is_indefinite: bool  # True if the request may have taken effect.
     retry_after_seconds: float | None = None
-    is_permanent: bool = False  # this tracker would fail again
+    is_permanent: bool = False  # True if retrying at this tracker would fail again.
     code: str = "cluster-unavailable"
     hint: str = ""
-    problem: Problem | None = None  # when the tracker sent one
+    problem: Problem | None = None  # The problem document, if the tracker sent one.
 
 
 End = Answered | Refused | Failed
@@ -101,17 +107,20 @@ _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aioht
 
 
 def exact_timeout(total_seconds: float, connect_seconds: float | None = None) -> aiohttp.ClientTimeout:
-    """Return a timeout that ends on time. By default aiohttp rounds timeouts over five seconds up to a whole second."""
+    """Return a timeout without aiohttp's default rounding of timeouts over five seconds to whole seconds."""
     return aiohttp.ClientTimeout(total=total_seconds, connect=connect_seconds, ceil_threshold=math.inf)
 
 
 class Exchange:
+    """Sends requests over a shared aiohttp session, without retries."""
+
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self.http = http
 
     async def perform(
         self, url: str, request: Request, *, connect_seconds: float, total_seconds: float
     ) -> End:
+        """Send the request to the tracker at `url`. Network errors and timeouts are returned as `Failed`."""
         try:
             async with self.http.request(
                 request.route.method,
@@ -122,24 +131,26 @@ class Exchange:
                 allow_redirects=False,
             ) as response:
                 body = await _read(response)
-                # Nodes with a wrong clock answer no request that needs a session, but may answer others.
-                if response.status == 400 or (
-                    response.status == 200 and request.route.access is Access.SESSION
-                ):
+                # A node with a wrong clock rejects all sessions, but may still serve open routes. So among
+                # successful responses, only those to authenticated requests have a trustworthy date.
+                is_authenticated = response.status == 200 and request.route.access is Access.SESSION
+                if response.status == 400 or is_authenticated:
                     compare_clock(response.headers.get("Date"))
-                return _end_of(request, response.status, response.content_type, body)
+                return _classify_response(request, response.status, response.content_type, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return failure_of(error)
 
     async def download(self, url: str, request: Request, file: BinaryIO) -> End:
-        """Write the answer to `file` from its beginning. Takes as long as data arrives."""
+        """Stream the response body into `file`, replacing its content. There is no overall timeout."""
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=SILENCE_SECONDS)
         try:
             async with self.http.get(
                 URL(url + request.path, encoded=True), headers=request.headers(), timeout=timeout
             ) as response:
                 if response.status != 200:
-                    return _end_of(request, response.status, response.content_type, await _read(response))
+                    return _classify_response(
+                        request, response.status, response.content_type, await _read(response)
+                    )
                 file.seek(0)
                 file.truncate()
                 async for part in response.content.iter_any():
@@ -155,13 +166,13 @@ async def _read(response: aiohttp.ClientResponse) -> bytes:
     async for part in response.content.iter_any():
         size += len(part)
         if size > ANSWER_BYTES_MAX:
-            raise aiohttp.ClientPayloadError(f"the answer is larger than {ANSWER_BYTES_MAX} bytes")
+            raise aiohttp.ClientPayloadError(f"the response is larger than {ANSWER_BYTES_MAX} bytes")
         parts.append(part)
     return b"".join(parts)
 
 
 def failure_of(error: Exception) -> Failed:
-    """Translate an error of aiohttp or the operating system."""
+    """Classify an aiohttp or operating system error, including whether the request may have been sent."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
         cause = getattr(error, "certificate_error", None) or error.os_error
         reason = getattr(cause, "verify_message", None) or getattr(cause, "reason", None) or str(cause)
@@ -175,30 +186,34 @@ def failure_of(error: Exception) -> Failed:
         )
     if isinstance(error, _NOT_SENT):
         if isinstance(error, TimeoutError):
-            return Failed("no connection in time", is_indefinite=False)
-        number = getattr(error, "errno", None)  # asyncio's message repeats the address, so use the system's
-        system_message = os.strerror(number) if isinstance(number, int) and number > 0 else ""
+            return Failed("connection timed out", is_indefinite=False)
+        # Prefer the system's error text, because asyncio's message repeats the address.
+        error_number = getattr(error, "errno", None)
+        system_message = (
+            os.strerror(error_number) if isinstance(error_number, int) and error_number > 0 else ""
+        )
         reason = system_message or getattr(error, "strerror", None) or str(error)
         return Failed(f"no connection ({reason})", is_indefinite=False)
     if isinstance(error, TimeoutError | asyncio.TimeoutError):
-        return Failed("no answer in time", is_indefinite=True)
-    return Failed("the connection broke before the answer", is_indefinite=True)
+        return Failed("request timed out", is_indefinite=True)
+    return Failed("connection lost before the response", is_indefinite=True)
 
 
-def _end_of(request: Request, status: int, content_type: str, body: bytes) -> End:
+def _classify_response(request: Request, status: int, content_type: str, body: bytes) -> End:
     if 200 <= status < 300:
-        return _decode_answer(request, body)
+        return _decode_response(request, body)
     problem = parse_problem(status, content_type, body)
     if problem is None:
-        # Another program answered, such as a proxy, which may have passed the request on before a 5xx.
-        return Failed(f"it answers {status}, but not as a tracker does", is_indefinite=status >= 500)
+        # The response came from something else, such as a proxy, which may have forwarded the request before
+        # it returned a 5xx.
+        return Failed(f"unexpected HTTP {status} response, not from a tracker", is_indefinite=status >= 500)
     if status < 500:
         return Refused(problem)
     return Failed(
         problem.detail or problem.title,
         is_indefinite=problem.outcome == "indefinite",
         retry_after_seconds=problem.retry_after_seconds,
-        # A command that hits a bug would hit it again, so each tracker is asked only once.
+        # A command that triggers a bug would trigger it again, so each tracker is tried only once.
         is_permanent=status == 501 or problem.reason == "internal",
         code=problem.code,
         hint=problem.hint,
@@ -206,18 +221,18 @@ def _end_of(request: Request, status: int, content_type: str, body: bytes) -> En
     )
 
 
-def _decode_answer(request: Request, body: bytes) -> End:
+def _decode_response(request: Request, body: bytes) -> End:
     if request.route.answer is None:
         return Answered(body)
     try:
         value: Any = msgspec.convert(orjson.loads(body), request.route.answer, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError):
-        return Failed("its answer has another form than a tracker's", is_indefinite=True)
+        return Failed("malformed response", is_indefinite=True)
     return Answered(value)
 
 
 def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None:
-    """Return the problem document in a response, or None when it holds none."""
+    """Return the problem document in a response, or None if there is no valid one."""
     if content_type != "application/problem+json":
         return None
     try:
@@ -246,7 +261,6 @@ def encode_request(
         path += "?" + urlencode(query, doseq=True, quote_via=quote)
     body = None
     if route.body is not None:
-        body = orjson.dumps(
-            msgspec.to_builtins(values["body"] if route.has_body_field else select(route.body))
-        )
+        content = values["body"] if route.has_body_field else select(route.body)
+        body = orjson.dumps(msgspec.to_builtins(content))
     return Request(route, path, body, session, key if route.writes else "")

@@ -1,9 +1,8 @@
-"""Idempotency keys, which let a tracker recognise a repeated write. The cluster carries out each key once.
+"""Generation of idempotency keys, with which the cluster executes a retried write at most once.
 
-`TrackerClient` makes a key for each write. `peer/home/pending_writes.py` makes those that it saves.
-
-A key contains the time, and the trackers refuse keys from the future. So the keys of a machine whose clock is wrong follow
-the trackers' clock, which `http_exchange.py` reads from their answers.
+A key is a UUIDv7 and so contains a timestamp. Trackers reject keys that are dated in the future. If the local
+clock is off by more than a minute, new keys therefore use the trackers' time, estimated from the `Date`
+header of their responses.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 _DIFFERENCE_MS_MAX = 60_000
-# This machine's clock against the trackers'; one for the process, because the machine has one clock.
+# How far the local clock is ahead of the trackers. Global, because all clients share the same system clock.
 _ahead_ms = 0
 
 
 def compare_clock(date: str | None) -> None:
-    """Correct the times of new keys by the `Date` header of a tracker's answer."""
+    """Update the clock offset from the `Date` header of a tracker's response. An invalid date is ignored."""
     global _ahead_ms
     try:
         sent_at = parsedate_to_datetime(date or "")

@@ -1,4 +1,4 @@
-"""Creates the link of a new invite, with the addresses at which its user can reach the cluster."""
+"""Builds invite links, choosing tracker addresses that the recipient is likely to reach."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ _LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
 
 
 def is_only_here(url: str) -> bool:
+    """Return whether the URL is a loopback address, which other devices cannot use."""
     return any(part in url for part in _LOOPBACK)
 
 
@@ -30,9 +31,9 @@ def reach_warning(link: InviteLink) -> str | None:
 
 
 async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
-    """Return a link with a new secret, which the caller must still register at the trackers. Raises `TrackerError`."""
+    """Return a link with a new secret, which the caller must then register. Raises `TrackerError`."""
     first, *others = await addresses_for_link(trackers)
-    if link_type == "key":  # A key is used for months, so it names every node.
+    if link_type == "key":  # An access key is used for months, so it lists every node.
         nodes = [node.address for node in (await trackers.status()).nodes if node.role != "removed"]
         others += [url for url in nodes if is_only_here(first) or not is_only_here(url)]
         others = list(dict.fromkeys([first, *others]))[1:ADDRESSES_MAX]
@@ -42,9 +43,9 @@ async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = 
 
 
 async def addresses_for_link(trackers: TrackerClient) -> list[str]:
-    """Return the URLs of running nodes, the best one first. Raises `TrackerError`.
+    """Return the URLs of running nodes, best first. Raises `TrackerError`.
 
-    A link to trackers with fixed addresses names only one of them, which keeps it short.
+    If the trackers have fixed addresses, only one URL is returned, which keeps the link short.
     """
     status = await trackers.status()
     running = {node.id: node.address for node in status.nodes if node.reachable}
@@ -53,22 +54,24 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     async def is_running(url: str) -> bool:
         if url in listed:
             return url in running.values()
-        with suppress(TrackerError):  # the settings may also name former nodes
-            there = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
-            return there.cluster_id == status.cluster_id and there.node in running
+        with suppress(TrackerError):  # The configured URLs may include nodes that have left the cluster.
+            remote = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
+            return remote.cluster_id == status.cluster_id and remote.node in running
         return False
 
     known = trackers.trackers
-    answers = await asyncio.gather(*map(is_running, known))
-    working = [url for url, works in zip(known, answers, strict=True) if works]
+    results = await asyncio.gather(*map(is_running, known))
+    working = [url for url, is_working in zip(known, results, strict=True) if is_working]
     if not status.addresses:
-        return _for_others(working or known)[:1]
-    # While its computer has no network, the membership keeps the last address of a node.
-    left = {running.get(status.node)} - set(status.addresses)
-    return _for_others(url for url in (*status.addresses, *working) if url not in left)[:ADDRESSES_MAX]
+        return _prefer_non_loopback(working or known)[:1]
+    # While a node's device is disconnected, the membership still lists the node's last address.
+    stale = {running.get(status.node)} - set(status.addresses)
+    return _prefer_non_loopback(url for url in (*status.addresses, *working) if url not in stale)[
+        :ADDRESSES_MAX
+    ]
 
 
-def _for_others(urls: Iterable[str]) -> list[str]:
-    """Other computers cannot use a loopback address. If there is no other, the link works on this one."""
+def _prefer_non_loopback(urls: Iterable[str]) -> list[str]:
+    """Return the distinct non-loopback URLs. If there are none, return the first URL, for local use."""
     distinct = list(dict.fromkeys(urls))
     return [url for url in distinct if not is_only_here(url)] or distinct[:1]

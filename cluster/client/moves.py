@@ -1,7 +1,8 @@
-"""The requests with which news of a tracker's move travels (decision 407).
+"""The requests that spread a tracker's new addresses after they change.
 
-A tracker that has moved tells the peers (`cluster/node/moves.py`), and peers ask each other
-(`peer/tracker/tracker_search.py`). What they say is only a claim: it counts when a node proves its key at that address.
+The tracker pushes its addresses to peers with a PUT, and peers that cannot reach a tracker ask each other
+with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
+at one of them (`status_of_node`).
 """
 
 from __future__ import annotations
@@ -21,24 +22,28 @@ from cluster.api.types import Status, StatusAnswer
 from cluster.client.http_exchange import Answered, Exchange, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
 
-TRACKERS_PATH: Final = "/v1/trackers"  # at a peer
+TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.
 URLS_MAX: Final = 16
 BODY_BYTES_MAX: Final = 8 << 10
 CONNECT_SECONDS: Final = 3.0
-PEER_SECONDS_MAX: Final = 12.0  # for all addresses of one peer; it may ask the trackers before it answers
+# The timeout for all addresses of one peer, which may query the trackers before it responds.
+PEER_SECONDS_MAX: Final = 12.0
 
 
 class TrackerUrls(msgspec.Struct, frozen=True):
-    """The body of the requests and answers at `TRACKERS_PATH`."""
+    """The request and response body at `TRACKERS_PATH`."""
 
     trackers: Annotated[list[str], msgspec.Meta(max_length=URLS_MAX)]
 
 
 async def call_peer(
-    tls: ssl.SSLContext, peer_id: str, addresses: Iterable[str], news: TrackerUrls | None = None
+    tls: ssl.SSLContext, peer_id: str, addresses: Iterable[str], update: TrackerUrls | None = None
 ) -> list[str] | None:
-    """Tell a peer the `news`, or only ask it. Return the trackers that it knows; None if it refuses or is not reached."""
-    method, body = ("GET", None) if news is None else ("PUT", msgspec.json.encode(news))
+    """Send `update` to a peer or, without one, only query the peer. Its addresses are tried in order.
+
+    Return the tracker URLs that the peer knows, or None if the peer is unreachable or rejects the request.
+    """
+    method, body = ("GET", None) if update is None else ("PUT", msgspec.json.encode(update))
     timeout = exact_timeout(PEER_SECONDS_MAX, CONNECT_SECONDS)
     with suppress(TimeoutError):
         async with (
@@ -47,7 +52,7 @@ async def call_peer(
         ):
             for address in addresses:
                 with suppress(aiohttp.ClientError, OSError, ValueError):
-                    host_and_port(address)
+                    host_and_port(address)  # Validates the untrusted address.
                     async with http.request(
                         method,
                         address + TRACKERS_PATH,
@@ -63,20 +68,20 @@ async def call_peer(
 
 
 async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> list[str]:
-    """Read a `TrackerUrls`. Raises ValueError unless it is short, and has nothing but addresses."""
+    """Read a `TrackerUrls` body. Raises ValueError if the body is too large or contains an invalid address."""
     if size_bytes is None or size_bytes > BODY_BYTES_MAX:
         raise ValueError("the list of trackers is too long, or has no length")
     try:
         urls = msgspec.json.decode(await content.readexactly(size_bytes), type=TrackerUrls).trackers
     except (msgspec.DecodeError, asyncio.IncompleteReadError) as error:
-        raise ValueError("this is no list of trackers") from error
+        raise ValueError("invalid list of trackers") from error
     for url in urls:
         host_and_port(url)
     return urls
 
 
 async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusAnswer | None:
-    """Return the status from a node that answers at one of the URLs, and has one of these keys; None if none does."""
+    """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
     connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
         attempts = [
@@ -88,6 +93,8 @@ async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[st
             )
             for url in urls
         ]
-        ends = await asyncio.gather(*attempts)
-    answers = (end.value for end in ends if isinstance(end, Answered))
-    return next((answer for answer in answers if isinstance(answer, StatusAnswer)), None)
+        results = await asyncio.gather(*attempts)
+    for result in results:
+        if isinstance(result, Answered) and isinstance(result.value, StatusAnswer):
+            return result.value
+    return None

@@ -1,7 +1,8 @@
-"""Fetching the CA of a cluster by its pin, on a machine that trusts no certificate of the cluster yet.
+"""Trust bootstrap: fetches a cluster's CA certificate and verifies it against the pin in an invite link.
 
-`trimaran join` calls it. The request contains nothing that others may not know. An attacker between the two machines
-could answer with the right certificate, but cannot answer the encrypted requests that follow.
+A joining device does not trust the cluster yet, so the request uses unverified TLS and contains no secrets. A
+man in the middle can return the genuine certificate, but cannot serve the later requests, which are verified
+against it.
 """
 
 from __future__ import annotations
@@ -23,19 +24,19 @@ SECONDS_MAX = 10.0
 
 
 class WrongClusterError(Exception):
-    """Another cluster, or something that is no tracker, answers at the address of the link."""
+    """The server at the link's address belongs to a different cluster, or is not a tracker."""
 
 
 async def answering_address(link: InviteLink) -> str:
-    """Return the URL of the link at which its cluster answers first; the first URL if it answers at none."""
+    """Try the link's URLs in parallel, and return the first to serve the pinned CA; otherwise `link.tracker`."""
     if not link.others:
         return link.tracker
 
-    async def answering(url: str) -> str:
+    async def probe(url: str) -> str:
         await fetch_ca(link._replace(tracker=url))
         return url
 
-    attempts = [asyncio.create_task(answering(url)) for url in (link.tracker, *link.others)]
+    attempts = [asyncio.create_task(probe(url)) for url in (link.tracker, *link.others)]
     try:
         for attempt in asyncio.as_completed(attempts):
             with suppress(Unavailable, WrongClusterError):
@@ -46,7 +47,7 @@ async def answering_address(link: InviteLink) -> str:
 
 
 async def fetch_ca(link: InviteLink) -> bytes:
-    """Return the CA's certificate in PEM. Raises `Unavailable` and `WrongClusterError`."""
+    """Return the CA certificate in PEM if it matches the pin. Raises `Unavailable` or `WrongClusterError`."""
     try:
         async with (
             aiohttp.ClientSession(
@@ -68,7 +69,8 @@ async def fetch_ca(link: InviteLink) -> bytes:
         ) from error
     try:
         if response.status == 200 and pin_of(pem) == link.pin:
-            return pem_of(parse_certificate(pem)).encode()  # the pin vouches for the first certificate only
+            # The pin covers only the first certificate, so any others are dropped.
+            return pem_of(parse_certificate(pem)).encode()
     except CertificateError:
         pass
     raise WrongClusterError

@@ -1,8 +1,7 @@
-"""The trackers that a client knows, and the connections to them.
+"""The connection pool and node discovery behind `TrackerClient`.
 
-`TrackerClient` (`client.py`) sends its requests through a pool. A pool begins with the trackers that the user named,
-and learns the cluster's other nodes from `GET /v1/status`. A client and the clients made from it by `as_session` and
-`within` share one pool. `failover.py` decides which tracker gets a request.
+A pool starts with the configured trackers, and discovers the cluster's other nodes from `GET /v1/status`. A
+client and all clients derived from it share one pool. `Failover` decides which tracker gets a request.
 """
 
 from __future__ import annotations
@@ -37,12 +36,12 @@ from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
 
 LEARN_SECONDS = 300.0
-"""The pool asks for the cluster's nodes this often, and when the event stream hints at a change."""
+"""The interval between discoveries. Signing key events in the event stream also trigger a discovery."""
 LEARN_DEADLINE_SECONDS = 10.0
 
 
 def tracker_url(text: str, *, insecure: bool) -> str:
-    """Return a tracker's URL in the form `https://HOST:PORT`. Raises `Unavailable` when the text is no such URL."""
+    """Normalize a tracker address to `SCHEME://HOST:PORT`. Raises `Unavailable` if it is invalid or insecure."""
     url = text if "://" in text else f"{'http' if insecure else 'https'}://{text}"
     parts = urlsplit(url.strip())
     try:
@@ -61,10 +60,10 @@ def tracker_url(text: str, *, insecure: bool) -> str:
 
 
 class LatestFirstConnector(aiohttp.TCPConnector):
-    """Uses the connection that was idle for the shortest time, so that spare ones close. aiohttp would use all by turns,
-    and a peer's announcements would keep three open at its tracker.
+    """A connector that reuses idle connections in LIFO order, so that surplus connections time out.
 
-    aiohttp has no public way to choose. If its private parts change, its own order applies, and `test_tracker_pool.py` fails.
+    With aiohttp's FIFO order, a peer's periodic announces would keep three connections open. aiohttp has no
+    public setting for the order. If its internals change, FIFO order applies again and a unit test fails.
     """
 
     def _get(self, *arguments: Any, **options: Any) -> Any:
@@ -75,7 +74,10 @@ class LatestFirstConnector(aiohttp.TCPConnector):
 
 
 class TrackerPool:
-    """Create it inside a running event loop, and `close` it."""
+    """The known trackers and the HTTP session for them.
+
+    Create it inside a running event loop, and `close` it.
+    """
 
     def __init__(
         self,
@@ -89,7 +91,7 @@ class TrackerPool:
         clock: Callable[[], float],
         jitter: random.Random,
     ) -> None:
-        """Raises `Unavailable` when no tracker is given, or one has no valid URL."""
+        """Raises `Unavailable` if `trackers` is empty or contains an invalid URL."""
         urls = list(dict.fromkeys(tracker_url(url, insecure=insecure) for url in trackers))
         if not urls:
             raise Unavailable(
@@ -102,7 +104,7 @@ class TrackerPool:
         self._clock = clock
         self._jitter = jitter
         self._candidates = Candidates(urls, jitter)
-        self._learn(learnt)
+        self._set_discovered(learnt)
         is_encrypted = any(url.startswith("https:") for url in urls)
         self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
         self._http = aiohttp.ClientSession(
@@ -116,57 +118,63 @@ class TrackerPool:
             read_bufsize=1 << 20,
             trust_env=False,
         )
-        # By default aiohttp repeats GET, PUT and DELETE when a connection breaks. Then `failover.py` could not tell
-        # whether the first attempt took effect, so `failover.py` alone repeats requests.
+        # By default, aiohttp retries GET, PUT and DELETE when a connection breaks. That would hide whether
+        # the first attempt may have taken effect, so only `Failover` retries.
         self._http._retry_connection = False
         self._exchange = Exchange(self._http)
         self._failover = Failover(self._exchange, self._candidates, clock=clock, jitter=jitter)
-        self._learn_at = float("-inf")
-        self._learning: asyncio.Task[None] | None = None
+        self._next_discovery_at = float("-inf")
+        self._discovery_task: asyncio.Task[None] | None = None
 
     @property
     def urls(self) -> list[str]:
-        """All known trackers. Those that the user named come first."""
+        """The URLs of all known trackers, configured ones first."""
         return self._candidates.urls()
 
     def spread(self) -> None:
         self._candidates.spread()
 
     async def close(self) -> None:
-        self._learn_at = float("inf")
-        await cancel_and_wait(self._learning)
+        self._next_discovery_at = float("inf")
+        await cancel_and_wait(self._discovery_task)
         await self._http.close()
 
     async def call(self, request: Request, deadline_seconds: float) -> object:
-        """Return the answer of any tracker. Raises a `TrackerError`, at the deadline at the latest; only the first
-        refusal that rests on one node can take a second round, after the pool has learnt the other nodes."""
+        """Return the response of any tracker, or raise `TrackerError` by the deadline.
+
+        There is one exception to the deadline. If a node-local rejection arrives before the cluster size is
+        known, the pool discovers the other nodes and repeats the call with a new deadline.
+        """
         try:
-            answer = await self._failover.call(request, deadline_seconds)
+            response = await self._failover.call(request, deadline_seconds)
         except ApiProblem as error:
             if not rests_on_one_node(error.problem) or self._candidates.node_count is not None:
                 raise
-            await self._learn_from_status()
+            await self._discover()
             if (self._candidates.node_count or 1) == 1:
                 raise
-            answer = await self._failover.call(request, deadline_seconds)
-        if self._clock() >= self._learn_at:
-            self._start_learning()
-        return answer
+            response = await self._failover.call(request, deadline_seconds)
+        if self._clock() >= self._next_discovery_at:
+            self._start_discovery()
+        return response
 
     async def call_one(self, tracker: str, request: Request, deadline_seconds: float) -> object:
-        """Return the answer of this tracker. Does not ask another one. Raises a `TrackerError`."""
+        """Return the response of one specific tracker, without retries. Raises `TrackerError`."""
         url = tracker_url(tracker, insecure=self._insecure)
-        end = await self._exchange.perform(
+        result = await self._exchange.perform(
             url, request, connect_seconds=deadline_seconds, total_seconds=deadline_seconds
         )
-        if isinstance(end, Failed):
-            raise Unavailable(f"{url}: {end.message}", code=end.code, hint=end.hint)
-        if isinstance(end, Refused):
-            raise ApiProblem(end.problem)
-        return end.value
+        if isinstance(result, Failed):
+            raise Unavailable(f"{url}: {result.message}", code=result.code, hint=result.hint)
+        if isinstance(result, Refused):
+            raise ApiProblem(result.problem)
+        return result.value
 
     async def lines(self, tracker: str, request: Request, silence_seconds: float) -> AsyncIterator[bytes]:
-        """Yield the lines of this tracker's answer as they come. Raises a `TrackerError` when it ends."""
+        """Yield the lines of a streaming response from one tracker.
+
+        Raises `TrackerError` when the stream ends.
+        """
         url = tracker_url(tracker, insecure=self._insecure)
         timeout = aiohttp.ClientTimeout(sock_connect=silence_seconds, sock_read=silence_seconds)
         try:
@@ -182,46 +190,48 @@ class TrackerPool:
                     problem = parse_problem(response.status, response.content_type, body)
                     if problem is not None:
                         raise ApiProblem(problem)
-                    raise Unavailable(f"{url}: it answers {response.status}, but not as a tracker does")
+                    raise Unavailable(
+                        f"{url}: unexpected HTTP {response.status} response, not from a tracker"
+                    )
                 async for line in response.content:
                     yield line
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise Unavailable(f"{url}: {failure_of(error).message}") from error
-        raise Unavailable(f"{url}: the tracker ended the answer")
+        raise Unavailable(f"{url}: the tracker closed the stream")
 
     async def download(self, request: Request, file: BinaryIO) -> None:
-        """Write the answer of the first tracker that gives all of it to `file`. Raises a `TrackerError`."""
+        """Download the response into `file`, trying each tracker until one succeeds. Raises `TrackerError`."""
         failures = []
         for url in self.urls:
-            end = await self._exchange.download(url, request, file)
-            if isinstance(end, Refused):
-                raise ApiProblem(end.problem)
-            if not isinstance(end, Failed):
+            result = await self._exchange.download(url, request, file)
+            if isinstance(result, Refused):
+                raise ApiProblem(result.problem)
+            if not isinstance(result, Failed):
                 return
-            failures.append(f"{url}: {end.message}")
-        raise Unavailable(f"no tracker could answer: {'; '.join(failures)}")
+            failures.append(f"{url}: {result.message}")
+        raise Unavailable(f"no tracker is available: {'; '.join(failures)}")
 
     async def status(self, deadline_seconds: float) -> StatusAnswer:
-        """Return the cluster's status, and learn its nodes and its CA from it. Raises a `TrackerError`."""
-        answer = await self._failover.call(encode_request(Status()), deadline_seconds)
-        assert isinstance(answer, StatusAnswer)
-        await self.learn(answer)
-        return answer
+        """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`."""
+        response = await self._failover.call(encode_request(Status()), deadline_seconds)
+        assert isinstance(response, StatusAnswer)
+        await self.learn(response)
+        return response
 
-    async def learn(self, answer: StatusAnswer) -> None:
-        """Take the cluster's nodes and its CA from the status that a node has given."""
-        self._learn_at = self._clock() + LEARN_SECONDS
-        self._candidates.node_count = len(answer.nodes)
-        self._learn([*answer.addresses, *(node.address for node in answer.nodes)])
+    async def learn(self, response: StatusAnswer) -> None:
+        """Update the known nodes and the trusted CA from an authenticated status response."""
+        self._next_discovery_at = self._clock() + LEARN_SECONDS
+        self._candidates.node_count = len(response.nodes)
+        self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
         if self._on_learnt is not None:
-            await self._on_learnt(self.urls, answer)
+            await self._on_learnt(self.urls, response)
         if self._trusted_ca is not None and not self._insecure:
-            await asyncio.to_thread(self._trusted_ca.follow, answer.ca_pem)
+            await asyncio.to_thread(self._trusted_ca.follow, response.ca_pem)
 
     async def follow(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
-        """Follow the event stream after revision `since` (`watch_stream.py`)."""
+        """Yield events after revision `since`, and heartbeats. See `WatchStream`."""
         watch = WatchStream(
             self._exchange,
             self._candidates,
@@ -231,27 +241,28 @@ class TrackerPool:
         )
         async with aclosing(watch.follow(request, since)) as stream:
             async for item in stream:
-                # A new node adds its signing key first of all. Soon it may be the only node that is left.
-                # The keys of a removed node are retired, and it must not announce a move any more.
+                # Key events signal membership changes. A new node first adds its signing key, and may soon be
+                # the only node left. A removed node's keys are retired, and its address updates must no
+                # longer be trusted.
                 if isinstance(item, WatchMessage) and any(
                     event.type in ("key.added", "key.retired") for event in item.events
                 ):
-                    self._start_learning()
+                    self._start_discovery()
                 yield item
 
-    def _start_learning(self) -> None:
-        if self._learning is not None:
-            self._learning.cancel()  # its answer may be out of date
-        self._learn_at = self._clock() + LEARN_SECONDS
-        self._learning = asyncio.create_task(self._learn_from_status())
+    def _start_discovery(self) -> None:
+        if self._discovery_task is not None:
+            self._discovery_task.cancel()  # The response in flight may already be stale.
+        self._next_discovery_at = self._clock() + LEARN_SECONDS
+        self._discovery_task = asyncio.create_task(self._discover())
 
-    def _learn(self, addresses: Iterable[str]) -> None:
+    def _set_discovered(self, addresses: Iterable[str]) -> None:
         urls = []
         for address in addresses:
             with suppress(Unavailable):
                 urls.append(tracker_url(address, insecure=self._insecure))
         self._candidates.learn(urls)
 
-    async def _learn_from_status(self) -> None:
+    async def _discover(self) -> None:
         with suppress(TrackerError):
             await self.status(LEARN_DEADLINE_SECONDS)

@@ -1,10 +1,10 @@
-"""The CA that a client trusts, and its replacement after `trimaran cluster rotate-ca`.
+"""The client's TLS trust in the cluster CA, including automatic updates after a CA rotation.
 
-`TrackerPool` (`tracker_pool.py`) opens its connections with `TrustedCa`, and shows it the CA that a tracker names in its
-status. That answer came over a connection which the present CA has authenticated.
+`TrackerPool` opens its connections with `TrustedCa`, and passes it the CA from each status response. That
+response is trustworthy, because the current CA authenticated the connection.
 
-With a cluster's own CA, a tracker is known by its role, at any address (decision 407). Any other authority also certifies
-strangers, so then the certificate must name the host.
+With a cluster's own CA, a tracker is authenticated by the node role in its certificate, so its address may
+change. Any other CA also certifies unrelated servers, so the usual host name check applies.
 """
 
 from __future__ import annotations
@@ -24,31 +24,32 @@ log = logging.getLogger("trimaran.client")
 
 
 class _NodeConnection(ssl.SSLObject):
-    """A connection whose handshake fails unless the other side is a node."""
+    """A TLS connection whose handshake fails unless the server is a cluster node."""
 
     issuers: Collection[x509.Name]
     node_keys: Collection[str] | None
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        shown = certificates.certificate_of(cast(certificates.SSLInfo, self))
-        # A node's peer authority can write any role into a certificate, but cannot issue in the name of the CA.
+        certificate = certificates.certificate_of(cast(certificates.SSLInfo, self))
+        # A node's peer CA could put any role into a certificate, so the issuer must be the cluster CA itself.
         if (
-            shown is None
-            or shown.issuer not in self.issuers
-            or certificates.identity_of(shown, certificates.NODE_URI) is None
+            certificate is None
+            or certificate.issuer not in self.issuers
+            or certificates.identity_of(certificate, certificates.NODE_URI) is None
         ):
-            raise ssl.SSLCertVerificationError("it is not a tracker's")
-        key = certificates.key_fingerprint(shown.public_key())
+            raise ssl.SSLCertVerificationError("not a tracker certificate")
+        key = certificates.key_fingerprint(certificate.public_key())
         if self.node_keys is not None and key not in self.node_keys:
-            raise ssl.SSLCertVerificationError("it is not that of a present node")
+            raise ssl.SSLCertVerificationError("not the certificate of a current node")
 
 
 class TrustedCa(ssl.SSLContext):
-    """A TLS context for connections to trackers. Raises `CertificateError`.
+    """A TLS context for tracker connections whose CA can be replaced. Raises `CertificateError`.
 
-    OpenSSL cannot remove a CA from a context, and aiohttp keeps its context. So this one passes each new connection to
-    an inner context, which it can replace. With `node_keys`, it accepts only the nodes that have them.
+    OpenSSL cannot remove a CA from a context, and aiohttp keeps the context that it was given. This class
+    therefore delegates each new connection to a replaceable inner context. If `node_keys` is given, only
+    nodes with those key fingerprints are accepted.
     """
 
     def __new__(cls, *_: object) -> Self:
@@ -68,30 +69,34 @@ class TrustedCa(ssl.SSLContext):
     def _load(self) -> None:
         inner = certificates.tracker_context(self._ca, self._client_certificate)
         trusted = inner.get_ca_certs(binary_form=True) if self._ca is not None else []
-        names = [x509.load_der_x509_certificate(each).subject for each in trusted]
+        names = [x509.load_der_x509_certificate(der).subject for der in trusted]
         self._issuers = [
             name for name in names if name.rfc4514_string().startswith(f"CN={certificates.CA_NAME}")
         ]
-        if self._node_keys is not None or (names and names == self._issuers):
+        trusts_only_cluster_cas = bool(names) and names == self._issuers
+        if self._node_keys is not None or trusts_only_cluster_cas:
             inner.check_hostname = False
             inner.sslobject_class = _NodeConnection
         self._inner = inner
 
-    def wrap_bio(self, *positional: Any, **named: Any) -> ssl.SSLObject:
-        connection = self._inner.wrap_bio(*positional, **named)
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        connection = self._inner.wrap_bio(*args, **kwargs)
         if isinstance(connection, _NodeConnection):
             connection.issuers, connection.node_keys = self._issuers, self._node_keys
         return connection
 
     def follow(self, ca_pem: str) -> None:
-        """Trust only this CA from now on, also in the CA's file, if it is a successor of the trusted one. Blocks."""
+        """Switch to `ca_pem` and overwrite the CA file, if `ca_pem` is a successor of the trusted CA. Blocks."""
         trusted = self._inner.get_ca_certs(binary_form=True)
         if self._ca is None or not ca_pem or len(trusted) != 1:
             return
         try:
-            present = certificates.parse_certificate(ssl.DER_cert_to_PEM_cert(trusted[0]))
-            named = certificates.parse_certificate(ca_pem)
-            if named.subject == present.subject and named.not_valid_before_utc > present.not_valid_before_utc:
+            current = certificates.parse_certificate(ssl.DER_cert_to_PEM_cert(trusted[0]))
+            offered = certificates.parse_certificate(ca_pem)
+            if (
+                offered.subject == current.subject
+                and offered.not_valid_before_utc > current.not_valid_before_utc
+            ):
                 if self._ca.read_text() != ca_pem:
                     write_durably(self._ca, ca_pem.encode())
                 self._load()

@@ -1,11 +1,12 @@
-"""The event stream of `GET /v1/watch`, followed across trackers.
+"""A resumable watch on the cluster's event stream (server-sent events from `GET /v1/watch`), similar to
+etcd's.
 
-`TrackerClient.watch` returns it, and a peer's group watch (`peer/tracker/group_watch.py`) reads it.
+`WatchStream.follow` yields each `WatchMessage` once and in revision order, even across a failover. Between
+messages it yields heartbeats, which a tracker sends only while it has a quorum. After `silence_seconds`
+without progress, the stream reconnects to the next tracker.
 
-`WatchStream.follow` yields each `WatchMessage` once and in order, also when it must continue at another tracker. Between
-the messages it yields the tracker's heartbeats. A tracker sends them only while it has a quorum. After
-`silence_seconds` without a heartbeat the follower connects to the next tracker. It tries for ever: a caller that
-wants to know whether the trackers can be reached measures the time since the latest heartbeat.
+The stream retries forever. To detect an outage, measure the time since the last heartbeat.
+`TrackerClient.watch` is the public entry point.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ from cluster.client.http_exchange import (
 
 _log = logging.getLogger("trimaran.trackers")
 
-# The client asks for two heartbeats in this time. One more second is left to reach another tracker (decision 411).
+# The heartbeat timeout. The client requests two heartbeats in this time. A peer reports an outage after three
+# seconds, which leaves one second for the failover.
 SILENCE_SECONDS = 2.0
 EVENT_BYTES_MAX = 16 << 20
 # The revisions of a diverged node do not match those of the other nodes, so its stream cannot be resumed there.
@@ -53,13 +55,15 @@ _DIVERGED = Problem(
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    tracker: str  # URL of the node that sent it
-    revision: int = 0  # up to which all messages were yielded
+    """A sign that the tracker is alive and has a quorum."""
+
+    tracker: str  # The URL of the node that sent the heartbeat.
+    revision: int = 0  # All messages up to this revision have been yielded.
 
 
 @dataclass(frozen=True, slots=True)
 class ServerEvent:
-    """An event. With `data` None, a comment, or an event id without data."""
+    """A server-sent event. `data` is None for a comment or a bare event id."""
 
     data: str | None
     event_id: str
@@ -67,11 +71,11 @@ class ServerEvent:
 
 
 class EventStreamError(Exception):
-    """The bytes are no event stream of a tracker."""
+    """The response is not a valid tracker event stream."""
 
 
 class EventStreamParser:
-    """Parses server-sent events (WHATWG HTML, 9.2.6). Knows what trackers send: `id`, `data` and comments."""
+    """An incremental parser for server-sent events (WHATWG HTML, 9.2.6). Supports `id`, `data` and comments."""
 
     def __init__(self) -> None:
         self._rest = b""
@@ -80,6 +84,7 @@ class EventStreamParser:
         self._bytes = 0
 
     def feed(self, chunk: bytes) -> Iterator[ServerEvent]:
+        """Yield the events that `chunk` completes. Raises `EventStreamError`."""
         lines = (self._rest + chunk).split(b"\n")
         self._rest = lines.pop()
         for raw in lines:
@@ -110,10 +115,12 @@ class EventStreamParser:
 
 
 class _StreamEndedError(Exception):
-    """The stream of one tracker ended. The message says why."""
+    """The stream from one tracker ended, and the watch should fail over."""
 
 
 class WatchStream:
+    """One watch, which fails over between trackers and resumes from the last revision seen."""
+
     def __init__(
         self,
         exchange: Exchange,
@@ -128,40 +135,41 @@ class WatchStream:
         self._clock = clock
         self._jitter = jitter
         self._silence_seconds = silence_seconds
-        self._revision = 0  # of the latest message or event id
-        self._has_heartbeat = False  # from the present tracker
+        self._revision = 0  # The resume point: the latest message revision or event id.
+        self._has_heartbeat = False  # Whether the current connection has delivered a heartbeat.
 
     async def follow(
         self, request: Callable[[int], Request], since: int
     ) -> AsyncGenerator[WatchMessage | Heartbeat, None]:
-        """Yield the messages after revision `since`, and heartbeats. `request` returns the request for a revision.
+        """Yield messages after revision `since`, and heartbeats. `request` builds the request for a revision.
 
-        Raises `ApiProblem` for a refusal, such as `HistoryGone` or that of an ended session.
+        Raises `HistoryGone` if the stream cannot be resumed, and `ApiProblem` for other rejections, such as
+        an expired session.
         """
         self._revision = since
         failed_rounds = 0
-        refused_by: set[str] = set()  # nodes that refused the session since the last heartbeat
+        rejected_by: set[str] = set()  # Nodes that rejected the session since the last heartbeat.
         while True:
             for url in self._candidates.ranked(self._clock()):
                 self._has_heartbeat = False
                 try:
-                    connect = self._candidates.patience_seconds(failed_rounds + 1)
-                    async for item in self._follow_one(url, request(self._revision), connect):
+                    connect_seconds = self._candidates.patience_seconds(failed_rounds + 1)
+                    async for item in self._follow_one(url, request(self._revision), connect_seconds):
                         yield item
                 except (_StreamEndedError, ApiProblem) as error:
                     if isinstance(error, ApiProblem):
-                        refused_by.add(error.problem.node)
+                        rejected_by.add(error.problem.node)
                         node_count = self._candidates.node_count or len(self._candidates.urls())
-                        if not rests_on_one_node(error.problem) or len(refused_by) >= min(2, node_count):
+                        if not rests_on_one_node(error.problem) or len(rejected_by) >= min(2, node_count):
                             raise
                     if self._candidates.failed(url, self._clock()):
                         _log.info(
-                            "the event stream of tracker %s ended, so another tracker is asked: %s",
+                            "the event stream of tracker %s ended, failing over: %s",
                             url,
                             error,
                         )
                 if self._has_heartbeat:
-                    refused_by.clear()
+                    rejected_by.clear()
                     failed_rounds = 0
                     break
             else:
@@ -183,8 +191,9 @@ class WatchStream:
                     allow_redirects=False,
                 ) as response:
                     if response.status != 200:
-                        await _raise_refusal(response)
-                    timeout.reschedule(None)  # the response has begun
+                        await _raise_for_status(response)
+                    # The headers have arrived. From here on, the heartbeat timeout applies.
+                    timeout.reschedule(None)
                     async for item in self._read(url, response):
                         yield item
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -198,17 +207,18 @@ class WatchStream:
         parser = EventStreamParser()
         deadline = self._clock() + self._silence_seconds
         while True:
-            # The caller of this generator may have been slow. Then read what has arrived before giving up.
+            # The consumer may have been slow, so always read buffered data before timing out.
             remaining = max(0.05, deadline - self._clock())
             try:
                 async with asyncio.timeout(remaining):
                     chunk = await response.content.readany()
             except TimeoutError as error:
-                # If this process stood still, the deadline has come together with the heartbeats.
-                if not (chunk := response.content.read_nowait()):
+                # If this process was suspended, heartbeats may be buffered although the deadline has passed.
+                chunk = response.content.read_nowait()
+                if not chunk:
                     raise _StreamEndedError(f"no heartbeat for {self._silence_seconds:g} s") from error
             if not chunk:
-                raise _StreamEndedError("the tracker ended it")
+                raise _StreamEndedError("the tracker closed the stream")
             for event in parser.feed(chunk):
                 if event.comment == "hb":
                     deadline = self._clock() + self._silence_seconds
@@ -222,10 +232,11 @@ class WatchStream:
                         raise HistoryGone(_DIVERGED)
                     if message.revision > self._revision:
                         self._revision = message.revision
-                        # On a slow line, the heartbeat waits behind the events.
+                        # Events extend the deadline too, because on a slow link the heartbeat queues behind
+                        # them.
                         deadline = self._clock() + self._silence_seconds
                         yield message
-                    elif message.ahead:
+                    elif message.ahead:  # Revocations that the tracker sends early, out of revision order.
                         yield message
                 elif event.event_id.isascii() and event.event_id.isdigit():
                     # The tracker has no further events up to this revision, so the next stream can start there.
@@ -236,14 +247,14 @@ def _message(data: str) -> WatchMessage:
     try:
         return msgspec.convert(orjson.loads(data), WatchMessage, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError) as error:
-        raise EventStreamError("an event has another form than a tracker's") from error
+        raise EventStreamError("malformed event") from error
 
 
-async def _raise_refusal(response: aiohttp.ClientResponse) -> None:
+async def _raise_for_status(response: aiohttp.ClientResponse) -> None:
     body = await response.content.read(1 << 20)
     problem = parse_problem(response.status, response.content_type, body)
     if problem is None:
-        raise _StreamEndedError(f"it answers {response.status}, but not as a tracker does")
+        raise _StreamEndedError(f"unexpected HTTP {response.status} response, not from a tracker")
     if problem.status == 410:
         raise HistoryGone(problem)
     if problem.status < 500:

@@ -100,7 +100,7 @@ def test_an_unreachable_cluster_has_exit_code_6(tmp_path: Path) -> None:
     error = orjson.loads(done.stderr)["error"]
     assert error["outcome"] == "definite"
     assert error["message"] == (
-        "No tracker could answer: http://127.0.0.1:1: no connection (Connection refused)."
+        "No tracker is available: http://127.0.0.1:1: no connection (Connection refused)."
     )
     assert "cluster status" not in error["hint"], "that is what was just run"
 

@@ -1,4 +1,4 @@
-"""Real HTTP servers, small enough to misbehave exactly as a test wants."""
+"""Minimal fake trackers: real HTTP servers with scripted faults."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class SmallTracker:
     seen: list[Seen] = field(default_factory=list)
     url: str = ""
     port: int = 0
-    nodes: list[str] = field(default_factory=list)  # URLs of all nodes, as the status names them
+    nodes: list[str] = field(default_factory=list)  # The node URLs that the status response lists.
     _runner: web.AppRunner | None = None
 
     async def start(self, port: int = 0, host: str = "127.0.0.1") -> SmallTracker:
@@ -56,7 +56,7 @@ class SmallTracker:
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
         body = await request.read()
-        if request.path == "/v1/status":  # the client looks around by itself
+        if request.path == "/v1/status":  # The client requests the status on its own, for discovery.
             nodes = [
                 {"id": url, "address": url, "raft": "", "role": "follower", "reachable": True, "applied": 0}
                 | {"committed": 0}
@@ -119,14 +119,14 @@ async def half_an_answer(request: web.Request, body: bytes) -> web.StreamRespons
 
 
 async def drop(request: web.Request, body: bytes) -> web.StreamResponse:
-    """Takes the request, perhaps does it, and dies without a word."""
+    """Accept the request, then close the connection without a response."""
     assert request.transport is not None
     request.transport.abort()
     raise web.HTTPInternalServerError
 
 
 def in_turn(*behaviours: Behaviour) -> Behaviour:
-    """One after the other; the last goes on."""
+    """Use the handlers in sequence, and repeat the last one."""
     left = list(behaviours)
 
     async def behave(request: web.Request, body: bytes) -> web.StreamResponse:

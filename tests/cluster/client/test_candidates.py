@@ -1,4 +1,4 @@
-"""The order of trackers, with a clock that stands where the test puts it."""
+"""Tracker ranking and circuit breakers, with a fake clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ URLS = ["a", "b", "c"]
 
 
 @given(st.lists(st.tuples(st.sampled_from([*URLS, "d"]), st.booleans(), st.floats(0.001, 2)), max_size=40))
-def test_every_tracker_is_always_in_the_order_once(happenings: list[tuple[str, bool, float]]) -> None:
+def test_ranking_contains_every_tracker_exactly_once(happenings: list[tuple[str, bool, float]]) -> None:
     nodes = Candidates(URLS, random.Random(0))
     now = 0.0
     for url, good, seconds in happenings:
@@ -31,7 +31,7 @@ def test_every_tracker_is_always_in_the_order_once(happenings: list[tuple[str, b
         assert sorted(nodes.ranked(now)) == URLS
 
 
-def test_the_computers_of_a_fleet_spread_over_all_trackers_also_after_a_failure() -> None:
+def test_fleet_spreads_over_all_trackers_even_after_a_failure() -> None:
     first: Counter[str] = Counter()
     after_failure: Counter[str] = Counter()
     for seed in range(300):
@@ -49,7 +49,7 @@ def test_the_computers_of_a_fleet_spread_over_all_trackers_also_after_a_failure(
     assert not after_failure["a"]
 
 
-def test_the_one_that_failed_is_last_and_comes_back() -> None:
+def test_failed_tracker_is_ranked_last_until_it_recovers() -> None:
     nodes = Candidates(URLS, random.Random(0))
     assert nodes.failed("a", 10.0), "the first failure is worth a line"
     assert not nodes.failed("a", 10.1)
@@ -57,23 +57,23 @@ def test_the_one_that_failed_is_last_and_comes_back() -> None:
     assert nodes.ranked(10.2 + candidates.OPEN_SECONDS * 4) == ["a", "b", "c"]
 
 
-def test_an_address_that_the_tracker_has_left_stays_behind() -> None:
+def test_stale_address_stays_behind_the_others() -> None:
     nodes = Candidates(["old", "down"], random.Random(0))
     nodes.learn(["down", "new"])
-    for _ in range(candidates.LEFT_AFTER_FAILURES):
+    for _ in range(candidates.STALE_AFTER_FAILURES):
         nodes.failed("old", 0.0)
         nodes.failed("down", 0.0)
     assert nodes.ranked(1000.0) == ["down", "new", "old"]
 
 
-def test_pauses_grow_to_a_bound() -> None:
+def test_backoff_grows_up_to_the_maximum() -> None:
     nodes = Candidates(["a"], random.Random(0))
     for _ in range(40):
         nodes.failed("a", 0.0)
     assert nodes._by_url["a"].open_until <= candidates.OPEN_SECONDS_MAX
 
 
-def test_learnt_trackers_stand_behind_and_are_bounded() -> None:
+def test_discovered_trackers_are_ranked_last_and_limited() -> None:
     nodes = Candidates(["a"], random.Random(0))
     nodes.learn(["a", "x", "y"])
     assert nodes.ranked(0.0) == ["a", "x", "y"]
@@ -84,7 +84,7 @@ def test_learnt_trackers_stand_behind_and_are_bounded() -> None:
 
 
 @given(st.integers(0, 2**48 - 1))
-def test_keys_are_version_7_and_carry_the_time(milliseconds: int) -> None:
+def test_idempotency_keys_are_uuid7_with_the_current_time(milliseconds: int) -> None:
     key = uuid.UUID(new_key(wall_milliseconds=lambda: milliseconds))
     assert key.version == 7
     assert key.variant == uuid.RFC_4122
@@ -97,7 +97,7 @@ def test_each_route_has_its_method() -> None:
     assert without_method == {"health", "ready", "openapi", "publish_version"}
 
 
-def test_patience_grows_after_two_slow_attempts_and_ends_with_a_quick_one() -> None:
+def test_timeout_grows_after_two_slow_attempts_and_resets_after_a_fast_one() -> None:
     candidates = Candidates(["a"], random.Random(1))
     patience = []
     for seconds in (6.0, 0.5, 6.0, 6.0, 0.01):

@@ -1,4 +1,4 @@
-"""A machine whose clock is wrong writes with keys that follow the trackers' clock."""
+"""A client with a wrong clock dates its idempotency keys by the trackers' clock."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def right_clock_afterwards() -> Iterator[None]:
 async def test_a_clock_that_is_ahead_does_not_prevent_writes(
     tracker: StartTracker, client: MakeClient, hours: int
 ) -> None:
-    now = time.time() - hours * 3600  # by the tracker's clock
+    now = time.time() - hours * 3600  # The time on the tracker's clock.
 
     async def strict(request: web.Request, body: bytes) -> web.StreamResponse:
         minted_ms = uuid.UUID(request.headers["Idempotency-Key"]).int >> 80

@@ -1,4 +1,4 @@
-"""A request ends at its deadline, not at the next whole second after it."""
+"""A request times out at its deadline, not at the next whole second."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from cluster.client.http_exchange import exact_timeout
 
 
 @pytest.mark.parametrize("seconds", [4.0, 5.0, 5.2, 5.4, 6.0, 6.6, 30.8])
-async def test_a_request_may_take_as_long_as_was_said(seconds: float) -> None:
-    """aiohttp's own timer, asked when it would ring: whatever the fraction of the second is now, one of these would be
-    late if it were rounded up."""
+async def test_timeout_is_not_rounded_up(seconds: float) -> None:
+    """Inspect aiohttp's own timer. Whatever the current fraction of a second, rounding would delay a case."""
     loop, timeout = asyncio.get_running_loop(), exact_timeout(seconds)
     now = loop.time()
     timer = TimeoutHandle(loop, timeout.total, ceil_threshold=timeout.ceil_threshold).start()

@@ -1,4 +1,4 @@
-"""The client against real servers that die, hang, refuse and break off."""
+"""Client failover, against real servers that crash, hang, reject requests and drop connections."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from trimaran_cli.output import Output
 
 
 class Unanswering:
-    """A port that takes connections and says nothing: a frozen machine, seen through its kernel."""
+    """A port that accepts connections but never responds, like a frozen process."""
 
     def __enter__(self) -> str:
         self._socket = socket.socket()
@@ -49,13 +49,13 @@ class Unanswering:
 
 
 @pytest.mark.parametrize("behave", [hang, no_leader, half_an_answer, drop])
-@pytest.mark.parametrize("verb", ["read", "write"])
-async def test_moves_on_before_an_attempt_times_out(
-    tracker: StartTracker, client: MakeClient, behave: Behaviour, verb: str
+@pytest.mark.parametrize("operation", ["read", "write"])
+async def test_request_is_hedged_before_the_attempt_times_out(
+    tracker: StartTracker, client: MakeClient, behave: Behaviour, operation: str
 ) -> None:
     bad, good = await tracker(behave), await tracker(done)
     trackers = client(bad, good).within(ATTEMPT_SECONDS - 0.1)
-    if verb == "write":
+    if operation == "write":
         assert (await trackers.create_group("g")).revision == 7
     else:
         assert await trackers.send(Health())
@@ -67,7 +67,7 @@ def test_the_next_tracker_is_asked_within_a_second() -> None:
     assert Candidates(["a"], random.Random(1)).patience_seconds() + ANSWER_SECONDS < 1
 
 
-async def test_a_dead_and_a_frozen_tracker_are_passed_over_and_remembered(
+async def test_dead_and_frozen_trackers_are_skipped_and_remembered(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     good, hanging = await tracker(done), await tracker(hang)
@@ -79,10 +79,10 @@ async def test_a_dead_and_a_frozen_tracker_are_passed_over_and_remembered(
     assert len(good.seen) == 21
 
 
-async def test_after_several_requests_at_once_one_connection_is_enough_again(
+async def test_pool_shrinks_to_one_connection_after_a_burst(
     tracker: StartTracker, client: MakeClient
 ) -> None:
-    """Used by turns, none of them would ever be idle for long enough to close."""
+    """With FIFO reuse, no connection would stay idle long enough to be closed."""
     connections: list[object] = []
     are_three_open = asyncio.Event()
 
@@ -94,7 +94,7 @@ async def test_after_several_requests_at_once_one_connection_is_enough_again(
         return await done(request, body)
 
     trackers = client(await tracker(note))
-    await trackers.status()  # otherwise the client would ask for it in the background
+    await trackers.status()  # Otherwise the client would request the status in the background.
     await asyncio.gather(*(trackers.create_group(name) for name in "abc"))
     for name in "defg":
         await trackers.create_group(name)
@@ -102,7 +102,7 @@ async def test_after_several_requests_at_once_one_connection_is_enough_again(
     assert len(set(connections[-4:])) == 1
 
 
-async def test_one_key_for_one_write_across_trackers_and_retries(
+async def test_write_keeps_its_idempotency_key_across_trackers_and_retries(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     first = await tracker(in_turn(drop, no_leader, no_leader))
@@ -118,7 +118,7 @@ async def test_one_key_for_one_write_across_trackers_and_retries(
     assert len({seen.key for seen in first.seen + second.seen}) == 2, "another write, another key"
 
 
-async def test_a_kept_key_is_sent_as_given(tracker: StartTracker, client: MakeClient) -> None:
+async def test_explicit_idempotency_key_is_sent_unchanged(tracker: StartTracker, client: MakeClient) -> None:
     good = await tracker(done)
     key = new_key()
     await client(good).with_key(key).create_group("g")
@@ -126,7 +126,7 @@ async def test_a_kept_key_is_sent_as_given(tracker: StartTracker, client: MakeCl
     assert [seen.key for seen in good.seen] == [key, key]
 
 
-async def test_a_refusal_is_final_and_asked_once(tracker: StartTracker, client: MakeClient) -> None:
+async def test_rejection_is_final_and_not_retried(tracker: StartTracker, client: MakeClient) -> None:
     async def taken(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(409, "name-taken")
 
@@ -137,7 +137,7 @@ async def test_a_refusal_is_final_and_asked_once(tracker: StartTracker, client: 
     assert not second.seen
 
 
-async def test_a_request_that_is_too_old_is_refused_once_and_with_its_code(
+async def test_too_old_request_is_rejected_once_with_its_code(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     async def too_old(request: web.Request, body: bytes) -> web.StreamResponse:
@@ -151,21 +151,21 @@ async def test_a_request_that_is_too_old_is_refused_once_and_with_its_code(
     assert not second.seen
 
 
-async def test_nobody_there_is_definite(client: MakeClient) -> None:
+async def test_no_reachable_tracker_is_a_definite_failure(client: MakeClient) -> None:
     trackers = client(*(f"http://127.0.0.1:{port}" for port in free_ports(2))).within(1.0)
     with pytest.raises(Unavailable) as caught:
         await asyncio.wait_for(trackers.create_group("g"), 10)
     assert caught.value.outcome == "definite"
 
 
-async def test_without_a_leader_is_definite(tracker: StartTracker, client: MakeClient) -> None:
+async def test_no_leader_is_a_definite_failure(tracker: StartTracker, client: MakeClient) -> None:
     with pytest.raises(Unavailable) as caught:
         await client(await tracker(no_leader), await tracker(no_leader)).within(0.8).create_group("g")
     assert "because no-leader" in caught.value.message
 
 
 @pytest.mark.parametrize("behave", [drop, half_an_answer, hang])
-async def test_a_write_that_may_have_arrived_is_never_called_undone(
+async def test_write_that_may_have_arrived_has_an_unknown_outcome(
     tracker: StartTracker, client: MakeClient, behave: Behaviour
 ) -> None:
     bad = await tracker(in_turn(behave, no_leader))
@@ -183,10 +183,10 @@ async def test_an_indefinite_problem_stays_indefinite(tracker: StartTracker, cli
         await client(await tracker(unsure), await tracker(no_leader)).within(2.5).create_group("g")
 
 
-async def test_a_session_refused_after_a_lost_answer_decides_nothing(
+async def test_session_rejection_after_a_lost_response_leaves_the_outcome_unknown(
     tracker: StartTracker, client: MakeClient
 ) -> None:
-    """Signing out ends the session: the retry is refused because the first attempt worked."""
+    """Signing out revokes the session, so the retry is rejected because the first attempt succeeded."""
 
     async def signed_out(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(401, "session-unknown")
@@ -200,7 +200,7 @@ async def test_a_read_that_failed_is_definite(tracker: StartTracker, client: Mak
         await client(await tracker(drop)).within(0.5).list_groups()
 
 
-async def test_operators_verbs_are_not_repeated_in_the_dark(
+async def test_operator_commands_are_not_retried_after_an_unknown_outcome(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     bad, good = await tracker(drop), await tracker(done)
@@ -243,7 +243,7 @@ async def test_a_client_certificate_is_not_needed_to_be_told_what_is_wrong(clien
             client(text)
 
 
-async def test_what_no_tracker_supports_is_refused_at_once(tracker: StartTracker, client: MakeClient) -> None:
+async def test_unsupported_request_fails_immediately(tracker: StartTracker, client: MakeClient) -> None:
     async def unsupported(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(501, "unsupported")
 
@@ -254,13 +254,13 @@ async def test_what_no_tracker_supports_is_refused_at_once(tracker: StartTracker
     assert [len(first.seen), len(second.seen)] == [1, 1]
 
 
-async def test_other_programs_are_recognised(tracker: StartTracker, client: MakeClient) -> None:
+async def test_responses_from_other_servers_are_recognized(tracker: StartTracker, client: MakeClient) -> None:
     async def page(request: web.Request, body: bytes) -> web.StreamResponse:
         return web.Response(status=404, text="<html>nothing here", content_type="text/html")
 
     with pytest.raises(Unavailable) as caught:
         await client(await tracker(page)).within(0.5).whoami()
-    assert "not as a tracker does" in caught.value.message
+    assert "not from a tracker" in caught.value.message
 
 
 async def test_a_busy_cluster_does_not_get_every_request_twice(
@@ -275,10 +275,12 @@ async def test_a_busy_cluster_does_not_get_every_request_twice(
     nodes = [await tracker(slow) for _ in range(3)]
     monkeypatch.setattr("cluster.client.candidates.PATIENCE_SECONDS_MAX", 600.0)
     monkeypatch.setattr("cluster.client.failover.ATTEMPT_SECONDS", 600.0)
-    trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)  # every attempt seems long
+    # The fake clock makes every attempt look slow.
+    trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)
     for _ in range(2):
         await trackers.send(Health())
-    delay_seconds = 2 * (PATIENCE_SECONDS_MIN + ANSWER_SECONDS)  # too long for a cluster that was quick
+    # Longer than the hedging delay of a cluster that has been fast.
+    delay_seconds = 2 * (PATIENCE_SECONDS_MIN + ANSWER_SECONDS)
     before = sum(len(node.seen) for node in nodes)
     await asyncio.gather(*(trackers.send(Health()) for _ in range(5)))
     assert sum(len(node.seen) for node in nodes) - before == 5
@@ -289,7 +291,7 @@ async def wrong_password(request: web.Request, body: bytes) -> web.StreamRespons
 
 
 def slow_at_first(first: Behaviour, second: Behaviour) -> Behaviour:
-    """One node under two URLs, which ends the first attempt only after it has answered the second."""
+    """One node with two URLs, which finishes the first attempt only after responding to the second."""
     second_answered = asyncio.Event()
 
     async def late(request: web.Request, body: bytes) -> web.StreamResponse:
@@ -306,16 +308,14 @@ def slow_at_first(first: Behaviour, second: Behaviour) -> Behaviour:
     return in_turn(late, early)
 
 
-async def test_a_write_that_every_attempt_refuses_is_refused(
-    tracker: StartTracker, client: MakeClient
-) -> None:
+async def test_write_rejected_on_every_attempt_is_rejected(tracker: StartTracker, client: MakeClient) -> None:
     node = slow_at_first(wrong_password, wrong_password)
     with pytest.raises(ApiProblem) as caught:
         await client(await tracker(node), await tracker(node)).change_password("wrong", "a new password")
     assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
 
 
-async def test_a_slow_attempt_that_succeeds_counts_although_its_repetition_was_refused(
+async def test_slow_successful_attempt_wins_over_a_rejected_retry(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     node = slow_at_first(done, wrong_password)
@@ -323,7 +323,7 @@ async def test_a_slow_attempt_that_succeeds_counts_although_its_repetition_was_r
     assert (await trackers.change_password("right", "a new password")).revision == 7
 
 
-async def test_a_slow_attempt_that_is_lost_leaves_a_refused_write_open(
+async def test_lost_slow_attempt_makes_a_rejected_write_indefinite(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     node = slow_at_first(drop, wrong_password)
@@ -332,7 +332,7 @@ async def test_a_slow_attempt_that_is_lost_leaves_a_refused_write_open(
 
 
 @pytest.mark.parametrize("behave", [drop, hang])
-async def test_a_refused_sign_in_is_definite_whatever_became_of_other_attempts(
+async def test_rejected_sign_in_is_definite_regardless_of_other_attempts(
     tracker: StartTracker, client: MakeClient, behave: Behaviour
 ) -> None:
     with pytest.raises(ApiProblem) as caught:
@@ -340,7 +340,7 @@ async def test_a_refused_sign_in_is_definite_whatever_became_of_other_attempts(
     assert (caught.value.code, caught.value.outcome) == ("bad-credentials", "definite")
 
 
-async def test_a_user_is_told_once_that_it_may_have_taken_effect(
+async def test_unknown_outcome_is_mentioned_once_in_the_message(
     tracker: StartTracker, client: MakeClient, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(UnknownOutcome) as caught:
@@ -371,7 +371,7 @@ async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
     assert "nothing was done" not in caught.value.message
 
 
-async def test_an_unrepeatable_request_whose_answer_was_lost_is_not_sent_again(
+async def test_non_retryable_request_is_not_resent_after_a_lost_response(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     first, second = await tracker(drop), await tracker(drop)

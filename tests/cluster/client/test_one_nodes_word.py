@@ -1,4 +1,4 @@
-"""A node that refuses a session alone, because its clock or its state is wrong, ends nothing."""
+"""A session rejection from a single node, whose clock or state may be wrong, needs confirmation."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ async def beating(request: web.Request, body: bytes) -> web.StreamResponse:
 
 async def cluster_of(tracker: StartTracker, *behaviours: Behaviour) -> list[SmallTracker]:
     trackers = [await tracker(behave) for behave in behaviours]
-    for each in trackers:
-        each.nodes = [one.url for one in trackers]
+    for member in trackers:
+        member.nodes = [other.url for other in trackers]
     return trackers
 
 
-async def test_another_node_is_asked_before_a_session_counts_as_ended(
+async def test_second_node_must_confirm_a_session_rejection(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     wrong, right = await cluster_of(tracker, expired("n1"), done)
@@ -44,35 +44,35 @@ async def test_another_node_is_asked_before_a_session_counts_as_ended(
     assert len(wrong.seen) <= 2, "the node that is wrong is asked last from now on"
 
 
-async def test_the_other_node_is_found_when_only_the_wrong_one_was_named(
+async def test_second_node_is_discovered_if_only_the_faulty_one_is_configured(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     wrong, _ = await cluster_of(tracker, expired("n1"), done)
     assert (await client(wrong).create_group("g")).revision == 7
 
 
-async def test_two_nodes_end_a_session(tracker: StartTracker, client: MakeClient) -> None:
+async def test_rejection_by_two_nodes_is_final(tracker: StartTracker, client: MakeClient) -> None:
     nodes = await cluster_of(tracker, expired("n1"), expired("n2"), done)
     with pytest.raises(ApiProblem) as caught:
         await client(*nodes).create_group("g")
     assert caught.value.code == "unauthenticated"
 
 
-async def test_a_cluster_of_one_node_ends_a_session_alone(tracker: StartTracker, client: MakeClient) -> None:
+async def test_rejection_is_final_in_a_single_node_cluster(tracker: StartTracker, client: MakeClient) -> None:
     (only,) = await cluster_of(tracker, expired("n1"))
     with pytest.raises(ApiProblem):
         await client(only).create_group("g")
 
 
-async def test_one_node_under_two_names_has_one_voice(tracker: StartTracker, client: MakeClient) -> None:
+async def test_one_node_with_two_urls_counts_once(tracker: StartTracker, client: MakeClient) -> None:
     nodes = await cluster_of(tracker, expired("n1"), expired("n1"), no_leader)
     trackers = client(*nodes)
     await trackers.status()
-    with pytest.raises(Unavailable, match="only this node refused it"):
+    with pytest.raises(Unavailable, match="only this node rejected the request"):
         await trackers.within(0.5).create_group("g")
 
 
-async def test_an_idempotency_key_from_the_future_is_one_nodes_word(
+async def test_rejection_of_a_future_idempotency_key_needs_confirmation(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     async def behind(request: web.Request, body: bytes) -> web.StreamResponse:
@@ -87,7 +87,9 @@ async def test_an_idempotency_key_from_the_future_is_one_nodes_word(
     assert (await client(wrong, right).create_group("g")).revision == 7
 
 
-async def test_the_event_stream_goes_on_at_another_node(tracker: StartTracker, client: MakeClient) -> None:
+async def test_event_stream_fails_over_after_a_session_rejection(
+    tracker: StartTracker, client: MakeClient
+) -> None:
     wrong, right = await cluster_of(tracker, expired("n1"), beating)
     trackers = client(wrong, right)
     await trackers.status()

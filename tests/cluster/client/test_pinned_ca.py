@@ -1,4 +1,4 @@
-"""What a newcomer trusts after asking for the cluster's CA over a connection that an attacker answers."""
+"""Fetching the pinned CA when a man in the middle responds."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.client.pinned_ca import fetch_ca
 from cluster.node.certificates.authority import ClusterAuthority
 
 
-async def test_a_second_certificate_behind_the_pinned_one_is_not_trusted() -> None:
+async def test_extra_certificate_after_the_pinned_one_is_not_trusted() -> None:
     real, attackers = ClusterAuthority.make("real").pem, ClusterAuthority.make("attacker").pem
 
     async def answer(request: web.BaseRequest) -> web.Response:

@@ -1,4 +1,4 @@
-"""The pool leans on a private part of aiohttp. This notices when a new aiohttp has changed it."""
+"""Detects changes in the private parts of aiohttp that the connection pool depends on."""
 
 from __future__ import annotations
 

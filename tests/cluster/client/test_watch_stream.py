@@ -1,4 +1,4 @@
-"""Following changes across trackers: order, no repeat, resumption, silence."""
+"""The event stream across trackers: ordering, deduplication, resumption and heartbeat timeouts."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def event(revision: int) -> bytes:
 
 
 def stream(history: range, *, then: str | asyncio.Event, starts: list[int] | None = None) -> Behaviour:
-    """Sends what came after `since`, then goes silent, ends, beats for ever, or breaks off at an event."""
+    """Send the events after `since`, then stall, close, send heartbeats forever, or abort at an event."""
 
     async def behave(request: web.Request, body: bytes) -> web.StreamResponse:
         since = int(request.query["since"])
@@ -77,7 +77,7 @@ async def test_resumes_on_another_tracker_without_gap_or_repeat(
     assert starts == [5, 8]
 
 
-async def test_silence_makes_it_move_on(tracker: StartTracker, client: MakeClient) -> None:
+async def test_missing_heartbeats_cause_a_failover(tracker: StartTracker, client: MakeClient) -> None:
     silent = await tracker(stream(range(1, 3), then="silence"))
     living = await tracker(stream(range(1, 5), then="beat"))
     begin = time.monotonic()
@@ -88,7 +88,7 @@ async def test_silence_makes_it_move_on(tracker: StartTracker, client: MakeClien
     assert time.monotonic() - begin > 0.9
 
 
-async def test_a_client_that_stood_still_keeps_a_stream_whose_heartbeat_has_arrived(
+async def test_suspended_client_keeps_a_stream_with_a_buffered_heartbeat(
     tracker: StartTracker, client: MakeClient
 ) -> None:
     is_waiting = asyncio.Event()
@@ -112,10 +112,10 @@ async def test_a_client_that_stood_still_keeps_a_stream_whose_heartbeat_has_arri
     assert len(only.seen) == streams
 
 
-async def test_goes_on_trying_while_all_are_away(
+async def test_keeps_retrying_while_all_trackers_are_down(
     tracker: StartTracker, client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pauses = Mock(return_value=0.01)  # one after each round in which no tracker answered
+    pauses = Mock(return_value=0.01)  # Called after each round in which every tracker failed.
     monkeypatch.setattr("cluster.client.watch_stream.backoff_seconds", pauses)
     only = await tracker(stream(range(1, 3), then="beat"))
     port = only.port
@@ -135,21 +135,23 @@ async def test_goes_on_trying_while_all_are_away(
     assert await asyncio.wait_for(waiting, 30) == 1
 
 
-async def test_history_gone_and_other_refusals_are_raised(tracker: StartTracker, client: MakeClient) -> None:
+async def test_history_gone_and_other_rejections_are_raised(
+    tracker: StartTracker, client: MakeClient
+) -> None:
     async def gone(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(410, "history-gone")
 
-    async def stranger(request: web.Request, body: bytes) -> web.StreamResponse:
+    async def not_a_member(request: web.Request, body: bytes) -> web.StreamResponse:
         return problem(403, "not-a-member")
 
     with pytest.raises(HistoryGone):
         await anext(client(await tracker(gone)).watch(["/"], 3))
     with pytest.raises(ApiProblem) as caught:
-        await anext(client(await tracker(stranger)).watch(["/"], 3))
+        await anext(client(await tracker(not_a_member)).watch(["/"], 3))
     assert not isinstance(caught.value, HistoryGone)
 
 
-async def test_nonsense_makes_it_move_on(tracker: StartTracker, client: MakeClient) -> None:
+async def test_malformed_stream_causes_a_failover(tracker: StartTracker, client: MakeClient) -> None:
     async def nonsense(request: web.Request, body: bytes) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
@@ -170,7 +172,7 @@ async def test_nonsense_makes_it_move_on(tracker: StartTracker, client: MakeClie
     st.lists(st.one_of(st.just(b": hb\n\n"), st.integers(1, 10**6).map(event)), max_size=8),
     st.lists(st.integers(0, 400), max_size=10),
 )
-def test_a_stream_cut_anywhere_reads_the_same(parts: list[bytes], cuts: list[int]) -> None:
+def test_parsing_is_independent_of_chunk_boundaries(parts: list[bytes], cuts: list[int]) -> None:
     whole = b"".join(parts)
     places = sorted({0, len(whole), *(cut for cut in cuts if cut < len(whole))})
     pieces = [whole[a:b] for a, b in pairwise(places)]
@@ -180,7 +182,7 @@ def test_a_stream_cut_anywhere_reads_the_same(parts: list[bytes], cuts: list[int
     assert len(at_once) == len(parts)
 
 
-def test_an_endless_event_is_refused() -> None:
+def test_oversized_event_is_rejected() -> None:
     parser = EventStreamParser()
     with pytest.raises(EventStreamError):
         for _ in range(20):
