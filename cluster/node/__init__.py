@@ -1,1 +1,1 @@
-"""A tracker as a process on a machine. Begin with `node.py`."""
+"""The tracker node as a process: configuration, data folder, start-up and shutdown. See `run_node`."""

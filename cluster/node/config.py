@@ -1,11 +1,10 @@
-"""The settings of `tracker run`: their sources, and the checks on them.
+"""A tracker node's configuration: loading, validation and rendering to `node.toml`.
 
-The command and `node.py` read them with `load_config`; `init.py` writes the file with `render`.
+In order of precedence, a setting comes from a flag, an environment variable (`TRIMARAN_HTTP` for `http`),
+`node.toml` in the data folder, or its default.
 
-A setting comes from a flag, else from the environment (`TRIMARAN_HTTP` for `http`), else from `node.toml` in the data
-folder (written by `tracker init`), else it has its default. The tables `[service]` and `[raft_settings]` of the file,
-or `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`, change any of `cluster/service/settings.py` and
-`cluster/raft/settings.py`.
+Fields of `ServiceSettings` and `RaftSettings` can be overridden in the file's `[service]` and
+`[raft_settings]` tables, or with `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`.
 """
 
 from __future__ import annotations
@@ -52,8 +51,11 @@ _DEFAULTS = {
     "name": "",
     "peers": "",
 }
-HOME_COPY_CHECK_SECONDS = 2.0  # four times the longest pause before a node dials again
+# How long a restarted embedded tracker waits to detect a running clone of itself: four times the longest
+# delay before another node redials.
+HOME_COPY_CHECK_SECONDS = 2.0
 _TABLES = {"service": ServiceSettings, "raft_settings": RaftSettings}
+# Fields of the settings tables that the node fills in itself, and that operators cannot override.
 _SET_BY_NODE = frozenset(
     {"cluster_id", "data_dir", "insecure", "version", "node", "founders", "may_create", "peers"}
 )
@@ -73,19 +75,19 @@ class HostPort:
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The checked settings of a node, defaults included."""
+    """A node's validated configuration, with defaults filled in."""
 
     data_dir: Path
     node_id: str
-    http: str  # the URL that users dial
-    raft: HostPort  # the address that other nodes dial
+    http: str  # The advertised URL of the HTTP API.
+    raft: HostPort  # The advertised Raft address.
     insecure: bool
     http_listen: HostPort
     raft_listen: HostPort
     log_level: str = "info"
-    names: tuple[str, ...] = ()  # further hosts that the certificate names, like that of a load balancer
-    peers: tuple[tuple[str, str], ...] = ()  # (id, HOST:PORT) of nodes that have moved
-    service: Mapping[str, Any] = field(default_factory=dict)  # settings that differ from the defaults
+    names: tuple[str, ...] = ()  # Extra host names for the certificate, such as a load balancer's.
+    peers: tuple[tuple[str, str], ...] = ()  # Address overrides for other nodes, as (id, HOST:PORT).
+    service: Mapping[str, Any] = field(default_factory=dict)  # Overrides of `ServiceSettings`.
     raft_settings: Mapping[str, Any] = field(default_factory=dict)
 
     @property
@@ -101,23 +103,28 @@ class NodeConfig:
 def load_config(
     data_dir: Path | None, *, flags: Mapping[str, Any] | None = None, environment: Mapping[str, str]
 ) -> NodeConfig:
-    """Read the settings of an existing data folder. Flags that are None count as not given. Raises `ConfigError`."""
-    given = data_dir or environment.get(PREFIX + "DATA_DIR")
-    if not given:
+    """Load the configuration of an existing data folder. Flags that are None are ignored.
+
+    Raises `ConfigError`.
+    """
+    path = data_dir or environment.get(PREFIX + "DATA_DIR")
+    if not path:
         raise ConfigError(
-            "the node's data folder is not given: --data-dir or TRIMARAN_DATA_DIR", field="data_dir"
+            "the node's data folder is not set: use --data-dir or TRIMARAN_DATA_DIR", field="data_dir"
         )
-    folder = DataFolder(Path(given).expanduser().absolute())
+    folder = DataFolder(Path(path).expanduser().absolute())
     check_data_format(folder)
-    return _check(folder, _Sources(flags or {}, environment, _read(folder.settings), folder.settings))
+    return _build_config(
+        folder, _Sources(flags or {}, environment, _read_toml(folder.settings), folder.settings)
+    )
 
 
 def parse_config(
     data_dir: Path, *, flags: Mapping[str, Any], environment: Mapping[str, str] | None = None
 ) -> NodeConfig:
-    """Check the settings of a data folder that does not exist yet (`tracker init`). Raises `ConfigError`."""
+    """Build the configuration for a new data folder, without reading `node.toml`. Raises `ConfigError`."""
     folder = DataFolder(data_dir.expanduser().absolute())
-    return _check(folder, _Sources(flags, environment or {}, {}, folder.settings))
+    return _build_config(folder, _Sources(flags, environment or {}, {}, folder.settings))
 
 
 def render(config: NodeConfig) -> str:
@@ -142,7 +149,9 @@ def render(config: NodeConfig) -> str:
 
 
 def changeable_settings(kind: type) -> dict[str, Any]:
-    """Return name and type of those fields of `ServiceSettings` or `RaftSettings` that an operator may change."""
+    """Return the name and type of each `ServiceSettings` or `RaftSettings` field that an operator may
+    override.
+    """
     return {name: hint for name, hint in typing.get_type_hints(kind).items() if name not in _SET_BY_NODE}
 
 
@@ -155,8 +164,10 @@ def service_settings(config: NodeConfig, cluster_id: str) -> ServiceSettings:
 def raft_settings(
     config: NodeConfig, cluster_id: str, node: NodeInfo, members: tuple[NodeInfo, ...], *, may_create: bool
 ) -> RaftSettings:
-    may_be_copy = not may_create and config.folder.owner.exists()  # a home's tracker that has run before
-    tuning: dict[str, Any] = {"copy_check_seconds": HOME_COPY_CHECK_SECONDS} if may_be_copy else {}
+    """Build the Raft settings. `may_create` allows a new log, and is true only on the node's first start."""
+    # An embedded tracker that has run before may have been copied along with its home.
+    may_be_clone = not may_create and config.folder.owner.exists()
+    tuning: dict[str, Any] = {"copy_check_seconds": HOME_COPY_CHECK_SECONDS} if may_be_clone else {}
     return RaftSettings(
         node=node,
         cluster_id=cluster_id,
@@ -172,11 +183,11 @@ def raft_settings(
 
 class _Setting(NamedTuple):
     value: Any
-    source: str  # for messages
+    source: str  # Where the value came from, for error messages.
 
 
 class _Sources:
-    """The sources of settings. A flag goes before the environment, the environment before the file."""
+    """Looks up settings in order of precedence: flags, environment, file, defaults."""
 
     def __init__(
         self, flags: Mapping[str, Any], environment: Mapping[str, str], table: Mapping[str, Any], file: Path
@@ -200,23 +211,27 @@ class _Sources:
         raise ConfigError(f"{name} is not set: {flag}, {variable}, or {name} in {self._file}", field=name)
 
     def get_table(self, name: str) -> dict[str, Any]:
-        """Return the settings given for one of `_TABLES`, each converted to the type of its field."""
+        """Return the overrides for one of `_TABLES`, converted to the types of their fields."""
         table = self._table.get(name, {})
         if not isinstance(table, dict):
             raise ConfigError(f"[{name}] in {self._file} must be a table", field=name)
         prefix = f"{PREFIX}{name.upper()}_"
-        given = {key: _Setting(value, f"{key} in [{name}] of {self._file}") for key, value in table.items()}
-        given |= {
+        overrides = {
+            key: _Setting(value, f"{key} in [{name}] of {self._file}") for key, value in table.items()
+        }
+        overrides |= {
             variable.removeprefix(prefix).lower(): _Setting(value, variable)
             for variable, value in self._environment.items()
             if variable.startswith(prefix)
         }
-        given |= {key: _Setting(value, f"{name}.{key}") for key, value in self._flags.get(name, {}).items()}
-        return dict(_convert(given, changeable_settings(_TABLES[name])))
+        overrides |= {
+            key: _Setting(value, f"{name}.{key}") for key, value in self._flags.get(name, {}).items()
+        }
+        return dict(_convert(overrides, changeable_settings(_TABLES[name])))
 
 
-def _convert(given: Mapping[str, _Setting], types: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
-    for key, (value, source) in given.items():
+def _convert(overrides: Mapping[str, _Setting], types: Mapping[str, Any]) -> Iterable[tuple[str, Any]]:
+    for key, (value, source) in overrides.items():
         if key not in types:
             raise ConfigError(
                 f"{source}: there is no such setting; see docs/reference/tracker-settings.md", field=key
@@ -227,7 +242,7 @@ def _convert(given: Mapping[str, _Setting], types: Mapping[str, Any]) -> Iterabl
             raise ConfigError(f"{source}: {error}", field=key) from error
 
 
-def _read(path: Path) -> dict[str, Any]:
+def _read_toml(path: Path) -> dict[str, Any]:
     try:
         table = tomllib.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError:
@@ -238,21 +253,21 @@ def _read(path: Path) -> dict[str, Any]:
         raise ConfigError(f"{path} is not TOML: {error}") from error
     for key in table:
         if key not in (*_SETTINGS, *_TABLES):
-            raise ConfigError(f"{path} holds {key!r}, which is no setting of a node", field=key)
+            raise ConfigError(f"{path} contains the unknown setting {key!r}", field=key)
     return table
 
 
 # --- checks -------------------------------------------------------------------------------------
 
 
-def _check(folder: DataFolder, sources: _Sources) -> NodeConfig:
+def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
     node_id, source = sources.get("node_id")
     if not isinstance(node_id, str) or not _NODE_ID.fullmatch(node_id):
         raise ConfigError(
-            f"{source}: {node_id!r} is no node id (a-z, 0-9 and -, at most 63, not starting with -)",
+            f"{source}: {node_id!r} is not a valid node id (a-z, 0-9 and -, at most 63, not starting with -)",
             field="node_id",
         )
-    insecure = _boolean(*sources.get("insecure"), field="insecure")
+    insecure = _parse_boolean(*sources.get("insecure"), field="insecure")
     value, source = sources.get("http")
     http = http_url(value, insecure=insecure, source=source)
     value, source = sources.get("raft")
@@ -265,12 +280,12 @@ def _check(folder: DataFolder, sources: _Sources) -> NodeConfig:
     raft_listen = host_port(value, field="raft_listen", source=source) if value else default_listen(raft)
     log_level, source = sources.get("log_level")
     if log_level not in LOG_LEVELS:
-        raise ConfigError(f"{source}: {log_level!r} is none of {', '.join(LOG_LEVELS)}", field="log_level")
+        raise ConfigError(f"{source}: {log_level!r} is not one of {', '.join(LOG_LEVELS)}", field="log_level")
     value, source = sources.get("name")
     names = tuple(name.strip() for name in str(value).split(",") if name.strip())
     if any(not _HOST.fullmatch(name) for name in names):
         raise ConfigError(
-            f"{source}: {value!r} is no list of host names, like trackers.example", field="name"
+            f"{source}: {value!r} is not a list of host names, like trackers.example", field="name"
         )
     value, source = sources.get("peers")
     config = NodeConfig(
@@ -283,12 +298,12 @@ def _check(folder: DataFolder, sources: _Sources) -> NodeConfig:
         raft_listen=raft_listen,
         log_level=log_level,
         names=names,
-        peers=_peers(str(value), source),
+        peers=_parse_peers(str(value), source),
         service=sources.get_table("service"),
         raft_settings=sources.get_table("raft_settings"),
     )
     node = NodeInfo(node_id, str(raft), http, "")
-    try:  # the settings check each other when they are made
+    try:  # The settings classes validate their fields on construction.
         service_settings(config, "check")
         raft_settings(config, "check", node, (node,), may_create=False)
     except ValueError as error:
@@ -296,7 +311,7 @@ def _check(folder: DataFolder, sources: _Sources) -> NodeConfig:
     return config
 
 
-def _peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
+def _parse_peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
     """Parse `n1=HOST:PORT,n2=HOST:PORT`."""
     peers = []
     for part in filter(None, text.split(",")):
@@ -307,7 +322,7 @@ def _peers(text: str, source: str) -> tuple[tuple[str, str], ...]:
     return tuple(peers)
 
 
-def _boolean(value: Any, source: str, *, field: str) -> bool:
+def _parse_boolean(value: Any, source: str, *, field: str) -> bool:
     boolean = value if isinstance(value, bool) else _BOOLEANS.get(str(value).lower())
     if boolean is None:
         raise ConfigError(f"{source}: {value!r} is neither true nor false", field=field)
@@ -341,8 +356,8 @@ def http_url(value: Any, *, insecure: bool, source: str) -> str:
             f"{source}: {text!r} is not HOST:PORT or a URL like https://tracker1:7000", field="http"
         )
     if parts.scheme != scheme:
-        advice = "give --insecure as well" if parts.scheme == "http" else "an insecure node uses plain http"
-        raise ConfigError(f"{source}: {text!r} does not fit: {advice}", field="http")
+        advice = "add --insecure" if parts.scheme == "http" else "an insecure node uses plain http"
+        raise ConfigError(f"{source}: {text!r} has the wrong scheme: {advice}", field="http")
     return f"{scheme}://{parts.netloc}"
 
 
@@ -351,19 +366,20 @@ def http_address(url: str) -> HostPort:
     return HostPort(parts.hostname or "", parts.port or 0)
 
 
-def default_listen(dialled: HostPort) -> HostPort:
-    """Return the address to listen on for connections to `dialled`: the same IP address; for a host name, all
-    interfaces."""
-    host = dialled.host
+def default_listen(advertised: HostPort) -> HostPort:
+    """Return the default listen address for an advertised one: the same IP, or all interfaces for a host
+    name.
+    """
+    host = advertised.host
     if host == "localhost":
         host = "127.0.0.1"
     elif not re.fullmatch(r"[0-9.]+|[0-9a-fA-F:.]*:[0-9a-fA-F:.]*", host):
-        # A name may stand for any interface; TLS decides who gets in. "::" accepts IPv4, too.
+        # A host name may resolve to any interface, and TLS controls access. "::" also accepts IPv4.
         host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104
-    return HostPort(host, dialled.port)
+    return HostPort(host, advertised.port)
 
 
 def certificate_hosts(http: str, raft: str) -> list[str]:
-    """Return the hosts in a node's two addresses, and the names of loopback, by which its own machine can reach it."""
+    """Return the hosts that a node's certificate must name: those of its two addresses, and loopback."""
     hosts = [http_address(http).host, host_port(raft, field="raft", source="raft").host]
     return list(dict.fromkeys([*hosts, "localhost", "127.0.0.1"]))

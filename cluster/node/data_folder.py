@@ -1,18 +1,24 @@
-"""The files in a node's data folder, and which cluster they belong to.
+"""The layout of a node's data folder, its format version, and the cluster identity stored in it.
 
-The other modules of this folder get the paths of the files from `DataFolder`.
+    node.toml       the configuration
+    cluster.json    the data format, cluster id and initial members
+    begun           marks that the node has run, so it must never start with an empty log again
+    lock            locked while the node runs
+    trackers.txt    the URLs of all members, for operator commands while this node is down
+    raft/           the Raft log and snapshots
+    signing/        the keys that sign sessions and tokens
+    ca.pem          the cluster's CA certificate, for clients
+    ca/ca.key       the CA key, needed to invite nodes and renew certificates
+    tls/            this node's certificates and keys
+    operator/       an operator's certificate and key
 
-node.toml       the settings            ca.pem           the cluster's CA, for users
-cluster.json    the format, cluster id  ca/ca.key        its key: this node may invite and renew
-                and first members       tls/             this node's certificates and keys
-begun           this node has run       operator/        an operator's certificate and key
-trackers.txt    the URLs of all members, for operators while this node does not run
-lock            locked while it runs    owner.json       the user, if this is a home's tracker
-raft/           log and snapshots       signing/         keys that sign sessions and tokens
-outside.txt     the URL at which the router forwards to a home's tracker; empty if it was asked and does not
-reached         empty; its time is when a member last reached a home's tracker
-computer.txt    the id of the computer on which a home's tracker last started
-new-computer    it came from another computer, and no member has reached it here yet
+An embedded tracker (one that the daemon runs inside a user's home) also has:
+
+    owner.json      the user who owns the tracker
+    outside.txt     the external URL of the router's port mapping; empty if the router provided none
+    reached         an empty file whose mtime is the time of the last request from a member
+    computer.txt    the id of the device on which the tracker last started
+    new-computer    marks that the folder came from another device, and no member has connected since
 """
 
 from __future__ import annotations
@@ -33,7 +39,7 @@ DATA_FORMAT: Final = 3
 
 
 class DataFolder:
-    """The paths in a data folder. Only `outside_url` reads."""
+    """The paths of the files in a data folder. Only `outside_url` does I/O."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -58,7 +64,10 @@ class DataFolder:
         self.operator_key = path / "operator" / "operator.key"
 
     def outside_url(self) -> str | None:
-        """Return the content of `outside.txt`; None if the router was not asked. Raises OSError."""
+        """Return the external URL, "" if the router provided none, or None if it was not asked.
+
+        Raises OSError.
+        """
         try:
             return self.outside.read_text(encoding="utf-8")
         except FileNotFoundError:
@@ -88,7 +97,7 @@ def check_data_format(folder: DataFolder) -> None:
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of `cluster.json`: what a node must know before it can ask another node."""
+    """The content of `cluster.json`: the cluster id, and the initial members that the node contacts."""
 
     format: int = DATA_FORMAT
     cluster_id: str
@@ -99,16 +108,16 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def load(cls, folder: DataFolder) -> ClusterIdentity:
-        """Read `cluster.json`. Raises `ConfigError` when the folder is no node's data folder, or has another format."""
+        """Read `cluster.json`. Raises `ConfigError` if the folder is not a data folder or has another format."""
         check_data_format(folder)
         try:
             return msgspec.json.decode(folder.cluster.read_bytes(), type=cls)
         except OSError as error:
             is_lost = isinstance(error, FileNotFoundError) and folder.has_run_marker.exists()
             advice = (
-                "put that file back from a copy, or replace the node"
+                "restore that file from a backup, or replace the node"
                 if is_lost
-                else f"make one with `{command_line('tracker init', data_dir=folder.path)}`"
+                else f"create one with `{command_line('tracker init', data_dir=folder.path)}`"
             )
             raise ConfigError(
                 f"{folder.path} is not a node's data folder ({folder.cluster.name}: {error.strerror}); {advice}",
@@ -119,7 +128,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def load_claim(folder: DataFolder) -> ClaimTracker | None:
-    """Read `owner.json`; None for a node that runs in no home. Raises `ConfigError`."""
+    """Read the owner of an embedded tracker. Return None for a standalone node. Raises `ConfigError`."""
     try:
         return msgspec.json.decode(folder.owner.read_bytes(), type=ClaimTracker)
     except FileNotFoundError:

@@ -1,13 +1,13 @@
-"""Errors of a tracker node for its operator: the message says what is wrong, where, and what to do.
+"""Errors from configuring, starting or restoring a tracker node.
 
-The modules of this folder raise them, and `peer/verbs/errors.py` turns them into the error that a command prints.
+The CLI shows their messages to the operator.
 """
 
 from __future__ import annotations
 
 
 class ConfigError(Exception):
-    """A setting is missing or wrong. `field` names it; the message names the source that it came from."""
+    """A setting is missing or invalid. `field` names the setting, and the message names its source."""
 
     def __init__(self, message: str, *, field: str = "") -> None:
         super().__init__(message)
@@ -23,7 +23,10 @@ class NodeError(Exception):
 
 
 class NodeConflictError(NodeError):
-    """Another process uses the node's data folder or port. `hint` says what to do."""
+    """The data folder, a port or another resource is in use or in the wrong state.
+
+    `hint` gives the next step.
+    """
 
     def __init__(self, message: str, *, hint: str) -> None:
         super().__init__(message)

@@ -1,6 +1,6 @@
-"""Checks of a node's data folder for `tracker doctor`: certificates, keys, and the disk.
+"""The health checks that `tracker doctor` runs on a node's data folder: certificates, keys and disk.
 
-They change nothing, except that the time of a sync is measured with a small file, which is removed.
+The checks are read-only, except for a temporary file that is used to measure fsync latency.
 """
 
 from __future__ import annotations
@@ -29,22 +29,25 @@ from trimaran.hints import command_line, shell_line
 
 _LOG_BYTES: Final = 64 << 20
 _SYNCS: Final = 5
-_SLOW_SYNC_SECONDS: Final = 0.05  # every change waits for one sync of a majority
-_BROKEN_SYNC_SECONDS: Final = 0.5  # the other nodes elect a new leader before a sync of this one ends
-_RENEWAL_DAYS: Final = 110  # nodes renew their certificates 121 days before the end
+_SLOW_SYNC_SECONDS: Final = 0.05  # Every write waits for an fsync on a majority of the nodes.
+_BROKEN_SYNC_SECONDS: Final = 0.5  # At this latency, the other nodes elect a new leader during an fsync.
+# Renewal is due 121 days before expiry, so fewer days left means that it has failed.
+_RENEWAL_DAYS: Final = 110
 OPERATOR_DAYS: Final = 90
 _CA_DAYS: Final = 730
 
 
 class State(StrEnum):
+    """The severity of a finding."""
+
     FINE = "fine"
-    SOON = "soon"  # it works, but it will not for long, or something is missing for an emergency
+    SOON = "soon"  # A warning: the node works, but may fail soon or is not ready for an emergency.
     BROKEN = "broken"
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `hint` says what to do; "" when it is fine."""
+    """The result of one check. `hint` gives the next step, and is empty if the check passed."""
 
     name: str
     state: State
@@ -53,30 +56,35 @@ class Finding:
 
 
 def check_folder(folder: DataFolder, now: datetime, *, insecure: bool) -> Iterator[Finding]:
-    """Yield the findings for a node's data folder. Blocks for some syncs of the disk."""
+    """Run all checks and yield their findings. Blocks for several fsyncs."""
     if not insecure:
-        yield from _certificates(folder, now)
-        yield _keys(folder)
-    yield _room(folder)
-    yield _sync_time(folder.path)
+        yield from _check_certificates(folder, now)
+        yield _check_keys(folder)
+    yield _check_free_space(folder)
+    yield _check_fsync_latency(folder.path)
 
 
 def certificate_finding(name: str, ends: datetime, now: datetime, soon_days: int, advice: str) -> Finding:
+    """Check a certificate that expires at `ends`. Warn if fewer than `soon_days` days are left."""
+    title = f"certificate: {name}"
+    if ends <= now:
+        return Finding(title, State.BROKEN, f"expired on {format_time(ends)}", advice)
     days = (ends - now).days
-    state = State.BROKEN if ends <= now else State.SOON if days < soon_days else State.FINE
-    found = f"ended on {format_time(ends)}" if ends <= now else f"{format_count(days, 'day')} left"
-    return Finding(f"certificate: {name}", state, found, "" if state is State.FINE else advice)
+    detail = f"{format_count(days, 'day')} left"
+    if days < soon_days:
+        return Finding(title, State.SOON, detail, advice)
+    return Finding(title, State.FINE, detail)
 
 
-def _certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
-    renewal = "Keep the node running, with the CA's key in ca/ca.key. Its log says why it is not renewed."
+def _check_certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
+    renewal = "A running node with ca/ca.key renews it automatically. See the node's log for the error."
     for name, path, soon_days, advice in (
         ("CA", folder.ca, _CA_DAYS, "See docs/operating/certificates.md"),
         ("this node", folder.certificate, _RENEWAL_DAYS, renewal),
         ("this node's authority for peers", folder.peer_authority, _RENEWAL_DAYS, renewal),
     ):
         try:
-            ends = certificates.load_certificate(path).not_valid_after_utc
+            expires_at = certificates.load_certificate(path).not_valid_after_utc
         except CertificateError as error:
             yield Finding(
                 f"certificate: {name}",
@@ -85,13 +93,13 @@ def _certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
                 f"Replace this node: {command_line('cluster remove', 'NODE')}",
             )
         else:
-            yield certificate_finding(name, ends, now, soon_days, advice)
+            yield certificate_finding(name, expires_at, now, soon_days, advice)
 
 
-def _keys(folder: DataFolder) -> Finding:
+def _check_keys(folder: DataFolder) -> Finding:
     pairs = [(folder.certificate, folder.key), (folder.peer_authority, folder.peer_authority_key)]
     if folder.ca_key.exists():
-        with suppress(OSError, CertificateError):  # the loop below reports them
+        with suppress(OSError, CertificateError):  # The loop below reports these errors.
             if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
                 return Finding(
                     "keys",
@@ -104,13 +112,13 @@ def _keys(folder: DataFolder) -> Finding:
         pairs.append((folder.operator, folder.operator_key))
     for certificate, key in pairs:
         try:
-            of_certificate = certificates.load_certificate(certificate).public_key()
-            of_key = certificates.load_key(key).public_key()
+            certified_key = certificates.load_certificate(certificate).public_key()
+            actual_key = certificates.load_key(key).public_key()
         except CertificateError as error:
-            return Finding("keys", State.BROKEN, str(error), "Put the file back from a copy.")
-        if certificates.spki(of_certificate) != certificates.spki(of_key):
+            return Finding("keys", State.BROKEN, str(error), "Restore the file from a backup.")
+        if certificates.spki(certified_key) != certificates.spki(actual_key):
             return Finding(
-                "keys", State.BROKEN, f"{key} is not the key of {certificate}", "Put the right file back."
+                "keys", State.BROKEN, f"{key} is not the key of {certificate}", "Restore the matching file."
             )
         if stat.S_IMODE(key.stat().st_mode) & 0o077:
             return Finding(
@@ -120,27 +128,25 @@ def _keys(folder: DataFolder) -> Finding:
         return Finding(
             "keys",
             State.SOON,
-            "this node has no key of the CA, so it cannot invite nodes or renew its certificates",
-            f"Copy ca/ca.key of another node to {folder.ca_key}",
+            "this node does not have the CA key, so it cannot invite nodes or renew its certificates",
+            f"Copy ca/ca.key from another node to {folder.ca_key}",
         )
-    return Finding("keys", State.FINE, "all there, and private")
+    return Finding("keys", State.FINE, "all present and private")
 
 
-def _room(folder: DataFolder) -> Finding:
+def _check_free_space(folder: DataFolder) -> Finding:
     """Compare the free space with what the node needs: the log, and three snapshots."""
     free = shutil.disk_usage(folder.path).free
     largest = max((path.stat().st_size for path in folder.raft.glob("*.snap")), default=0)
     needed = max(_LOG_BYTES, largest) + 3 * largest
-    state = State.BROKEN if free < needed else State.SOON if free < 4 * needed else State.FINE
-    return Finding(
-        "room",
-        state,
-        f"{format_size(free)} free, and the node needs up to {format_size(needed)}",
-        "" if state is State.FINE else f"Make room on the disk of {folder.path}",
-    )
+    detail = f"{format_size(free)} free, and the node needs up to {format_size(needed)}"
+    if free >= 4 * needed:
+        return Finding("disk space", State.FINE, detail)
+    state = State.BROKEN if free < needed else State.SOON
+    return Finding("disk space", state, detail, f"Free up space on the disk of {folder.path}")
 
 
-def _sync_time(folder: Path) -> Finding:
+def _check_fsync_latency(folder: Path) -> Finding:
     path = folder / f".doctor.{secrets.token_hex(4)}"
     seconds = []
     try:
@@ -158,13 +164,10 @@ def _sync_time(folder: Path) -> Finding:
         return Finding(
             "sync", State.BROKEN, f"{folder} cannot be written: {error.strerror}", "Check the disk."
         )
-    usual = median(seconds)
-    state = (
-        State.BROKEN
-        if usual > _BROKEN_SYNC_SECONDS
-        else State.SOON
-        if usual > _SLOW_SYNC_SECONDS
-        else State.FINE
-    )
-    advice = "Every change waits for it. Use a faster disk, or stop what else writes to it."
-    return Finding("sync", state, f"{usual * 1000:.1f} ms", "" if state is State.FINE else advice)
+    latency = median(seconds)
+    detail = f"{latency * 1000:.1f} ms"
+    if latency <= _SLOW_SYNC_SECONDS:
+        return Finding("sync", State.FINE, detail)
+    state = State.BROKEN if latency > _BROKEN_SYNC_SECONDS else State.SOON
+    advice = "Every write waits for an fsync. Use a faster disk, or reduce other load on this one."
+    return Finding("sync", state, detail, advice)

@@ -1,11 +1,11 @@
-"""The certificate authority of a running node, and the admission of nodes that join.
+"""The cluster's side of a node join, and a running node's certificate authority.
 
-`node.py` creates a `NodeAuthority` and gives it to the tracker service, which calls it through the interface in
-`cluster/service/authority.py`. The authority certifies peers, and the nodes that redeem an invite.
-`certificates/authority.py` signs, and `init.py` runs on the machine that joins.
+`NodeAuthority` implements the service's `Authority` interface. It issues certificates to peers, operators and
+joining nodes, and identifies operators and nodes on incoming connections.
 
-A node becomes a member only once it runs: `NodeAdmission` waits until the node, proven by its key, answers at its Raft
-address, and then adds it. So a mistyped address, or a machine that is never started, leaves nothing in the membership.
+A join has two steps. First the new node redeems an invite and gets its certificates. Later, `NodeAdmission`
+adds the node to the Raft membership, but only once the node responds at its Raft address with the right key.
+A mistyped address or a node that never starts therefore leaves nothing in the membership.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ _log = logging.getLogger("trimaran.joining")
 
 RETRY_SECONDS = 0.5
 CONNECT_SECONDS = 2.0
-ADD_SECONDS = 10.0  # then asked again: an answer may have been lost with a connection
+ADD_SECONDS = 10.0  # The change is retried after this time, in case the response was lost.
 
 
 class NodeAuthority:
-    """The `cluster.service.authority.Authority` of a running node."""
+    """Implements `Authority` with the keys in the node's data folder. `Authority` documents the methods."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class NodeAuthority:
         self._authorities = self._read_authorities()
 
     def reload(self) -> None:
-        """Read the certificates again, after they were renewed."""
+        """Reload the certificates after a renewal or a CA rotation."""
         self._peer_client_context = None
         self._ca_pem = self._folder.ca.read_text()
         self._authorities = self._read_authorities()
@@ -78,8 +78,8 @@ class NodeAuthority:
         return self._ca_pem
 
     def new_cas(self) -> list[str]:
-        chain = self._authorities[1:-1]  # the last one is the cluster's first CA
-        return [certificates.key_fingerprint(each.public_key()) for each in chain]
+        chain = self._authorities[1:-1]  # The last entry is the cluster's first CA.
+        return [certificates.key_fingerprint(ca.public_key()) for ca in chain]
 
     def published_new_ca(self) -> str | None:
         key = certificates.key_fingerprint(self._authorities[0].public_key())
@@ -95,7 +95,7 @@ class NodeAuthority:
         return tls.node_key_of(connection, *self._authorities)
 
     def _read_authorities(self) -> list[Certificate]:
-        """Return the cluster's CA, and after a rotation the others in the chain of this node's certificate."""
+        """Return the published CA, followed after a rotation by the CAs in this node's certificate chain."""
         chain = certificates.certificates_in(self._folder.certificate.read_bytes())[1:]
         return [certificates.parse_certificate(self._ca_pem), *chain]
 
@@ -113,9 +113,11 @@ class NodeAuthority:
         return pem, key, round(certificate.not_valid_after_utc.timestamp() * 1000)
 
     def peer_client_context(self) -> ssl.SSLContext:
-        if (context := self._peer_client_context) is None:
+        context = self._peer_client_context
+        if context is None:
             files = self._folder.ca, self._folder.certificate, self._folder.key
-            context = self._peer_client_context = certificates.peer_client_context(*files)
+            context = certificates.peer_client_context(*files)
+            self._peer_client_context = context
         return context
 
     async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
@@ -155,8 +157,10 @@ class NodeAuthority:
                 certificate_pem=authority.issue_node(body.csr_pem, body.id, hosts),
                 peer_ca_certificate_pem=authority.issue_peer_authority(body.peer_ca_csr_pem, body.id),
                 members=[
-                    t.AddNodeBody(id=n.node_id, raft=n.raft, http=n.http, key_fingerprint=n.key_fingerprint)
-                    for n in members
+                    t.AddNodeBody(
+                        id=node.node_id, raft=node.raft, http=node.http, key_fingerprint=node.key_fingerprint
+                    )
+                    for node in members
                 ],
             )
         except CertificateError as error:
@@ -164,7 +168,7 @@ class NodeAuthority:
 
 
 class NodeAdmission:
-    """Adds the nodes that have used an invite to the membership, while this node is the leader."""
+    """Adds nodes that have redeemed an invite to the Raft membership. Acts only on the leader."""
 
     def __init__(self, folder: DataFolder, service: Service) -> None:
         self._folder = folder
@@ -172,30 +176,36 @@ class NodeAdmission:
         self._consensus = service.consensus
 
     async def keep_admitting(self) -> None:
-        """Runs until it is cancelled."""
+        """Poll for nodes to admit until cancelled."""
         while True:
             await asyncio.sleep(RETRY_SECONDS)
             try:
                 if self._consensus.is_leader():
                     await self.admit()
             except (OSError, CertificateError, ProblemError) as error:
-                _log.warning("invited nodes cannot be added now; this node tries again: %s", error)
+                _log.warning("cannot add invited nodes, will retry: %s", error)
 
     async def admit(self) -> None:
-        """Add each invited node that answers. Its invite then ends, so that it cannot come back after a removal."""
+        """Add each invited node that responds, then revoke its invite so that it cannot rejoin after a
+        removal.
+        """
         machine = self._service.machine
         for invite in list(machine.state.invites_of(TrackerGrant).values()):
             if (used := invite.grant.used_by) is None:
                 continue
             node = NodeInfo(used.node_id, used.raft, used.http, used.key_fingerprint)
-            if not await self._answers(node):
+            if not await self._is_listening(node):
                 continue
-            # The invite may have been revoked while the node was called.
-            if invite.secret_hash in machine.state.invites_of(TrackerGrant) and await self._add(node):
+            if invite.secret_hash not in machine.state.invites_of(TrackerGrant):
+                continue  # The invite was revoked during the connection attempt.
+            if await self._add(node):
                 await self._service.write_idempotent(RevokeInvite("tracker", invite.id))
 
     async def _add(self, node: NodeInfo) -> bool:
-        """Whether the leader confirms that the node is a member. This node's own log may still be cut back."""
+        """Add the node, and return whether the leader confirmed the change.
+
+        The local membership is not enough, because uncommitted entries in this node's log may be truncated.
+        """
         try:
             await self._consensus.add_node(node, deadline_seconds=ADD_SECONDS)
         except MembershipError as error:
@@ -204,8 +214,8 @@ class NodeAdmission:
         _log.info("node %s at %s is now a member", node.node_id, node.raft)
         return True
 
-    async def _answers(self, node: NodeInfo) -> bool:
-        """Whether that node, and no other program, listens at its Raft address."""
+    async def _is_listening(self, node: NodeInfo) -> bool:
+        """Return whether a TLS server with the node's key is listening at the node's Raft address."""
         folder = self._folder
         context = await asyncio.to_thread(tls.raft_client_context, folder.ca, folder.certificate, folder.key)
         address = host_port(node.raft, field="raft", source="raft")
@@ -214,7 +224,7 @@ class NodeAdmission:
                 _, writer = await asyncio.open_connection(
                     address.host, address.port, ssl=context, server_hostname=""
                 )
-        except (OSError, TimeoutError):  # includes TLS errors
+        except (OSError, TimeoutError):  # OSError includes TLS errors.
             return False
         certificate = certificates.certificate_of(writer.get_extra_info("ssl_object"))
         writer.transport.abort()

@@ -1,8 +1,8 @@
-"""A cluster of several trackers on this machine, for `tracker local` and the demo.
+"""Runs tracker nodes as child processes, for `tracker local`, the demo and embedded trackers.
 
-Each node is a child process with its own data folder (`n1`, `n2`, ...) in one common folder. The folders are created
-once and reused. A node that ends is not restarted; `trimaran tracker run --data-dir DIR/n2` does that by hand. When
-this process ends, for whatever reason, its children end too.
+Each node has its own data folder (`n1`, `n2`, ...) under a common root. The folders are created once and then
+reused. A node that exits is not restarted; use `trimaran tracker run --data-dir DIR/n2` for that. Each child
+exits when its standard input closes, so the children never outlive this process.
 """
 
 from __future__ import annotations
@@ -44,16 +44,17 @@ def prepare(
     insecure: bool,
     environment: Mapping[str, str] | None = None,
 ) -> list[NodeConfig]:
-    """Return the settings of the nodes in `data_dir`, creating their data folders the first time.
+    """Return the configurations of the nodes in `data_dir`, creating their data folders on first use.
 
-    Node i, counted from 0, serves HTTP on `base_port + i` and Raft on `base_port + 100 + i`. Raises `ConfigError`
-    when the existing folders do not fit, and `NodeConflictError` when a port of a new cluster is taken.
+    Node i, counted from 0, serves HTTP on `base_port + i` and Raft on `base_port + 100 + i`. Raises
+    `ConfigError` if existing folders do not match the arguments, and `NodeConflictError` if a new cluster's
+    port is in use.
     """
     if not 1 <= nodes <= NODES_MAX:
         raise ConfigError(f"--nodes must be 1 to {NODES_MAX}, not {nodes}", field="nodes")
     if not 1 <= base_port <= 65_535 - RAFT_PORT_OFFSET - nodes:
         raise ConfigError(
-            f"--base-port must leave room below 65536 for all ports, not {base_port}", field="base_port"
+            f"--base-port must keep all ports between 1 and 65535, not {base_port}", field="base_port"
         )
     root = data_dir.expanduser().absolute()
     folders = [DataFolder(root / f"n{number}") for number in range(1, nodes + 1)]
@@ -64,9 +65,9 @@ def prepare(
 
 
 def _common_settings(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment without the settings that belong to one node, like its name and addresses.
+    """Return the environment without per-node settings, such as the node id and addresses.
 
-    A TRIMARAN_HTTP that is meant for another program must not put three nodes on one port.
+    Otherwise, an inherited TRIMARAN_HTTP would put all nodes on the same port.
     """
     return {
         name: value
@@ -90,8 +91,7 @@ def _create(
 ) -> list[NodeConfig]:
     if any(folder.cluster.exists() for folder in folders):
         raise ConfigError(
-            f"{root} holds a cluster of fewer nodes; run it with as many as it was made with, "
-            "or give another folder",
+            f"{root} contains a cluster of fewer nodes; use its original --nodes, or another folder",
             field="nodes",
         )
     configs = [
@@ -109,14 +109,15 @@ def _create(
 
 
 def _require_free_ports(configs: list[NodeConfig]) -> None:
-    """Raise `NodeConflictError` for a port in use, before anything is created: a cluster keeps its first ports."""
-    for address in (a for config in configs for a in (config.http_listen, config.raft_listen)):
+    """Raise `NodeConflictError` if a port is in use. Runs first, because the ports are fixed at creation."""
+    addresses = [address for config in configs for address in (config.http_listen, config.raft_listen)]
+    for address in addresses:
         try:
             socket.create_server((address.host, address.port)).close()
         except OSError as error:
             raise NodeConflictError(
                 f"cannot listen on {address}: {os.strerror(error.errno or 0)}",
-                hint="Stop what uses that port, or choose others with --base-port. Nothing was created.",
+                hint="Free the port, or choose other ports with --base-port. Nothing was created.",
             ) from error
 
 
@@ -130,7 +131,7 @@ def _load_existing(
         )
         if (config.http, config.raft) != (expected.http, expected.raft):
             raise ConfigError(
-                f"{config.data_dir} was made for {config.http} and Raft on {config.raft}; "
+                f"{config.data_dir} was created for {config.http} and Raft on {config.raft}; "
                 "start it with the same --base-port and --insecure, or give another folder",
                 field="base_port",
             )
@@ -149,13 +150,15 @@ def _startup_failure(config: NodeConfig, code: int) -> NodeError:
             f"tracker {config.node_id} cannot start{reason}",
             hint="Stop the other process, or create another cluster with another --data-dir and --base-port.",
         )
-    return NodeError(f"tracker {config.node_id} ended with code {code} before it was ready{reason}")
+    return NodeError(f"tracker {config.node_id} exited with code {code} before it was ready{reason}")
 
 
 class LocalCluster:
-    """The child processes. Call `stop` after `start`, also when `start` failed.
+    """Starts, monitors and stops the child processes.
 
-    `on_death(node_id, exit_code)` is called when a node ends without `stop`.
+    Always call `stop` after `start`, even if `start` fails.
+
+    `on_death(node_id, exit_code)` is called when a node exits unexpectedly.
     """
 
     def __init__(
@@ -181,9 +184,10 @@ class LocalCluster:
         }
 
     async def start(self, *, ready_seconds: float = READY_SECONDS, with_quorum: bool = True) -> None:
-        """Start all nodes, and wait until they serve, and `with_quorum` until they have a leader. Raises `NodeError`.
+        """Start all nodes and wait until they serve. Raises `NodeError`.
 
-        A single node of a larger cluster cannot wait for a quorum: the machines of the other nodes may be off.
+        With `with_quorum`, also wait until they have a leader. Pass False when starting one node of a larger
+        cluster, whose other nodes may be offline.
         """
         try:
             async with asyncio.timeout(ready_seconds):
@@ -193,7 +197,7 @@ class LocalCluster:
         except TimeoutError:
             raise NodeError(
                 f"the trackers did not become ready within {ready_seconds:g} s; see {log_file(self._configs[0])} "
-                "and those of the other nodes"
+                "and the logs of the other nodes"
             ) from None
 
     async def _start(self, config: NodeConfig) -> RunningNode:
@@ -221,7 +225,7 @@ class LocalCluster:
 
     async def _wait_until_ready(self, node: RunningNode) -> None:
         config = next(config for config in self._configs if config.node_id == node.id)
-        # A home's tracker also starts without a network.
+        # Use loopback for an embedded tracker, which must also start without a network.
         url = f"https://{HOST}:{config.http_listen.port}" if config.folder.owner.exists() else node.http
         async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
             while True:
@@ -231,16 +235,16 @@ class LocalCluster:
                 process = self._processes[node.id]
                 if process.returncode is not None:
                     raise NodeError(
-                        f"tracker {node.id} ended with code {process.returncode} before it was ready"
+                        f"tracker {node.id} exited with code {process.returncode} before it was ready"
                     )
                 await asyncio.sleep(POLL_SECONDS)
 
     async def wait(self) -> None:
-        """Wait until every node has ended."""
+        """Wait until every node has exited."""
         await asyncio.gather(*self._watchers.values())
 
     async def stop(self) -> None:
-        """Stop the nodes one after the other, the last one first. Each finishes its requests."""
+        """Stop the nodes one at a time in reverse order: SIGTERM first, then SIGKILL after `STOP_SECONDS`."""
         self._is_stopping = True
         for process in reversed(list(self._processes.values())):
             if process.returncode is None:

@@ -1,7 +1,9 @@
-"""The moves of a home's tracker: it follows the addresses of its computer, and tells the peers (decision 407).
+"""Roaming for an embedded tracker: detects changes of the device's IP addresses and notifies peers.
 
-`node.py` runs `Moves`, and enters the first address in the membership. The other nodes need no news: this node dials
-them, and they know it by its key. `peer/tracker/tracker_search.py` is the side of the peers.
+An embedded tracker runs inside a user's home, often on a laptop, so its addresses can change at any time.
+After a change, this module updates the node's configuration and certificate, and pushes the new URLs to the
+peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
+membership. Other nodes need no notification, because this node dials them and they recognize its key.
 """
 
 from __future__ import annotations
@@ -29,20 +31,26 @@ from state_machine.state.rows import Peer
 
 _log = logging.getLogger("trimaran.moves")
 
-LOOK_SECONDS: Final = 2.0
-TELL_SECONDS: Final = 5.0  # between two rounds of calls, for two leases after a move
-TELL_AGAIN_SECONDS: Final = 15.0  # later
+POLL_SECONDS: Final = 2.0
+NOTIFY_SECONDS: Final = 5.0  # The interval between notification rounds, for two lease periods after a change.
+NOTIFY_LATER_SECONDS: Final = 15.0  # The interval after that.
 CALLS_PER_ROUND_MAX: Final = 64
 
 
 def follows_its_computer(config: NodeConfig) -> bool:
-    """Whether the node is a home's tracker, and nobody has given it a host name or tied it to one address."""
-    has_no_name = re.fullmatch(r"[\d.]+", http_address(config.http).host) is not None
-    return config.folder.owner.exists() and has_no_name and config.http_listen.host == "0.0.0.0"  # noqa: S104
+    """Return whether the node is an embedded tracker that advertises an IPv4 address and listens on all.
+
+    A node with a host name or a specific listen address keeps its configured address.
+    """
+    is_ip_address = re.fullmatch(r"[\d.]+", http_address(config.http).host) is not None
+    return config.folder.owner.exists() and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
 
 
 class Moves:
-    """`config` has the node's present addresses. `look` once before the node serves, then `keep_following`."""
+    """Keeps the node's advertised addresses up to date. `config` always has the current addresses.
+
+    Call `look` once before the node starts serving, then run `keep_following` as a task.
+    """
 
     def __init__(
         self, config: NodeConfig, service: Service, authority: NodeAuthority, renewal: CertificateRenewal
@@ -51,42 +59,43 @@ class Moves:
         self._service = service
         self._authority = authority
         self._renewal = renewal
-        self._noted_ms = 0
+        self._saved_contact_ms = 0
 
     async def keep_following(self) -> None:
-        telling = asyncio.create_task(self._keep_telling())
+        """Poll for address changes until cancelled, and restart the notifications after each change."""
+        notifier = asyncio.create_task(self._notify_loop())
         try:
             while True:
-                await asyncio.sleep(LOOK_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
                 if await self.look():
-                    await cancel_and_wait(telling)
-                    telling = asyncio.create_task(self._keep_telling())
-                await asyncio.to_thread(self._note_reached)
+                    await cancel_and_wait(notifier)
+                    notifier = asyncio.create_task(self._notify_loop())
+                await asyncio.to_thread(self._save_last_contact)
         finally:
-            await cancel_and_wait(telling)
+            await cancel_and_wait(notifier)
 
     async def look(self) -> bool:
-        """Take the addresses that the computer has now. Return whether they are new."""
+        """Read the device's addresses and adopt them. Return whether they changed."""
         config, port = self.config, http_address(self.config.http).port
-        nodes = [each.info for each in self._service.consensus.status().nodes]
+        nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
         try:
             hosts = await asyncio.to_thread(own_hosts, others)
-            outside = await asyncio.to_thread(config.folder.outside_url)
+            external_url = await asyncio.to_thread(config.folder.outside_url)
         except OSError as error:
-            _log.warning("the addresses of this computer cannot be read: %s", error)
+            _log.warning("cannot read this device's addresses: %s", error)
             return False
         urls = [f"https://{host}:{port}" for host in hosts or [LOOPBACK]]
-        urls = list(dict.fromkeys([outside, *urls])) if outside else urls
+        urls = list(dict.fromkeys([external_url, *urls])) if external_url else urls
         if urls == self._service.addresses:
             return False
-        _log.info("this node is reached at %s", ", ".join(urls))
-        # Without a network the last address stays in the membership, because it may come back.
+        _log.info("this node is reachable at %s", ", ".join(urls))
+        # Without a network, keep the last address in the membership, because the address may come back.
         if hosts and hosts[0] != http_address(config.http).host:
             self.config = config = _at_host(config, hosts[0])
             self._authority.http = config.http
             await asyncio.to_thread(self._save_host, hosts[0])
-        # Browsers and curl look for the host in the certificate.
+        # Browsers and curl check the host name against the certificate.
         await self._renewal.follow(
             replace(config, names=(*config.names, *(http_address(url).host for url in urls)))
         )
@@ -94,58 +103,65 @@ class Moves:
         return True
 
     def _save_host(self, host: str) -> None:
-        """Write it to `node.toml`, where the operators' commands look for it."""
+        """Save the new host in `node.toml`, where operator commands read the node's address."""
         try:
             saved = _at_host(load_config(self.config.data_dir, environment={}), host)
             write_durably(saved.folder.settings, render(saved).encode(), mode=0o600)
         except (ConfigError, OSError) as error:
             _log.warning("the new address cannot be saved: %s", error)
 
-    def _note_reached(self) -> None:
-        """Keep the time of the last request of a member, for `trimaran status`."""
+    def _save_last_contact(self) -> None:
+        """Record the time of the last request from a member, for `trimaran status`."""
         reached_ms, file = self._service.reached_ms, self.config.folder.reached
-        if reached_ms != self._noted_ms:
-            with suppress(OSError):  # a full disk
+        if reached_ms != self._saved_contact_ms:
+            with suppress(OSError):  # If the disk is full, the next poll retries.
                 file.touch()
                 os.utime(file, (reached_ms / 1000, reached_ms / 1000))
                 self.config.folder.new_computer_marker.unlink(missing_ok=True)
-                self._noted_ms = reached_ms
+                self._saved_contact_ms = reached_ms
 
-    # --- telling the peers ----------------------------------------------------------------------
+    # --- notifying peers ------------------------------------------------------------------------
 
-    async def _keep_telling(self) -> None:
-        """Call each peer at its last addresses until it has taken the news, or has found the trackers by itself."""
+    async def _notify_loop(self) -> None:
+        """Notify each peer at its last known addresses, until it acknowledges or finds a tracker on its own."""
         service, loop = self._service, asyncio.get_running_loop()
-        leases_count_at = loop.time() + 2 * service.settings.lease_seconds  # earlier ones say nothing
-        told: set[str] = set()
+        # A lease shows that a peer has found a tracker, but only once the leases from before the change have
+        # expired.
+        old_leases_expired_at = loop.time() + 2 * service.settings.lease_seconds
+        notified: set[str] = set()
         while True:
-            is_recent, state = loop.time() < leases_count_at, service.machine.state
+            is_recent = loop.time() < old_leases_expired_at
+            state = service.machine.state
             due = [
                 (peer_id, peer)
                 for peer_id, peer in state.peers.items()
-                if peer.addresses and peer_id not in told and (is_recent or peer_id not in state.leases)
+                if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
             ]
             if due and not service.consensus.status().runs_twice:
-                called = random.sample(due, min(len(due), CALLS_PER_ROUND_MAX))
-                with suppress(CertificateError):  # its file is being replaced, or cannot be read now
-                    told.update(await self._tell(called))
-            await asyncio.sleep(TELL_SECONDS if is_recent else TELL_AGAIN_SECONDS)
+                batch = random.sample(due, min(len(due), CALLS_PER_ROUND_MAX))
+                # The certificate is being replaced or is temporarily unreadable.
+                with suppress(CertificateError):
+                    notified.update(await self._notify(batch))
+            await asyncio.sleep(NOTIFY_SECONDS if is_recent else NOTIFY_LATER_SECONDS)
 
-    async def _tell(self, peers: list[tuple[str, Peer]]) -> list[str]:
-        """Return the ids of those that have taken the news."""
+    async def _notify(self, peers: list[tuple[str, Peer]]) -> list[str]:
+        """Send the current addresses to `peers`. Return the ids of the peers that acknowledged."""
         tls = await asyncio.to_thread(self._authority.peer_client_context)
-        news = TrackerUrls(self._service.addresses)
-        answers = await asyncio.gather(
-            *(call_peer(tls, peer_id, self._addresses_of(peer), news) for peer_id, peer in peers)
+        update = TrackerUrls(self._service.addresses)
+        responses = await asyncio.gather(
+            *(call_peer(tls, peer_id, self._addresses_of(peer), update) for peer_id, peer in peers)
         )
-        return [peer_id for (peer_id, _), answer in zip(peers, answers, strict=True) if answer is not None]
+        return [
+            peer_id for (peer_id, _), response in zip(peers, responses, strict=True) if response is not None
+        ]
 
     def _addresses_of(self, peer: Peer) -> tuple[str, ...]:
-        # A copy of a tracker that is only asleep must not draw its members away: the two would then differ.
+        # A tracker that was copied from another device must not attract the members. The original may only be
+        # asleep, and the two would diverge.
         addresses = () if self.config.folder.new_computer_marker.exists() else peer.addresses
         if self._service.claim is None or peer.user != self._service.claim.user:
             return addresses
-        # The owner's peer may run on this computer, and then has moved with it.
+        # The owner's peer may run on this device, in which case its old addresses are stale too.
         return (f"https://{LOOPBACK}:{http_address(peer.addresses[-1]).port}", *addresses)
 
 

@@ -1,10 +1,11 @@
-"""A tracker node: its parts put together, started in order, and stopped in order.
+"""Assembles a tracker node from Raft, the state machine, the service and the HTTP server, and runs it.
 
-`run_node` is the body of `trimaran tracker run`. `python -m cluster.node.node DATA_DIR` runs a node as a child process
-of `tracker local` (`local_cluster.py`). `process.py` handles the lock, signals, memory, log and service manager.
+`run_node` implements `trimaran tracker run`. `LocalCluster` runs this module as a child process, with `python
+-m cluster.node.node DATA_DIR`.
 
-Stopping (SIGTERM, SIGINT) breaks no request. First another node becomes leader, while this one still answers. Then
-event streams end, and their clients reconnect to another node. Then requests in work are finished, and last Raft stops.
+Shutdown on SIGTERM or SIGINT is graceful. The node first transfers leadership while it still serves requests.
+It then closes the event streams, so that their clients reconnect to another node, finishes the requests in
+flight, and finally stops Raft.
 """
 
 from __future__ import annotations
@@ -60,19 +61,20 @@ from state_machine.machine import StateMachine
 
 _log = logging.getLogger("cluster.app")
 
-TRANSFER_SECONDS = 2.0
-MOVE_SECONDS = 10.0
-NOTE_SECONDS = 2.0
+TRANSFER_SECONDS = 2.0  # The deadline for the leadership transfer at shutdown.
+MOVE_SECONDS = 10.0  # The deadline for a membership change that updates this node's addresses.
+MEMBERSHIP_POLL_SECONDS = 2.0
 BACKLOG = 1024
-DESCRIPTORS = 65_536  # each running peer takes two
+DESCRIPTORS = 65_536  # Each connected peer uses two file descriptors.
 
 
 def run_node(
     config: NodeConfig, ready: Callable[[RunningNode], None], *, stop_with_stdin: bool = False
 ) -> None:
-    """Run a node until SIGTERM or SIGINT. Calls `ready` when it serves. Raises `NodeError`.
+    """Run a node until SIGTERM or SIGINT, and call `ready` once it serves. Raises `NodeError`.
 
-    With `stop_with_stdin` the node also stops when standard input ends: its parent may die without stopping it.
+    With `stop_with_stdin`, the node also stops when standard input closes, in case its parent process is
+    killed.
     """
     configure_log(config.log_level)
     use_small_tls_buffers()
@@ -96,14 +98,17 @@ async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop
             notify_service_manager("READY=1")
             failure = await stopped
             notify_service_manager("STOPPING=1")
-            _log.info("stopping: %s", failure or "asked to")
+            _log.info("stopping: %s", failure or "shutdown requested")
     if failure:
         raise NodeError(failure)
 
 
 @asynccontextmanager
 async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> AsyncIterator[RunningNode]:
-    """Start a node, and stop it when the context ends. Raises `NodeError` when it cannot start."""
+    """Run a node for the duration of the context. Raises `NodeError` if the node cannot start.
+
+    `on_fatal` is called with a message if Raft hits an unrecoverable error.
+    """
     folder = config.folder
     cluster = ClusterIdentity.load(folder)
     credentials = _Credentials.load(config)
@@ -144,18 +149,18 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except AddressTakenError as error:
         listener.close()
         raise NodeConflictError(
-            str(error), hint="Stop what uses that port, or give another with --raft-listen."
+            str(error), hint="Free the port, or choose another with --raft-listen."
         ) from error
     except ConsensusStartError as error:
         listener.close()
         raise NodeError(str(error)) from error
-    admitting = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
-    noting = asyncio.create_task(_note_trackers(folder, consensus))
-    checks: list[asyncio.Task[None]] = []
+    admission_task = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
+    member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
+    background_tasks: list[asyncio.Task[None]] = []
     moves: Moves | None = None
     try:
         write_durably(folder.has_run_marker, b"")
-        gc.freeze()  # what was loaded stays, so collections need not look at it
+        gc.freeze()  # Exclude the long-lived objects loaded at start-up from garbage collection.
         await service.start()
         await runner.setup()
         if authority is not None:
@@ -167,21 +172,21 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
                 moves = Moves(config, service, authority, renewal)
                 await moves.look()
                 config = moves.config
-                checks.append(asyncio.create_task(moves.keep_following()))
-            checks += [asyncio.create_task(each.keep_checking()) for each in (renewal, operators)]
-        checks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
+                background_tasks.append(asyncio.create_task(moves.keep_following()))
+            background_tasks += [asyncio.create_task(check.keep_checking()) for check in (renewal, operators)]
+        background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
-        await cancel_and_wait(*checks)
-        admitting.cancel()
+        await cancel_and_wait(*background_tasks)
+        admission_task.cancel()
         await _transfer_leadership(consensus)
         await service.stop()
         await site.stop()
     finally:
-        admitting.cancel()
-        noting.cancel()
-        await cancel_and_wait(*checks)
+        admission_task.cancel()
+        member_urls_task.cancel()
+        await cancel_and_wait(*background_tasks)
         listener.close()
         await service.stop()
         if runner.server is not None:
@@ -189,34 +194,37 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         await consensus.stop()
 
 
-async def _note_trackers(folder: DataFolder, consensus: Consensus) -> None:
-    """Keep the URLs of all members in the data folder. An operator's command reads them when this node is down."""
-    noted = b""
+async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
+    """Keep the members' URLs in the data folder, where operator commands find them while this node is down."""
+    saved = b""
     while True:
         urls = "".join(f"{node.info.http}\n" for node in consensus.status().nodes).encode()
-        if urls != noted:
-            with suppress(OSError):  # a full disk: the next round tries again
+        if urls != saved:
+            with suppress(OSError):  # If the disk is full, the next poll retries.
                 await asyncio.to_thread(write_durably, folder.trackers, urls)
-                noted = urls
-        await asyncio.sleep(NOTE_SECONDS)
+                saved = urls
+        await asyncio.sleep(MEMBERSHIP_POLL_SECONDS)
 
 
 async def _propose_addresses(node: NodeInfo, moves: Moves | None, consensus: Consensus) -> None:
-    """Keep this node's addresses in the membership. It has others after a move, or after a copy of the node has run."""
+    """Propose a membership change whenever the membership lists outdated addresses for this node.
+
+    That happens after the node's address changes, or after a clone of the node has run elsewhere.
+    """
     while True:
         if moves is not None:
             node = replace(node, http=moves.config.http, raft=str(moves.config.raft))
         status = consensus.status()
-        listed = [each.info for each in status.nodes if each.info.node_id == node.node_id]
+        listed = [member.info for member in status.nodes if member.info.node_id == node.node_id]
         if listed and listed != [node] and not status.runs_twice:
-            _log.info("the cluster gets this node's new addresses: %s, %s", node.http, node.raft)
-            with suppress(MembershipError):  # there is no leader yet, or another change is not finished
+            _log.info("updating this node's addresses in the membership: %s, %s", node.http, node.raft)
+            with suppress(MembershipError):  # There is no leader, or another change is in progress.
                 await consensus.add_node(node, deadline_seconds=MOVE_SECONDS)
-        await asyncio.sleep(NOTE_SECONDS)
+        await asyncio.sleep(MEMBERSHIP_POLL_SECONDS)
 
 
 async def _transfer_leadership(consensus: Consensus) -> None:
-    """Let another node lead before this one closes anything, so that writes go on without a pause."""
+    """Hand leadership to another node before shutdown, so that writes do not wait for an election timeout."""
     if consensus.is_leader() and len(consensus.status().nodes) > 1:
         try:
             await consensus.transfer_leadership(None, deadline_seconds=TRANSFER_SECONDS)
@@ -236,13 +244,13 @@ def _listen(address: HostPort) -> socket.socket:
     except OSError as error:
         raise NodeConflictError(
             f"cannot listen for users on {address}: {error.strerror or error}",
-            hint="Stop what uses that port, or give another with --http-listen.",
+            hint="Free the port, or choose another with --http-listen.",
         ) from error
 
 
 @dataclass(frozen=True, slots=True)
 class _Credentials:
-    """The node as others know it, and its TLS contexts, which are None with `--insecure`."""
+    """The node's membership entry and its TLS contexts. The contexts are None with `--insecure`."""
 
     node: NodeInfo
     https: ssl.SSLContext | None
@@ -251,7 +259,9 @@ class _Credentials:
 
     @property
     def contexts(self) -> list[ssl.SSLContext]:
-        return [c for c in (self.https, self.raft_server, self.raft_client) if c is not None]
+        return [
+            context for context in (self.https, self.raft_server, self.raft_client) if context is not None
+        ]
 
     @classmethod
     def load(cls, config: NodeConfig) -> _Credentials:
@@ -294,9 +304,9 @@ def _print_ready(node: RunningNode) -> None:
 
 
 def main() -> int:
-    """Run the node of the data folder that the command line names, until SIGTERM or the end of the parent process.
+    """Run the node whose data folder is `sys.argv[1]`, until SIGTERM or until the parent process exits.
 
-    Prints one line of JSON when the node serves.
+    Prints one line of JSON once the node serves.
     """
     try:
         run_node(load_config(Path(sys.argv[1]), environment=os.environ), _print_ready, stop_with_stdin=True)

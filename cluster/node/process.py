@@ -1,7 +1,7 @@
-"""A tracker node as a process of the operating system: lock, signals, memory, log, and the service manager.
+"""Process-level support for a tracker node: the folder lock, signals, systemd, memory tuning and logging.
 
-`node.py` uses these functions while it runs the node. A recovery takes the lock, too. `local_cluster.py` reads what its
-child processes report, without loading a whole node.
+These helpers are separate from the node itself, so that recovery and `LocalCluster` can use them without
+importing the whole node.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ EXIT_CONFLICT = 5
 
 @dataclass(frozen=True, slots=True)
 class RunningNode:
-    """The name, the addresses and the process of a node that serves."""
+    """The id, addresses and process id of a node that is serving."""
 
     id: str
     http: str
@@ -52,9 +52,10 @@ class RunningNode:
 
 @contextmanager
 def lock_folder(folder: DataFolder) -> Iterator[None]:
-    """Keep other processes off the data folder.
+    """Hold an exclusive lock on the data folder, and write this process's id into the lock file.
 
-    Raises `ConfigError` when it is no data folder, `NodeConflictError` when another process has it, and `NodeError`.
+    Raises `ConfigError` if the folder is not a data folder, `NodeConflictError` if another process holds the
+    lock, and `NodeError` if the lock file cannot be opened.
     """
     ClusterIdentity.load(folder)
     try:
@@ -66,9 +67,10 @@ def lock_folder(folder: DataFolder) -> Iterator[None]:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
+            suffix = f" (process {holder})" if holder else ""
             raise NodeConflictError(
-                f"a node already runs on {folder.path}{f' (process {holder})' if holder else ''}",
-                hint="One data folder is for one process: stop that one, or name another folder with --data-dir.",
+                f"a node already runs on {folder.path}{suffix}",
+                hint="Stop that process, or choose another folder with --data-dir.",
             ) from None
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
@@ -92,7 +94,7 @@ def call_on_signals(stop: Callable[[], None]) -> Iterator[None]:
 
 @contextmanager
 def call_at_end_of_stdin(stop: Callable[[], None]) -> Iterator[None]:
-    """Call `stop` when standard input ends, which is when the parent process has ended."""
+    """Call `stop` when standard input closes, which happens when the parent process exits."""
     loop = asyncio.get_running_loop()
     descriptor = sys.stdin.fileno()
 
@@ -121,7 +123,10 @@ def notify_service_manager(state: str) -> None:
 
 @contextmanager
 def rare_collections() -> Iterator[None]:
-    """Make full garbage collections rare: over a large state, one stops the process for tens of milliseconds."""
+    """Raise the garbage collector's thresholds.
+
+    With a large state, a full collection takes tens of milliseconds.
+    """
     before = gc.get_threshold()
     gc.set_threshold(50_000, 20, 100)
     try:
@@ -131,14 +136,15 @@ def rare_collections() -> Iterator[None]:
 
 
 def use_small_tls_buffers() -> None:
-    """Let each TLS connection take 64 KiB of memory instead of asyncio's 256 KiB. A node has thousands of them."""
+    """Reduce asyncio's TLS buffer from 256 KiB to 64 KiB, because a node has thousands of connections."""
     SSLProtocol.max_size = 64 * 1024
 
 
 def freeze_restored_state(notify: Callable[[], None]) -> None:
-    """Call `notify`, after a snapshot has replaced the state, and exempt the new state from garbage collection.
+    """Call `notify` after a snapshot has replaced the state, and exclude the new state from garbage
+    collection.
 
-    A full collection over a million rows would stop the process for a tenth of a second.
+    A full collection over a million rows would pause the process for a tenth of a second.
     """
     notify()
     gc.freeze()
@@ -148,10 +154,10 @@ def freeze_restored_state(notify: Callable[[], None]) -> None:
 
 
 class LoopExceptionHandler:
-    """The event loop's exception handler.
+    """An event loop exception handler that rate-limits resource exhaustion errors.
 
-    Without file descriptors, asyncio reports the same error a thousand times in a row, each with a traceback, and does
-    little else. This handler logs one line every ten seconds instead.
+    When file descriptors run out, asyncio logs the same traceback thousands of times and makes little
+    progress. This handler logs one line every `WARNING_SECONDS` instead.
     """
 
     def __init__(self) -> None:
@@ -180,7 +186,7 @@ class _JsonLines(logging.Formatter):
 
 
 def configure_log(level: str) -> None:
-    """Log one JSON line for each event to standard error, also for events of libraries."""
+    """Send all log records, including those of libraries, to standard error as JSON lines."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_JsonLines())
     root = logging.getLogger()

@@ -1,1 +1,1 @@
-"""The certificates of a node and its cluster: issuing and renewing them."""
+"""Issuance and renewal of a cluster's certificates."""

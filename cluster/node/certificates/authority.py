@@ -1,17 +1,16 @@
-"""The certificates of a cluster: which authority issues which, and the TLS contexts of a node.
+"""The cluster's root CA, its certificate hierarchy, and a node's TLS contexts.
 
-    cluster CA (EC P-256, `ca/` in the data folder of a node that may invite)
-      ├── node certificate        URI trimaran:node:<id>, the hosts at which it is dialled; server and client
+    cluster CA (EC P-256; the key is `ca/ca.key` in a node's data folder)
+      ├── node certificate        URI trimaran:node:<id> and the node's hosts; server and client
       ├── operator certificate    URI trimaran:operator:<name>; client only
-      └── a node's peer authority pathlen 0; may name no host, so its certificates never pass for a tracker's
-            └── peer certificate  URI trimaran:peer:<peer_id>; server and client; days
+      └── a node's peer CA        pathlen 0; may not certify host names, so it cannot impersonate a tracker
+            └── peer certificate  URI trimaran:peer:<peer_id>; server and client; valid for days
 
-The cluster CA writes the subject of every certificate itself; a request only proves that its sender has the key. Only
-the CA can make an operator, no node's peer authority can: `operator_of` checks who signed the certificate.
+The CA sets the subject of every certificate itself; a CSR only proves possession of the key. Only the root CA
+can create operators and nodes: `operator_of` and `node_key_of` reject certificates that a peer CA signed.
 
-`init.py` creates the CA, `join.py` certifies peers and joining nodes with it, and `node.py` gets the node's TLS
-contexts. `cluster/api/certificates.py` owns keys, requests and the TLS contexts of peers, `certificates/renewal.py` the
-renewal.
+`tracker init` creates the CA, `NodeAuthority` uses it in a running node, and `CertificateRenewal` renews the
+node's certificates.
 """
 
 from __future__ import annotations
@@ -46,14 +45,15 @@ CA_DAYS = 20 * 365
 OPERATOR_DAYS = 5 * 365
 PEER_AUTHORITY_DAYS = 365
 RENEW_AFTER = 2 / 3
-"""The part of its validity after which a certificate is renewed."""
+"""The fraction of a certificate's lifetime after which it is renewed."""
 
 
 class ClusterAuthority(CertificateAuthority):
-    """The root of a cluster. A node with its key can let nodes join and make operators."""
+    """The cluster's root CA. A node that has its key can certify new nodes and operators."""
 
     @classmethod
     def make(cls, cluster_id: str, *, now: datetime | None = None) -> ClusterAuthority:
+        """Create a self-signed CA with a new key."""
         key = certificates.new_key()
         begin = now or utc_now()
         root = root_certificate(
@@ -62,11 +62,15 @@ class ClusterAuthority(CertificateAuthority):
         return cls(root, key)
 
     def successor(self) -> ClusterAuthority:
-        """Make the next CA. It has the same name, and this CA certifies its key (RFC 4210, section 4.4: "new with old").
-        So a client that still trusts this CA accepts the certificates of the next one."""
+        """Create the next CA for a rotation.
+
+        The new CA has the same name, and this CA cross-signs its key ("new with old", RFC 4210, section 4.4).
+        Clients that still trust this CA therefore accept certificates from the new CA.
+        """
         key, now = certificates.new_key(), utc_now()
         name = str(self.certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
-        begin = self.certificate.not_valid_before_utc + timedelta(seconds=1)  # orders the CAs without a clock
+        # The start time orders the CAs, independently of any clock.
+        begin = self.certificate.not_valid_before_utc + timedelta(seconds=1)
         root = root_certificate(name, key, begin, now + timedelta(days=CA_DAYS))
         new_with_old = self.issue(
             key.public_key(),
@@ -81,16 +85,25 @@ class ClusterAuthority(CertificateAuthority):
 
     @property
     def key_pem(self) -> bytes:
-        """The content of `ca/ca.key`. After a rotation it has the certificates too, so one write replaces them all."""
-        return certificates.key_pem(self.key) + (self.pem + self.chain_pem if self.chain else "").encode()
+        """The content of `ca/ca.key`.
+
+        After a rotation it includes the certificates, so one write replaces both.
+        """
+        pem = certificates.key_pem(self.key)
+        if self.chain:
+            pem += (self.pem + self.chain_pem).encode()
+        return pem
 
     @classmethod
     def parse(cls, key_pem: bytes, published: x509.Certificate) -> ClusterAuthority:
-        """Read `key_pem`. Raises `CertificateError` unless it is the CA that clients trust, or a successor of it."""
+        """Parse `key_pem`. Raises `CertificateError` unless it is the `published` CA or one of its
+        successors.
+        """
         root, *chain = certificates.certificates_in(key_pem) or [published]
         authority = cls(root, certificates.parse_key(key_pem, "the CA's key"), chain)
         is_linked = all(issued_by(lower, upper) for lower, upper in pairwise([root, *chain]))
-        if not is_linked or all(each.public_key() != published.public_key() for each in (root, *chain)):
+        published_key = published.public_key()
+        if not is_linked or all(ca.public_key() != published_key for ca in (root, *chain)):
             raise CertificateError("this is neither the cluster's CA nor a successor of it")
         return authority
 
@@ -108,7 +121,7 @@ class ClusterAuthority(CertificateAuthority):
     def issue_node(
         self, request_pem: str, node_id: str, hosts: Sequence[str], *, now: datetime | None = None
     ) -> str:
-        """`hosts`: host names and IP addresses at which users and nodes dial this node."""
+        """Return a node's certificate chain in PEM, valid for the host names and IP addresses in `hosts`."""
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(NODE_URI + node_id)]
         names.extend(_host_name(host) for host in dict.fromkeys(hosts))
         issued = self.issue(
@@ -122,6 +135,7 @@ class ClusterAuthority(CertificateAuthority):
         return pem_of(issued) + self.chain_pem
 
     def issue_operator(self, request_pem: str, name: str, *, now: datetime | None = None) -> str:
+        """Return an operator's client certificate chain in PEM."""
         issued = self.issue(
             certificates.request_key(request_pem),
             f"Trimaran operator {name}",
@@ -133,6 +147,7 @@ class ClusterAuthority(CertificateAuthority):
         return pem_of(issued) + self.chain_pem
 
     def issue_peer_authority(self, request_pem: str, node_id: str, *, now: datetime | None = None) -> str:
+        """Return the certificate chain of a node's intermediate CA for peers, in PEM."""
         issued = self.issue(
             certificates.request_key(request_pem),
             f"Trimaran peers at {node_id}",
@@ -158,19 +173,19 @@ def load_cluster_authority(folder: DataFolder) -> ClusterAuthority:
 
 
 def renewal_due(certificate: x509.Certificate, now: datetime) -> bool:
-    """Whether a node's certificate must be renewed, because it ends soon or is not valid yet."""
+    """Return whether a node's certificate needs renewal, because it expires soon or is not yet valid."""
     renew_at = certificate.not_valid_after_utc - timedelta(days=NODE_DAYS) * (1 - RENEW_AFTER)
     return now >= renew_at or now < certificate.not_valid_before_utc
 
 
 def names_hosts(certificate: x509.Certificate, hosts: Sequence[str]) -> bool:
-    """Whether the certificate is valid at all these hosts."""
+    """Return whether the certificate's subject alternative names include all of `hosts`."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return all(_host_name(host) in names for host in hosts)
 
 
 def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Whether the authority itself signed the certificate, not an authority below it."""
+    """Return whether `authority` signed the certificate directly, not through an intermediate CA."""
     try:
         certificate.verify_directly_issued_by(authority)
     except (ValueError, TypeError, InvalidSignature):
@@ -179,12 +194,12 @@ def issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> boo
 
 
 def operator_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> Operator | None:
-    """Return the operator at the other end of a connection; None when it is no operator."""
+    """Return the operator that the client certificate identifies, or None."""
     return _certified(connection, authorities, OPERATOR_URI)
 
 
 def node_key_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
-    """Return the hex SHA-256 of the key of the node at the other end of a connection; None when it is no node."""
+    """Return the key fingerprint of the node on the other side of a connection, or None if it is not a node."""
     node = _certified(connection, authorities, NODE_URI)
     return None if node is None else node.key
 
@@ -192,13 +207,14 @@ def node_key_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> s
 def _certified(
     connection: SSLInfo | None, authorities: Sequence[x509.Certificate], prefix: str
 ) -> Operator | None:
-    """Return name and key in a certificate of that kind.
+    """Return the name and key fingerprint of the remote certificate, if it has an identity under `prefix`.
 
-    The TLS handshake verified the chain, but a chain may lead through a node's peer authority. So one of
-    `authorities`, the cluster's present and former CAs, must itself have signed the certificate.
+    The TLS handshake has verified the chain, but the chain may pass through a node's peer CA. One of
+    `authorities`, the cluster's current and former root CAs, must therefore have signed the certificate
+    directly.
     """
     certificate = certificates.certificate_of(connection)
-    if certificate is None or not any(issued_by(certificate, each) for each in authorities):
+    if certificate is None or not any(issued_by(certificate, authority) for authority in authorities):
         return None
     name = certificates.identity_of(certificate, prefix)
     return None if name is None else Operator(name, certificates.key_fingerprint(certificate.public_key()))
@@ -208,21 +224,21 @@ def _certified(
 
 
 def https_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the context for users. They need no certificate; an operator may show one."""
+    """Return the server TLS context for the HTTP API. Client certificates are optional; operators use them."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols(["http/1.1"])
-    context.num_tickets = 0  # peers resume no session
+    context.num_tickets = 0  # Peers never resume TLS sessions.
     certificates.load_chain(context, certificate, key)
     certificates.trust(context, ca, certificate)
     return context
 
 
 def raft_server_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
-    """Return the context for other nodes, with mutual authentication.
+    """Return the mutual TLS context for incoming Raft connections.
 
-    The membership lists the keys that may connect.
+    The caller must also check the remote key against the membership.
     """
     return certificates.mutual_context(ssl.PROTOCOL_TLS_SERVER, ca, certificate, key)
 
@@ -233,7 +249,7 @@ def raft_client_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContex
 
 # --- building -----------------------------------------------------------------------------------
 
-# These subtrees match every host, so a peer authority may name none (RFC 5280, 4.2.1.10).
+# These excluded subtrees match every host, so a peer CA cannot certify any (RFC 5280, section 4.2.1.10).
 _NO_HOSTS = x509.NameConstraints(
     permitted_subtrees=None,
     excluded_subtrees=[

@@ -1,8 +1,8 @@
-"""The renewal of a node's certificates. `node.py` starts it together with the node.
+"""Automatic renewal of a node's certificates, and the node's part in a CA rotation.
 
-After two thirds of their validity, a node that has the CA's key issues itself new certificates for the keys it
-already has. Its name, its key and its membership stay. Running TLS contexts use the new certificate for every
-connection from then on. A node without the CA's key logs a warning once a day.
+After two thirds of a certificate's lifetime, a node that has the CA key issues itself a new certificate for
+the same key, so its identity and membership do not change. Running TLS contexts are reloaded, and use the new
+certificate for new connections. A node without the CA key logs a warning once a day instead.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ WARN_SECONDS = 86_400.0
 
 
 def renew_if_due(config: NodeConfig, now: datetime) -> bool:
-    """Renew the certificates that are due.
+    """Renew the certificates that expire soon or lack one of the node's hosts. Blocks.
 
-    Return whether there was one. Raises `AuthorityError` without the CA's key.
+    Return whether any was renewed. Raises `AuthorityError` if the node does not have the CA key.
     """
     folder = config.folder
     certificate = certificates.load_certificate(folder.certificate)
@@ -61,7 +61,11 @@ def _renew_node_certificate(config: NodeConfig, authority: tls.ClusterAuthority,
 
 
 class CertificateRenewal:
-    """The hourly check in a running node, and the node's part in a rotation of the CA. Calls `on_renewed` after a renewal."""
+    """Checks hourly whether the certificates need renewal, and implements the service's `CaRotation`.
+
+    After a change, it reloads `contexts` and calls `on_renewed`. `clock_error` returns a message while the
+    node's clock is wrong; no certificates are issued during that time.
+    """
 
     def __init__(
         self,
@@ -77,7 +81,7 @@ class CertificateRenewal:
         self._on_renewed = on_renewed
         self._clock_error = clock_error
         self._now = now
-        self._writing = asyncio.Lock()
+        self._write_lock = asyncio.Lock()  # Serializes changes to the certificate files.
         self._warned_at: datetime | None = None
 
     async def keep_checking(self) -> None:
@@ -86,7 +90,7 @@ class CertificateRenewal:
             await asyncio.sleep(CHECK_SECONDS)
 
     async def follow(self, config: NodeConfig) -> None:
-        """Let the certificate name the hosts of these settings from now on."""
+        """Adopt a new configuration, and reissue the certificate if it lacks one of the new hosts."""
         self._config = config
         await self.check()
 
@@ -96,10 +100,10 @@ class CertificateRenewal:
             return False
         now = self._now()
         try:
-            async with self._writing:
+            async with self._write_lock:
                 if not await asyncio.to_thread(renew_if_due, self._config, now):
                     return False
-                self._load()
+                self._reload_contexts()
         except (AuthorityError, CertificateError, OSError) as error:
             if self._warned_at is None or (now - self._warned_at).total_seconds() >= WARN_SECONDS:
                 self._warned_at = now
@@ -108,7 +112,7 @@ class CertificateRenewal:
         _log.info("this node's certificates were renewed")
         return True
 
-    def _load(self) -> None:
+    def _reload_contexts(self) -> None:
         for context in self._contexts:
             certificates.load_chain(context, self._config.folder.certificate, self._config.folder.key)
         self._on_renewed()
@@ -116,21 +120,26 @@ class CertificateRenewal:
     # --- rotation of the CA (`CaRotation`) ------------------------------------------------------
 
     async def next_ca(self) -> str:
-        async with self._writing:
+        """Create the next CA and switch this node to it, without publishing it. Return its `key_pem`."""
+        async with self._write_lock:
             authority = tls.load_cluster_authority(self._config.folder).successor()
-            await self._use(authority, publish=False)
+            await self._switch_ca(authority, publish=False)
             return authority.key_pem.decode()
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:
-        async with self._writing:
+        """Switch this node to the given CA.
+
+        With `publish`, also make it the CA that is advertised to clients.
+        """
+        async with self._write_lock:
             try:
                 published = certificates.load_certificate(self._config.folder.ca)
                 authority = tls.ClusterAuthority.parse(key_pem.encode(), published)
             except CertificateError as error:
                 raise AuthorityError(str(error), field="key_pem") from error
-            await self._use(authority, publish=publish)
+            await self._switch_ca(authority, publish=publish)
 
-    async def _use(self, authority: tls.ClusterAuthority, *, publish: bool) -> None:
+    async def _switch_ca(self, authority: tls.ClusterAuthority, *, publish: bool) -> None:
         config, now = self._config, self._now()
         if error := self._clock_error():
             raise AuthorityError(error, hint="set this node's clock, then run the command again")
@@ -143,4 +152,4 @@ class CertificateRenewal:
                 write_durably(config.folder.ca, authority.pem.encode())
 
         await asyncio.to_thread(write)
-        self._load()
+        self._reload_contexts()

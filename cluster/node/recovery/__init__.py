@@ -1,1 +1,1 @@
-"""New clusters with the state of an old one: from the folder of a node that survived, or from a saved snapshot."""
+"""Disaster recovery: creates a new cluster from a surviving node's data folder or from a saved snapshot."""

@@ -1,10 +1,10 @@
-"""New clusters of one node, which begin with the state of an old cluster.
+"""Creates a single-node cluster from the state of an old cluster, for `trimaran tracker restore`.
 
-`trimaran tracker restore` calls `recover` with the folder of a node that survived, or `restore`
-with a saved snapshot. The new cluster has another id, so no node of the old one can connect to it. It keeps the CA, the
-users and their sessions, so that peers go on by themselves. Other nodes join with invites, as always.
+`recover` uses a surviving node's data folder (like etcd's `--force-new-cluster`), and `restore` uses a saved
+snapshot. The new cluster has a new id, so old nodes cannot connect to it. It keeps the CA, users and
+sessions, so peers continue automatically. Further nodes join with invites as usual.
 
-Both write `cluster.json` last. After a kill before that, the same command can be repeated.
+Both functions write `cluster.json` last, so an interrupted command can be run again.
 """
 
 from __future__ import annotations
@@ -40,37 +40,40 @@ from trimaran.hints import command_line
 
 ANSWER_SECONDS_MAX = 2.0
 _FIRST_INDEX = 2
-"""The log of a new cluster begins here at the earliest. A node that joins has an entry 1 of its own, and gets the state only
-because its log ends before the leader's begins."""
+"""The lowest index at which a restored log starts.
+
+A joining node has its own entry 1. The leader sends it a snapshot only if its log ends before the leader's
+log begins.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
     config: NodeConfig
     cluster_id: str
-    state: SavedState  # from which it began
+    state: SavedState  # The state from which the cluster was created.
 
 
 async def recover(data_dir: Path, flags: Mapping[str, Any], environment: Mapping[str, str]) -> NewCluster:
-    """Make the only node of a new cluster out of a node whose cluster has lost its majority.
+    """Turn a node whose cluster has lost its quorum into the only node of a new cluster.
 
-    The old log stays beside the new one. Raises `NodeConflictError` while the old cluster can still work, and `ConfigError`,
-    `AuthorityError` and `NodeError`.
+    The old Raft log is kept next to the new one. Raises `NodeConflictError` if the old cluster can still form
+    a quorum. Also raises `ConfigError`, `AuthorityError` and `NodeError`.
     """
     config = load_config(data_dir, flags=flags, environment=environment)
     folder = config.folder
     old = read_node(folder.path)
-    await _refuse_while_majority_answers(config, old)
+    await _check_quorum_is_lost(config, old)
     authority = None if config.insecure else load_cluster_authority(folder)
     with lock_folder(folder):
-        kept, prepared = interrupted_recovery(folder, old.cluster_id), folder.path / "raft.new"
-        shutil.rmtree(prepared, ignore_errors=True)
-        cluster = await _begin(config, authority, old, prepared)
-        if kept.exists():  # an earlier attempt was interrupted behind this point
+        old_log, new_log = interrupted_recovery(folder, old.cluster_id), folder.path / "raft.new"
+        shutil.rmtree(new_log, ignore_errors=True)
+        cluster = await _bootstrap(config, authority, old, new_log)
+        if old_log.exists():  # An interrupted attempt has already moved the old log.
             shutil.rmtree(folder.raft, ignore_errors=True)
         else:
-            folder.raft.rename(kept)
-        prepared.rename(folder.raft)
+            folder.raft.rename(old_log)
+        new_log.rename(folder.raft)
         write_settings(config, cluster)
     return NewCluster(config, cluster.cluster_id, old)
 
@@ -85,51 +88,52 @@ async def restore(
     passphrase: str = "",
     new_ca: bool = False,
 ) -> NewCluster:
-    """Create the only node of a new cluster out of a saved snapshot, in a new folder.
+    """Create the only node of a new cluster from a saved snapshot, in a new data folder.
 
-    The CA's key comes from the file `ca_key`, or from the snapshot, which `passphrase` opens. With `new_ca`
-    none is needed. Raises `ConfigError` and
-    `NodeError`.
+    The CA key comes from the file `ca_key`, or else from the snapshot, decrypted with `passphrase`. With
+    `new_ca`, a new CA is generated instead. Raises `ConfigError` and `NodeError`.
     """
-    about, state = read_snapshot(snapshot)
-    config = parse_config(data_dir, flags={**flags, "insecure": not about.ca_pem}, environment=environment)
+    description, state = read_snapshot(snapshot)
+    config = parse_config(
+        data_dir, flags={**flags, "insecure": not description.ca_pem}, environment=environment
+    )
     folder = config.folder
     check_is_new(folder)
     authority = None
-    if about.ca_pem and new_ca:
+    if description.ca_pem and new_ca:
         authority = ClusterAuthority.make(secrets.token_hex(8))
-    elif about.ca_pem:
+    elif description.ca_pem:
         folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         if ca_key is not None:
             try:
                 key_pem = ca_key.read_bytes()
             except OSError as error:
                 raise ConfigError(f"{ca_key} cannot be read: {error.strerror}", field="ca_key") from error
-        elif about.sealed_ca_key:
-            key_pem = unseal(about.sealed_ca_key, passphrase)
+        elif description.sealed_ca_key:
+            key_pem = unseal(description.sealed_ca_key, passphrase)
         else:
             raise ConfigError(
-                "this snapshot has no key of the cluster's CA: name a copy of ca/ca.key with --ca-key, or use --new-ca",
+                "this snapshot does not include the CA key: pass a copy of ca/ca.key with --ca-key, or use --new-ca",
                 field="ca_key",
             )
-        write_durably(folder.ca, about.ca_pem.encode())
+        write_durably(folder.ca, description.ca_pem.encode())
         write_durably(folder.ca_key, key_pem, mode=0o600)
         try:
             authority = ClusterAuthority.load(folder.ca, folder.ca_key)
         except CertificateError as error:
             raise ConfigError(
-                f"the key is not that of the snapshot's cluster: {error}", field="ca_key"
+                f"the key does not belong to the snapshot's cluster: {error}", field="ca_key"
             ) from error
-    shutil.rmtree(folder.raft, ignore_errors=True)  # of an interrupted attempt
-    cluster = await _begin(config, authority, state, folder.raft)
+    shutil.rmtree(folder.raft, ignore_errors=True)  # Remove the leftovers of an interrupted attempt.
+    cluster = await _bootstrap(config, authority, state, folder.raft)
     write_settings(config, cluster)
     return NewCluster(config, cluster.cluster_id, state)
 
 
-async def _begin(
+async def _bootstrap(
     config: NodeConfig, authority: ClusterAuthority | None, state: SavedState, raft: Path
 ) -> ClusterIdentity:
-    """Write certificates and the log of a new cluster's only node. The folder `raft` must be new."""
+    """Write the certificates and Raft log of the new cluster's only node. `raft` must be a new folder."""
     if not state.last_index and state.damage:
         raise NodeError(f"{config.data_dir} has no state that can be read. {state.damage}")
     if authority is None:
@@ -139,7 +143,8 @@ async def _begin(
         _make_first_operator(config, authority, state)
     cluster_id = secrets.token_hex(8)
     settings = service_settings(config, cluster_id)
-    # A group may have got an offline time after the state was saved.
+    # Assume the longest possible token lifetime, because a group may have raised its own after the state was
+    # saved.
     token_seconds = max(settings.token_seconds, OFFLINE_SECONDS_MAX)
     tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
@@ -158,7 +163,7 @@ async def _begin(
 
 
 def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state: SavedState) -> None:
-    """Give the node's folder an operator with a new key, because the key that it had may be revoked."""
+    """Create an operator with a new key in the data folder, because the previous key may have been revoked."""
     config.folder.operator_key.unlink(missing_ok=True)
     certify_operator(config.folder, authority)
     certificate = load_certificate(config.folder.operator)
@@ -167,32 +172,33 @@ def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state:
     replace_operators_of_nodes(state.machine.state, key_fingerprint(certificate.public_key()), operator)
 
 
-async def _refuse_while_majority_answers(config: NodeConfig, old: SavedState) -> None:
+async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
+    """Raise `NodeConflictError` if this node and the reachable nodes together form a majority."""
     others = [member for member in old.members if member.node_id != config.node_id]
     if not others:
         return
-    answering = await _answering(config, old.cluster_id, others)
-    if not answering or (len(answering) + 1) * 2 <= len(old.members):
+    reachable = await _reachable_nodes(config, old.cluster_id, others)
+    if not reachable or (len(reachable) + 1) * 2 <= len(old.members):
         return
-    names = " and ".join(answering)
+    names = " and ".join(reachable)
     raise NodeConflictError(
-        f"the cluster has not lost its majority: {names} answer{'s' * (len(answering) == 1)}",
+        f"the cluster has not lost its majority: {names} can be reached",
         hint=f"If this node's folder is damaged, use `{command_line('cluster remove', config.node_id)}` and invite a new node. "
         f"If not, start it: {command_line('tracker run', data_dir=config.data_dir)}",
     )
 
 
-async def _answering(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
-    """Return the ids of the nodes that run for the same cluster."""
+async def _reachable_nodes(config: NodeConfig, cluster_id: str, others: Sequence[NodeInfo]) -> list[str]:
+    """Return the ids of the nodes in `others` that respond as members of this cluster."""
     ca = None if config.insecure else config.folder.ca
     async with TrackerClient([node.http for node in others], ca=ca, insecure=config.insecure) as client:
 
-        async def answers(node: NodeInfo) -> bool:
+        async def is_reachable(node: NodeInfo) -> bool:
             try:
                 status = await client.within(ANSWER_SECONDS_MAX).status(at=node.http)
             except TrackerError:
                 return False
             return (status.cluster_id, status.node) == (cluster_id, node.node_id)
 
-        found = await asyncio.gather(*(answers(node) for node in others))
-    return [node.node_id for node, is_answering in zip(others, found, strict=True) if is_answering]
+        results = await asyncio.gather(*(is_reachable(node) for node in others))
+    return [node.node_id for node, reachable in zip(others, results, strict=True) if reachable]

@@ -1,6 +1,7 @@
-"""The state in a stopped node's folder or in a saved snapshot, read without changing anything.
+"""Loads the replicated state from a stopped node's data folder or from a snapshot file, without modifying
+either.
 
-`trimaran tracker doctor` shows it. `new_cluster.py` begins a new cluster with it.
+`trimaran tracker doctor` reports on this state, and `trimaran tracker restore` creates a new cluster from it.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ from trimaran.hints import command_line
 
 
 class _RecoveringMachine(StateMachine):
-    """A state machine that notes the time of the latest command, and skips the commands that cannot be applied."""
+    """A state machine that skips commands that fail to apply, and records the time of the latest command."""
 
     def __init__(self) -> None:
         super().__init__()
         self.changed_at_ms = 0
-        self.skipped: Counter[str] = Counter()  # by the type of the command
+        self.skipped: Counter[str] = Counter()  # Counts by command type.
         self.on_internal_error = self._note_skipped
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
@@ -46,7 +47,8 @@ class _RecoveringMachine(StateMachine):
             self.changed_at_ms = max(self.changed_at_ms, getattr(entry.command, "at_ms", 0))
             try:
                 super().apply([data])
-            except MemoryError as error:  # it stops a running node at every start, and was rolled back
+            # The command was rolled back. It would crash a running node at every start.
+            except MemoryError as error:
                 self._note_skipped(entry.command, error)
         return []
 
@@ -60,13 +62,15 @@ class _RecoveringMachine(StateMachine):
 
 @dataclass(frozen=True, slots=True)
 class SavedState:
+    """A loaded state, and its position in the Raft log."""
+
     machine: StateMachine
     cluster_id: str
-    changed_at_ms: int  # of the last change that the state has; changes after it are lost. 0: not known
-    last_index: int = 0  # of the log, 0 in a snapshot
+    changed_at_ms: int  # The time of the last change in the state, or 0 if unknown.
+    last_index: int = 0  # The last Raft log index. 0 for a snapshot file.
     last_term: int = 0
     members: tuple[NodeInfo, ...] = ()
-    damage: str = ""  # what could not be read, and so is missing
+    damage: str = ""  # A description of anything that could not be read or applied.
 
     def summary(self) -> dict[str, object]:
         """Describe the state for JSON output."""
@@ -86,34 +90,39 @@ class SavedState:
         }
 
 
-def snapshot_summary(path: Path, about: SnapshotDescription, state: SavedState) -> dict[str, object]:
+def snapshot_summary(path: Path, description: SnapshotDescription, state: SavedState) -> dict[str, object]:
     """Describe a snapshot file and its state for JSON output."""
     return state.summary() | {
         "path": str(path),
         "size_bytes": path.stat().st_size,
-        "created_at": rfc3339(about.created_at_ms),
-        "node": about.node,
-        "version": about.version,
-        "has_ca_key": bool(about.sealed_ca_key),
+        "created_at": rfc3339(description.created_at_ms),
+        "node": description.node,
+        "version": description.version,
+        "has_ca_key": bool(description.sealed_ca_key),
     }
 
 
 def interrupted_recovery(folder: DataFolder, cluster_id: str) -> Path:
-    """Return where `recover` keeps the old cluster's log. While the folder belongs to that cluster, it is unfinished."""
+    """Return the path to which `recover` moves the old cluster's Raft log.
+
+    If the path exists while the data folder still belongs to `cluster_id`, a recovery was interrupted.
+    """
     return folder.path / f"raft.{cluster_id}"
 
 
 def read_node(data_dir: Path) -> SavedState:
-    """Read the folder of a node that does not run. Raises `ConfigError` and `NodeError`."""
+    """Replay the log in a stopped node's data folder. Raises `ConfigError` and `NodeError`."""
     folder = DataFolder(data_dir.expanduser().absolute())
     cluster = ClusterIdentity.load(folder)
     node_id = load_config(folder.path, environment={}).node_id
-    kept = interrupted_recovery(folder, cluster.cluster_id)
+    moved_log = interrupted_recovery(folder, cluster.cluster_id)
     machine = _RecoveringMachine()
     with _no_running_node(folder):
         try:
             content = read_folder(
-                kept if kept.exists() else folder.raft, Identity(node_id, cluster.cluster_id), machine
+                moved_log if moved_log.exists() else folder.raft,
+                Identity(node_id, cluster.cluster_id),
+                machine,
             )
         except OSError as error:
             raise NodeError(f"{folder.raft} cannot be read: {error.strerror or error}") from error
@@ -131,7 +140,7 @@ def read_node(data_dir: Path) -> SavedState:
 
 
 def read_snapshot(path: Path) -> tuple[SnapshotDescription, SavedState]:
-    """Read and check a whole snapshot. Raises `SnapshotError`."""
+    """Load a snapshot file and verify its checksum. Raises `SnapshotError`."""
     machine = StateMachine()
     loader = machine.loader()
     try:
@@ -147,13 +156,16 @@ def read_snapshot(path: Path) -> tuple[SnapshotDescription, SavedState]:
         raise SnapshotError(f"{path} cannot be read: {error.strerror or error}") from error
     except ValueError as error:
         raise SnapshotError(f"{path} cannot be read as a state: {error}") from error
-    about = snapshot.description
-    return about, SavedState(machine, about.cluster_id, about.created_at_ms)
+    description = snapshot.description
+    return description, SavedState(machine, description.cluster_id, description.created_at_ms)
 
 
 @contextmanager
 def _no_running_node(folder: DataFolder) -> Iterator[None]:
-    """Keep a node from starting on the folder. Raises `NodeConflictError` if one runs. Creates no file."""
+    """Hold a shared lock so that no node can start. Raises `NodeConflictError` if a node is running.
+
+    The lock file is not created if it is missing.
+    """
     if not folder.lock.exists():
         yield
         return

@@ -38,7 +38,7 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     nodes.stop("n3")
     refused = nodes.run("tracker", "restore", n3)
     assert refused.code == 5, "the other two nodes are a majority"
-    assert "n1 and n2 answer" in refused.error["message"]
+    assert "n1 and n2 can be reached" in refused.error["message"]
 
     nodes.kill("n1", "n2")
     content = nodes.run("tracker", "doctor", n3).json

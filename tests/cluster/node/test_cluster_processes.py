@@ -1,4 +1,4 @@
-"""Three real trackers: what users were told stays true whichever of them dies."""
+"""A cluster of three tracker processes keeps acknowledged writes when any of them crashes."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def group_names(client: TrackerClient) -> set[str]:
 
 
 class Writer:
-    """Makes one group after the other, and keeps which were acknowledged and when."""
+    """Creates groups in a loop, and records which were acknowledged and when."""
 
     def __init__(self, client: TrackerClient, prefix: str = "w") -> None:
         self._client = client
@@ -89,12 +89,12 @@ class Writer:
 @pytest.mark.smoke
 async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     me = await sign_in(trackers.client("n1"))
-    # Any node takes anything: made at one, seen at another at once.
+    # A write through one node is immediately visible on another.
     elsewhere = trackers.client("n2").as_session(me._session)
     await elsewhere.create_group("hulls")
     assert "hulls" in await group_names(trackers.client("n3").as_session(me._session))
 
-    # The leader is killed while someone writes.
+    # Kill the leader during writes.
     writer = Writer(trackers.client().as_session(me._session))
     await writer.more(30)
     leader = await trackers.leader()
@@ -107,14 +107,14 @@ async def test_nothing_acknowledged_is_lost(trackers: Trackers) -> None:
     others = [node_id for node_id in trackers.nodes if node_id != leader]
     assert await trackers.leader() in others
 
-    # Started again, it catches up while writing goes on.
+    # The restarted node catches up while writes continue.
     await trackers.start(leader)
     await writer.more(10)
     names = await writer.stop()
     for node_id in trackers.nodes:
         assert await group_names(trackers.client(node_id).as_session(me._session)) >= names | {"hulls"}
 
-    # All at once.
+    # Kill all nodes at once.
     trackers.kill()
     with pytest.raises(TrackerError):
         await me.within(0.5).whoami()
@@ -186,7 +186,7 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
         )
 
     await until(counted, DEADLINE_SECONDS, "n4 counts")
-    # It counts: with one of the first three gone there is still a majority, of three in four.
+    # The new node votes: with one of the first three down, three of four still form a majority.
     trackers.kill("n1")
     await trackers.client("n2", "n3", "n4").as_session(me._session).create_group("without-n1")
     await trackers.start("n1")
@@ -206,8 +206,8 @@ async def test_a_fourth_node_joins_by_invite_and_is_removed(trackers: Trackers, 
     }
 
 
-async def test_a_node_that_is_behind_sends_no_one_away(trackers: Trackers) -> None:
-    """What was acknowledged while a node was down is true at that node from its first answer on."""
+async def test_lagging_node_does_not_reject_valid_requests(trackers: Trackers) -> None:
+    """A restarted node's first response already reflects the writes acknowledged while it was down."""
     trackers.kill("n3")
     me = await sign_in(trackers.client("n1", "n2"))
     for number in range(200):
@@ -219,11 +219,11 @@ async def test_a_node_that_is_behind_sends_no_one_away(trackers: Trackers) -> No
     assert len(await group_names(late)) == 200
 
 
-async def test_one_process_for_one_folder_which_raises_its_limit_of_open_files(tmp_path: Path) -> None:
+async def test_node_locks_its_folder_and_raises_its_descriptor_limit(tmp_path: Path) -> None:
     trackers = Trackers(tmp_path / "cluster", 1, prefix=("sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"))
     try:
         await trackers.start()
-        if sys.platform == "linux":  # where the metrics have the limit
+        if sys.platform == "linux":  # The metrics include the limit only on Linux.
             assert "process_max_fds 256.0" not in await trackers.client(operator=True).metrics()
         second = subprocess.run(
             [sys.executable, "-m", "cluster.node.node", str(trackers.nodes["n1"].folder)],
@@ -279,7 +279,7 @@ def _lives(pid: int) -> bool:
         return False
 
 
-async def test_local_trackers_end_with_their_parent_and_a_dead_one_stays_dead(tmp_path: Path) -> None:
+async def test_local_trackers_exit_with_their_parent_and_are_not_restarted(tmp_path: Path) -> None:
     parent = await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",

@@ -1,4 +1,4 @@
-"""Real tracker processes with a planted bug in a rule."""
+"""Real tracker processes with a bug injected into a state machine rule."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def test_a_node_that_fails_alone_reloads_the_state_of_the_majority(tracker
         assert (await repaired.show_group(f"{failing}-group")).owner == "ana"
 
     await client.create_group("last")
-    for node_id in trackers.nodes:  # a linearizable read shows that the node has applied everything
+    for node_id in trackers.nodes:  # A linearizable read shows that the node has applied everything.
         await (await signed_in(trackers, node_id)).show_group("last")
     assert await metric(trackers, witness, "trimaran_state_divergences_total") == 0
     assert all(node.is_alive for node in trackers.nodes.values())
@@ -128,7 +128,7 @@ async def test_offline_recovery_skips_a_command_that_stops_every_node(
     await until(lambda: not leader.is_alive, 60, "the leader stops")
     assert "tracker restore" in leader.log.read_text()
 
-    monkeypatch.setitem(RULES, CreateGroup, RULES[CreateGroup])  # restores the rule after the test
+    monkeypatch.setitem(RULES, CreateGroup, RULES[CreateGroup])  # Restores the rule after the test.
     plant_bug("MemoryError", "huge")
     saved = read_node(leader.folder)
     assert [name for name, _ in saved.machine.state.groups.items()] == ["before"]

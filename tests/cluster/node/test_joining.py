@@ -1,4 +1,4 @@
-"""Invites: single use, expiring, whole or not at all; and certificates that renew themselves."""
+"""Joining a cluster with single-use, expiring invites, and automatic certificate renewal."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from testkit.waiting import until
 
 
 class Members:
-    """As much of consensus as joining needs; the whole of it is in the tests with processes."""
+    """A fake with the part of `Consensus` that joining needs."""
 
     def __init__(self, nodes: Sequence[NodeInfo]) -> None:
         self.nodes = list(nodes)
@@ -119,7 +119,7 @@ async def inviter(authority: NodeAuthority, tmp_path: Path) -> AsyncIterator[Inv
         yield Inviter(trackers[0].service, authority, client)
 
 
-async def test_an_invite_admits_one_key_and_answers_it_again(inviter: Inviter) -> None:
+async def test_invite_admits_one_key_and_allows_retries(inviter: Inviter) -> None:
     invite, key = await inviter.invite(), certs.new_key()
     for user in ("ben", "cho"):
         account = t.NewAccount(user=user, password="any-password")
@@ -130,7 +130,7 @@ async def test_an_invite_admits_one_key_and_answers_it_again(inviter: Inviter) -
     assert [user for user, _ in inviter.service.machine.state.users.items()] == ["ben"]
 
 
-async def test_an_invite_admits_one_of_two_keys_that_come_at_once(inviter: Inviter) -> None:
+async def test_invite_admits_one_of_two_concurrent_keys(inviter: Inviter) -> None:
     invite = await inviter.invite()
     answers = await asyncio.gather(
         *(inviter.client.join_node(join_body(invite)) for _ in range(2)), return_exceptions=True
@@ -140,7 +140,7 @@ async def test_an_invite_admits_one_of_two_keys_that_come_at_once(inviter: Invit
 
 
 @pytest.mark.parametrize("end", ["time", "revocation", "operator", "node", "CA"])
-async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> None:
+async def test_invite_becomes_invalid(inviter: Inviter, first: NodeConfig, end: str) -> None:
     invite = await inviter.invite(
         valid_ms=0 if end == "time" else 3_600_000, maker_node="removed" if end == "node" else None
     )
@@ -148,15 +148,15 @@ async def test_an_invite_ends(inviter: Inviter, first: NodeConfig, end: str) -> 
         await inviter.service.write_idempotent(c.RevokeInvite("tracker", "all"))
     elif end == "operator":
         await inviter.service.write_idempotent(c.RevokeOperator(MAKER, 1))
-    elif end == "CA":  # also in the middle of a rotation
+    elif end == "CA":  # This also applies in the middle of a rotation.
         await CertificateRenewal(first, [], lambda: None).next_ca()
     with pytest.raises(ApiProblem, match="expired, was revoked"):
         await inviter.client.join_node(join_body(invite))
-    if end == "node":  # a later node with that id must not bring the invite back
+    if end == "node":  # A later node with the same id must not revive the invite.
         await until(lambda: not len(inviter.service.machine.state.invites))
 
 
-async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter) -> None:
+async def test_invalid_join_is_rejected_without_using_the_invite(inviter: Inviter) -> None:
     invite = await inviter.invite()
     for changes, words in [
         ({"secret": "x" * 43}, "expired, was revoked"),
@@ -172,7 +172,7 @@ async def test_what_does_not_fit_is_refused_and_costs_no_invite(inviter: Inviter
     await inviter.client.join_node(join_body(invite))
 
 
-async def test_nonsense_is_no_invite(tmp_path: Path) -> None:
+async def test_malformed_invite_is_rejected(tmp_path: Path) -> None:
     group_link = f"https://h:1/join#1.crew.{new_secret()}.{new_secret()}"
     for text in (
         "",
@@ -213,10 +213,10 @@ async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     writer.close()
 
 
-async def test_only_the_invited_node_is_admitted_when_it_answers_and_only_once(
+async def test_only_the_invited_node_is_admitted_once_it_responds_and_only_once(
     inviter: Inviter, first: NodeConfig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Anything else would be a learner for good, and while there is one nobody else can be added."""
+    """Any other server would stay a learner forever, which would block all further additions."""
     asked: list[str] = []
     failures = [MembershipError("another change is under way"), MembershipUnknownError("the leader changed")]
 
@@ -234,7 +234,7 @@ async def test_only_the_invited_node_is_admitted_when_it_answers_and_only_once(
     async with await asyncio.start_server(hang_up, "127.0.0.1", joiner.port):
         await admit()
     other.port = joiner.port
-    async with await other.listens():  # a node of the cluster, but not that one
+    async with await other.listens():  # A node of the cluster, but not the invited one.
         await admit()
     assert asked == []
     async with await joiner.listens():
@@ -243,7 +243,7 @@ async def test_only_the_invited_node_is_admitted_when_it_answers_and_only_once(
     assert asked == ["n2"] * 3, "until the leader confirms it, and never again"
 
 
-async def test_a_node_without_the_cas_key_says_so(authority: NodeAuthority, first: NodeConfig) -> None:
+async def test_node_without_the_ca_key_reports_an_error(authority: NodeAuthority, first: NodeConfig) -> None:
     first.folder.ca_key.unlink()
     with pytest.raises(AuthorityError, match="does not hold the cluster CA's key"):
         await authority.signing_pin()
@@ -261,7 +261,7 @@ async def test_peers_are_certified_for_days(authority: NodeAuthority) -> None:
     assert caught.value.field == "csr_pem"
 
 
-def test_a_folder_is_founded_once(first: NodeConfig) -> None:
+def test_data_folder_cannot_be_initialized_twice(first: NodeConfig) -> None:
     with pytest.raises(ConfigError, match="already"):
         init_first(first.data_dir, {"node_id": "n9", "http": "h:1", "raft": "h:2"}, {})
     assert first.data_dir.stat().st_mode & 0o077 == 0
@@ -281,7 +281,7 @@ def test_nothing_is_renewed_before_it_is_due(first: NodeConfig) -> None:
     assert not renew_if_due(first, utc_now() + timedelta(days=NODE_DAYS * 0.5))
 
 
-async def test_certificates_renew_themselves_and_keep_the_key(first: NodeConfig) -> None:
+async def test_certificates_are_renewed_automatically_with_the_same_key(first: NodeConfig) -> None:
     folder = first.folder
     before = certs.load_certificate(folder.certificate)
     peers_before = certs.load_certificate(folder.peer_authority)
@@ -300,7 +300,7 @@ async def test_certificates_renew_themselves_and_keep_the_key(first: NodeConfig)
     assert not await renewal.check()
 
 
-async def test_a_node_that_cannot_renew_goes_on_and_says_so(
+async def test_node_that_cannot_renew_logs_a_warning_and_continues(
     first: NodeConfig, caplog: pytest.LogCaptureFixture
 ) -> None:
     first.folder.ca_key.unlink()

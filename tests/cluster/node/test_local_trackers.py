@@ -1,4 +1,4 @@
-"""The folders of `tracker local`: made once, found again, and not confused."""
+"""Creation and reuse of the data folders of `tracker local`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def port() -> int:
     return free_base_port(3)
 
 
-def test_ports_follow_from_the_base(tmp_path: Path, port: int) -> None:
+def test_ports_are_derived_from_the_base_port(tmp_path: Path, port: int) -> None:
     configs = prepare(tmp_path, 3, port, insecure=False)
     assert [config.http for config in configs] == [f"https://127.0.0.1:{port + i}" for i in range(3)]
     assert [str(config.raft) for config in configs] == [f"127.0.0.1:{port + 100 + i}" for i in range(3)]
@@ -30,12 +30,12 @@ def test_ports_follow_from_the_base(tmp_path: Path, port: int) -> None:
     assert (tmp_path / "operator" / "operator.key").stat().st_mode & 0o777 == 0o600
 
 
-def test_the_same_folder_is_found_again(tmp_path: Path, port: int) -> None:
+def test_existing_folders_are_reused(tmp_path: Path, port: int) -> None:
     first = prepare(tmp_path, 3, port, insecure=True)
     assert prepare(tmp_path, 3, port, insecure=True) == first
 
 
-def test_addresses_in_the_environment_are_not_for_them(tmp_path: Path, port: int) -> None:
+def test_per_node_settings_in_the_environment_are_ignored(tmp_path: Path, port: int) -> None:
     environment = {"TRIMARAN_HTTP": "elsewhere:1", "TRIMARAN_SERVICE_LEASE_SECONDS": "40"}
     for _ in range(2):
         configs = prepare(tmp_path, 3, port, insecure=True, environment=environment)
@@ -47,7 +47,7 @@ def test_addresses_in_the_environment_are_not_for_them(tmp_path: Path, port: int
     ("nodes", "away", "insecure", "words"),
     [(3, 1000, True, "base-port"), (3, 0, False, "insecure"), (5, 0, True, "fewer nodes")],
 )
-def test_another_cluster_in_the_folder_is_refused(
+def test_mismatched_cluster_in_the_folder_is_rejected(
     tmp_path: Path, port: int, nodes: int, away: int, insecure: bool, words: str
 ) -> None:
     prepare(tmp_path, 3, port, insecure=True)
@@ -56,13 +56,13 @@ def test_another_cluster_in_the_folder_is_refused(
 
 
 @pytest.mark.parametrize(("nodes", "base_port"), [(0, 7000), (10, 7000), (3, 0), (3, 65_500)])
-def test_impossible_numbers_are_refused(tmp_path: Path, nodes: int, base_port: int) -> None:
+def test_invalid_node_count_or_base_port_is_rejected(tmp_path: Path, nodes: int, base_port: int) -> None:
     with pytest.raises(ConfigError):
         prepare(tmp_path, nodes, base_port, insecure=True)
 
 
-def test_nothing_is_made_for_a_taken_port(tmp_path: Path, port: int) -> None:
-    for taken in (port + 1, port + 100):  # for users, for other nodes
+def test_nothing_is_created_if_a_port_is_in_use(tmp_path: Path, port: int) -> None:
+    for taken in (port + 1, port + 100):  # An HTTP port and a Raft port.
         with (
             socket.create_server(("127.0.0.1", taken)),
             pytest.raises(NodeConflictError, match=str(taken)) as caught,
@@ -73,7 +73,7 @@ def test_nothing_is_made_for_a_taken_port(tmp_path: Path, port: int) -> None:
 
 
 @pytest.mark.parametrize("away", [0, 100])
-async def test_a_port_taken_since_is_a_conflict(tmp_path: Path, port: int, away: int) -> None:
+async def test_port_taken_after_creation_is_a_conflict(tmp_path: Path, port: int, away: int) -> None:
     cluster = LocalCluster(prepare(tmp_path, 1, port, insecure=True))
     with socket.create_server(("127.0.0.1", port + away)):
         try:

@@ -1,4 +1,4 @@
-"""What a tracker's log says: one JSON line for each event, errors with where they were."""
+"""A tracker logs one JSON line per event, with tracebacks for errors."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ asyncio.run(main())
 """
 
 
-def test_a_tracker_without_descriptors_says_so_once_and_not_a_thousand_times() -> None:
+def test_descriptor_exhaustion_is_logged_once() -> None:
     done = subprocess.run([sys.executable, "-c", STARVED], capture_output=True, check=True, timeout=60)
     (line,) = done.stderr.splitlines()
     told = orjson.loads(line)
     assert told["event"] == "new connections must wait: Too many open files"
 
 
-def test_an_error_of_a_library_is_logged_with_where_it_was() -> None:
+def test_library_error_is_logged_with_its_traceback() -> None:
     done = subprocess.run([sys.executable, "-c", FAILING], capture_output=True, check=True, timeout=60)
     (line,) = done.stderr.splitlines()
     told = orjson.loads(line)

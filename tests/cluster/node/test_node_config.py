@@ -1,4 +1,4 @@
-"""Settings of a node: which source wins, and what is refused in which words."""
+"""Node configuration: precedence of sources, validation and error messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FLAGS = {"node_id": "n1", "http": "host1:7000", "raft": "host1:7100"}
 
 
 @given(st.sets(st.sampled_from(["flag", "environment", "file"])))
-def test_flag_before_environment_before_file_before_default(sources: set[str]) -> None:
+def test_precedence_is_flag_environment_file_default(sources: set[str]) -> None:
     import tempfile
 
     with tempfile.TemporaryDirectory() as name:
@@ -60,7 +60,7 @@ def test_the_data_folder_comes_from_the_environment_too(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("changes", "field", "words"),
     [
-        ({"node_id": "N 1"}, "node_id", "no node id"),
+        ({"node_id": "N 1"}, "node_id", "not a valid node id"),
         ({"node_id": None}, "node_id", "TRIMARAN_NODE_ID"),
         ({"http": "host1"}, "http", "HOST:PORT"),
         ({"http": "https://host1:7000/x"}, "http", "HOST:PORT"),
@@ -72,7 +72,7 @@ def test_the_data_folder_comes_from_the_environment_too(tmp_path: Path) -> None:
         ({"raft": "host1:seven"}, "raft", "HOST:PORT"),
         ({"raft": None}, "raft", "--raft"),
         ({"insecure": "perhaps"}, "insecure", "neither"),
-        ({"log_level": "loud"}, "log_level", "none of"),
+        ({"log_level": "loud"}, "log_level", "not one of"),
         ({"http_listen": "x"}, "http_listen", "HOST:PORT"),
         ({"service": {"lease_second": 3}}, "lease_second", "no such setting"),
         ({"service": {"lease_seconds": "soon"}}, "lease_seconds", "float"),
@@ -81,7 +81,9 @@ def test_the_data_folder_comes_from_the_environment_too(tmp_path: Path) -> None:
         ({"raft_settings": {"election_seconds_min": 5.0}}, "service", "election_seconds_min"),
     ],
 )
-def test_what_is_refused_and_how(tmp_path: Path, changes: dict[str, object], field: str, words: str) -> None:
+def test_invalid_setting_is_rejected_with_a_message(
+    tmp_path: Path, changes: dict[str, object], field: str, words: str
+) -> None:
     with pytest.raises(ConfigError, match=words) as caught:
         parse_config(tmp_path, flags={**FLAGS, **changes})
     assert caught.value.field == field
@@ -91,12 +93,12 @@ def test_what_is_refused_and_how(tmp_path: Path, changes: dict[str, object], fie
     ("text", "words"),
     [
         ("node_id = ", "not TOML"),
-        ('node = "n1"', "no setting"),
+        ('node = "n1"', "unknown setting"),
         ("service = 3", "must be a table"),
         ("\xff", "TOML"),
     ],
 )
-def test_a_wrong_file_is_named(tmp_path: Path, text: str, words: str) -> None:
+def test_error_names_the_invalid_file(tmp_path: Path, text: str, words: str) -> None:
     file = DataFolder(tmp_path).settings
     file.write_bytes(text.encode("latin-1"))
     with pytest.raises(ConfigError, match=words) as caught:
@@ -121,7 +123,7 @@ def test_a_setting_of_the_service_from_file_and_environment(tmp_path: Path) -> N
     st.booleans(),
     st.sampled_from(["", "0.0.0.0:9", "[::]:9"]),
 )
-def test_what_init_writes_reads_back_the_same(
+def test_rendered_configuration_round_trips(
     node_id: str, host: str, port: int, insecure: bool, listen: str
 ) -> None:
     import tempfile
@@ -139,7 +141,7 @@ def test_what_init_writes_reads_back_the_same(
         assert load_config(Path(name), environment={}) == config
 
 
-def test_where_it_listens() -> None:
+def test_default_listen_addresses() -> None:
     everywhere = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
     assert default_listen(HostPort("tracker1.example", 1)) == HostPort(everywhere, 1)
     assert default_listen(HostPort("10.0.0.1", 1)) == HostPort("10.0.0.1", 1)
@@ -147,13 +149,13 @@ def test_where_it_listens() -> None:
     assert default_listen(HostPort("::1", 1)) == HostPort("::1", 1)
 
 
-def test_nothing_of_this_process_leaks_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_environment_is_not_read_implicitly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TRIMARAN_LOG_LEVEL", "error")
     assert os.environ["TRIMARAN_LOG_LEVEL"] == "error"
     assert parse_config(tmp_path, flags=FLAGS).log_level == "info"
 
 
-def test_the_page_of_settings_is_up_to_date() -> None:
+def test_settings_reference_is_up_to_date() -> None:
     pages = Path(__file__).parents[3] / "docs" / "reference"
     generator = runpy.run_path(str(pages / "generate_tracker_settings.py"))
     assert (pages / "tracker-settings.md").read_text() == generator["page"]()

@@ -1,4 +1,4 @@
-"""What a process does about memory when a snapshot has replaced its state."""
+"""Garbage collection after a snapshot has replaced the state."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import gc
 from cluster.node.process import freeze_restored_state
 
 
-def test_a_restored_state_is_left_alone_by_the_collector() -> None:
-    told: list[str] = []
+def test_restored_state_is_excluded_from_garbage_collection() -> None:
+    notified: list[str] = []
     kept = [[number] for number in range(1000)]
     gc.collect()
     try:
-        freeze_restored_state(lambda: told.append("told"))
-        assert told == ["told"], "whoever follows changes is told"
+        freeze_restored_state(lambda: notified.append("notified"))
+        assert notified == ["notified"], "subscribers must be notified"
         assert gc.get_freeze_count() >= len(kept)
     finally:
         gc.unfreeze()

@@ -50,7 +50,7 @@ async def cluster_versions(trackers: Trackers) -> set[int | None]:
 
 
 @pytest.mark.slow
-async def test_rolling_upgrade_under_writes_and_refused_downgrade(trackers: Trackers) -> None:
+async def test_rolling_upgrade_under_writes_and_rejected_downgrade(trackers: Trackers) -> None:
     writer = await signed_in(trackers)
     created: list[str] = []
     write_wanted = True
