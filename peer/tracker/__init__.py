@@ -1,1 +1,1 @@
-"""What a peer does with the trackers: it announces its shares, gets tokens and certificates, and watches its groups."""
+"""A peer's side of the tracker protocol: announces, credentials and the group watch. See `TrackerAgent`."""

@@ -1,8 +1,13 @@
-"""The tracker agent: makes and runs the parts of a peer that talk to the trackers, and knows whether the trackers
-answer.
+"""The tracker agent, which owns and runs everything in a peer that talks to the trackers.
 
-Its parts are the other modules of this folder; sharing and downloads use them through the agent. The engine starts and
-stops the agent. `TrackerClient` decides which tracker gets a request.
+* `Announcer` reports which files this peer offers.
+* `Credentials` renews its tokens, certificate and session.
+* `GroupWatch` applies the trackers' events, such as revocations and file changes.
+* `Reachability` and `RelayedAddress` check for inbound connectivity and fall back to a relay.
+* `SavedRights` and `TrackerCache` persist what the peer needs during a tracker outage.
+
+The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
+the components through it.
 """
 
 from __future__ import annotations
@@ -31,12 +36,13 @@ from peer.tracker.saved_rights import SavedRights
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
-SILENCE_SECONDS_MAX: Final = 3.0  # without an answer or a heartbeat the trackers count as unreachable
-GROUPS_MAX: Final = 100  # that are watched although this peer has nothing of them
+# Without a response or heartbeat for this long, the trackers count as unreachable.
+SILENCE_SECONDS_MAX: Final = 3.0
+GROUPS_MAX: Final = 100  # The limit on groups that are watched only because the user is a member.
 
 
 class TrackerAgent:
-    """For one signed-in user. `start` it, then `stop` it."""
+    """The tracker components of one signed-in user. Call `start`, then `stop`. Use only from the event loop."""
 
     def __init__(
         self,
@@ -55,17 +61,20 @@ class TrackerAgent:
         self._events = events
         self._authorizer = authorizer
         self._tasks: set[asyncio.Task[None]] = set()
-        self._heard_at = float("-inf")
-        self._heard_at_ms = 0  # the same by the cluster clock
+        self._last_contact = float("-inf")  # On the monotonic clock.
+        self._last_contact_ms = 0  # The same moment on the cluster clock.
         self.trackers_unreachable = False
-        self.are_trackers_away = False  # unreachable, and not only because this peer has just started
+        # Like `trackers_unreachable`, but false during a grace period at start-up.
+        self.are_trackers_away = False
         self.rights = rights = SavedRights(database, user, authorizer)
         self.cache = TrackerCache(database, user)
         self.swarm_listeners = SwarmListeners()
         self.credentials = Credentials(
             client, identity, rights, clock, events, self._run_in_background, timings
         )
-        self.announcer = Announcer(client, identity.peer_id, self.credentials, events, self._heard)
+        self.announcer = Announcer(
+            client, identity.peer_id, self.credentials, events, self._on_tracker_response
+        )
         self._relayed_address = RelayedAddress(client, identity.peer_id, self.announcer, events)
         self.reachability = Reachability(
             client, identity.peer_id, self.announcer, clock, self._relayed_address
@@ -81,7 +90,7 @@ class TrackerAgent:
             credentials=self.credentials,
             announcer=self.announcer,
             events=events,
-            on_answer=self._heard,
+            on_answer=self._on_tracker_response,
             run_in_background=self._run_in_background,
         )
         self._saved_settings = (rights.setting, self.cache.setting)
@@ -93,13 +102,13 @@ class TrackerAgent:
             self._watch.keep_fetching_keys(),
             self._keep_renewing(),
             self.reachability.keep_checking(self.timings),
-            self._keep_checking_silence(),
+            self._detect_outages(),
             *(setting.keep_saving() for setting in self._saved_settings),
         ):
             self._run_in_background(work)
 
     async def stop(self, *, leaving: bool) -> None:
-        """Stop all parts. With `leaving`, tell the trackers that this peer offers nothing any more."""
+        """Stop all components and save their state. With `leaving`, also withdraw this peer from all swarms."""
         await cancel_and_wait(*self._tasks)
         await self._relayed_address.stop()
         for setting in self._saved_settings:
@@ -114,24 +123,26 @@ class TrackerAgent:
     # --- groups ---------------------------------------------------------------------------------
 
     async def ensure_token(self, group: str) -> str:
-        """Return a valid token for a group, and call `join_group`. Raises TrackerError."""
+        """Return a valid token for the group, and start watching the group. Raises `TrackerError`."""
         token = await self.credentials.ensure_token(group, hurries=self.are_trackers_away)
         self.join_group(group)
         return token
 
     def join_group(self, group: str) -> None:
-        """Watch the group, and renew its token, from now on."""
+        """Start watching the group and renewing its token."""
         self._watch.join_group(group)
 
     def watch_groups(self, groups: list[t.GroupView]) -> None:
-        """Watch the user's groups, also those of which this peer has no file yet: it needs them when no tracker answers."""
+        """Watch the user's groups even if this peer has none of their files, so they are cached for an
+        outage.
+        """
         self.cache.set_groups([group for group in groups if group.role][:GROUPS_MAX])
         for group in self.cache.groups:
             self.join_group(group.name)
         self.credentials.renew_due([group.name for group in self.cache.groups])
 
     def leave_group(self, group: str) -> None:
-        """Stop offering files to the group. The group is still watched, because this user may become a member again."""
+        """Stop offering files to the group. The watch continues, because the user may become a member again."""
         self._watch.leave_group(group)
         self.credentials.forget_group(group)
         self.announcer.forget_group(group)
@@ -142,26 +153,27 @@ class TrackerAgent:
             pause_seconds = self.timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             self.credentials.renew_due(list(self._watch.groups))
-            self._events.rights_changed()  # tokens of other peers expire, too
+            self._events.rights_changed()  # Other peers' tokens may have expired too.
 
-    # --- whether the trackers answer ------------------------------------------------------------
+    # --- outage detection -----------------------------------------------------------------------
 
-    def _heard(self) -> None:
-        self._heard_at, self._heard_at_ms = time.monotonic(), self.clock.now_ms()
+    def _on_tracker_response(self) -> None:
+        self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
             self.trackers_unreachable = self.are_trackers_away = False
             self._events.trackers_reachable()
 
-    async def _keep_checking_silence(self) -> None:
+    async def _detect_outages(self) -> None:
         started_at = time.monotonic()
         while True:
             await asyncio.sleep(self.timings.tracker_check_seconds)
-            if time.monotonic() - self._heard_at <= SILENCE_SECONDS_MAX:
-                self.rights.set_heard_at(self._watch.groups, self._heard_at_ms)
+            if time.monotonic() - self._last_contact <= SILENCE_SECONDS_MAX:
+                self.rights.set_heard_at(self._watch.groups, self._last_contact_ms)
             elif not self.trackers_unreachable:
                 self.trackers_unreachable = True
                 self.rights.setting.mark_changed()
                 self._events.trackers_unreachable()
             if self.trackers_unreachable and time.monotonic() - started_at > SILENCE_SECONDS_MAX:
                 self.are_trackers_away = True
-                self._authorizer.release_all()  # the saved rights count until a tracker answers
+                # Serve peers based on the saved permissions until a tracker is back.
+                self._authorizer.release_all()

@@ -1,8 +1,12 @@
-"""The announcer: tells the trackers which files this peer offers, and whether it has all of each. Progress is not told.
+"""The announce loop, which tells the trackers which files this peer offers and at which addresses.
 
-Sharing and downloads report changes with `announce` and `withdraw`. The announcer sends several changes together in one
-announcement. Without changes it sends an empty announcement from time to time, because the trackers forget a peer that
-is silent for too long (its lease ends). The tracker agent (`agent.py`) runs it; the engine and the relay set its addresses.
+It plays the role of a BitTorrent announce, but one request covers all of the peer's files and normally
+contains only changes. It reports whether each file is complete, not the progress. The full list is sent at
+start-up and whenever the trackers ask for it. Without changes, a periodic empty announcement renews the
+peer's lease.
+
+Sharing and downloads call `announce` and `withdraw`. The engine and the relay set the addresses, and
+`TrackerAgent` runs the loop.
 """
 
 from __future__ import annotations
@@ -33,21 +37,25 @@ from state_machine.state.rows import swarm_key
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-GATHER_SECONDS: Final = 0.05  # changes within this time go into one announcement
+GATHER_SECONDS: Final = 0.05  # Changes within this time are batched into one announcement.
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0
 GOODBYE_SECONDS_MAX: Final = 2.0
 
 
 class Offered(Struct, frozen=True, gc=False):
-    """What this peer has of one version of a file."""
+    """The announced state of one file version."""
 
     complete: bool
-    kept: bool = False  # all of it is in the folder of this peer's keeper
+    kept: bool = False  # True if this peer stores the complete version as a replica.
 
 
 class Announcer:
-    """Call `start`, and `stop` at the end. Calls `on_answer` when a tracker has answered. For the event loop only."""
+    """Batches share changes into announcements, and retries them with backoff.
+
+    Call `start`, then `stop`. `on_answer` is called after each successful announcement. Use only from the
+    event loop.
+    """
 
     def __init__(
         self,
@@ -63,20 +71,22 @@ class Announcer:
         self._credentials = credentials
         self._events = events
         self._on_answer = on_answer
-        self.own_addresses: list[str] = []  # URLs from the settings, or of this machine
-        self._mapped_address: str | None = None  # URL of the port that the router forwards to this peer
-        self.relayed_addresses: list[str] = []  # URLs of the tracker that passes connections on to this peer
-        self._local_addresses: LocalAddresses | None = None  # None if the settings name the addresses
-        self.revision = 0  # of the last announcement
+        self.own_addresses: list[str] = []  # URLs from the settings or from the local interfaces.
+        self._mapped_address: str | None = None  # The external URL of the router's port mapping.
+        # The URLs of the tracker that relays connections to this peer.
+        self.relayed_addresses: list[str] = []
+        self._local_addresses: LocalAddresses | None = None  # None if the settings specify the addresses.
+        self.revision = 0  # The highest revision of any announce response.
         self.on_announced: Callable[[t.AnnounceAnswer], None] = lambda answer: None
-        self.on_forgotten: Callable[[], None] = lambda: None  # the trackers had given this peer up
+        # Called when the trackers have lost this peer's list, for example after its lease expired.
+        self.on_forgotten: Callable[[], None] = lambda: None
         self._offered: dict[ShareKey, Offered] = {}
-        # Offered, changed or withdrawn since the last announcement began.
+        # Shares that were added, changed or withdrawn since the last announcement started.
         self._changed: set[ShareKey] = set()
-        self._full_list_wanted = True  # the next announcement must list all shares, not only changes
-        self._may_be_listed = False  # whether any announcement was sent; it may count even without an answer
-        self._due = asyncio.Event()
-        self._flushes: list[asyncio.Future[None]] = []  # one for each call of `flush` that waits
+        self._full_list_wanted = True  # The next announcement must list all shares, not just changes.
+        self._may_be_listed = False  # True once an announcement was sent, even if no response arrived.
+        self._due = asyncio.Event()  # Wakes the announce loop.
+        self._flushes: list[asyncio.Future[None]] = []  # One future for each waiting `flush` call.
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -87,7 +97,7 @@ class Announcer:
         self._task = asyncio.create_task(self._keep_announcing())
 
     async def stop(self, *, leaving: bool) -> None:
-        """Stop announcing. With `leaving`, tell the trackers that this peer offers nothing any more."""
+        """Stop announcing. With `leaving`, make a best-effort attempt to withdraw this peer from all swarms."""
         await cancel_and_wait(self._task)
         if leaving and self._may_be_listed:
             goodbye = t.AnnounceBody(addresses=[], facts=[], whole=True, leaving=True)
@@ -99,11 +109,11 @@ class Announcer:
 
     @property
     def addresses(self) -> list[str]:
-        """The URLs under which other peers reach this one. They try them in this order."""
-        room = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
+        """This peer's URLs, in the order in which other peers try them: direct first, then relayed."""
+        direct_max = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
         if not self.relayed_addresses:
             return self.direct_addresses
-        return [*self.direct_addresses[:room], *self.relayed_addresses]
+        return [*self.direct_addresses[:direct_max], *self.relayed_addresses]
 
     @property
     def direct_addresses(self) -> list[str]:
@@ -119,13 +129,13 @@ class Announcer:
             self._due.set()
 
     def set_relayed_addresses(self, addresses: list[str]) -> None:
-        """Announce the addresses of a relay at once, or that there is none any more."""
+        """Set the relay's addresses, or an empty list without a relay. A change is announced immediately."""
         if addresses != self.relayed_addresses:
             self.relayed_addresses = addresses
             self._due.set()
 
     async def follow_addresses(self, local_addresses: LocalAddresses) -> None:
-        """Announce the local addresses of this machine, as they are at each announcement."""
+        """Take this peer's addresses from `local_addresses`, and refresh them before every announcement."""
         self._local_addresses = local_addresses
         await self._update_addresses()
 
@@ -140,31 +150,34 @@ class Announcer:
     # --- what is offered ------------------------------------------------------------------------
 
     def announce(self, key: ShareKey, *, complete: bool, kept: bool = False) -> None:
-        """Announce a share, unless the trackers know it like this."""
-        if self._offered.get(key) != (held := Offered(complete, kept)):
-            self._offered[key] = held
+        """Queue a share for the next announcement, unless its state is unchanged."""
+        offered = Offered(complete, kept)
+        if self._offered.get(key) != offered:
+            self._offered[key] = offered
             self._changed.add(key)
             self._due.set()
 
     def withdraw(self, key: ShareKey) -> None:
-        """Tell the trackers that this peer does not offer a share any more."""
+        """Queue the withdrawal of a share for the next announcement."""
         if self._offered.pop(key, None) is not None:
             self._changed.add(key)
             self._due.set()
 
     def forget_group(self, group: str) -> None:
-        """Stop announcing the shares of a group. The trackers have removed them already."""
+        """Drop a group's shares without withdrawing them, because the trackers have already removed them."""
         for key in [key for key in self._offered if key.group == group]:
             del self._offered[key]
             self._changed.discard(key)
 
     def confirm(self) -> None:
-        """Send an announcement soon, because members have reported that they cannot reach this peer."""
+        """Announce soon to show that this peer is alive, after other members have reported it unreachable."""
         self._due.set()
 
     async def flush(self) -> None:
-        """Return when all changes until now have been announced. Raises TrackerError if the trackers refuse the next
-        announcement or do not answer it, or if the announcer has stopped."""
+        """Wait until all changes so far have been announced.
+
+        Raises `TrackerError` if the next announcement fails or the announcer has stopped.
+        """
         assert self._task is not None, "call start first"
         announced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._flushes.append(announced)
@@ -182,7 +195,7 @@ class Announcer:
     # --- announcing -----------------------------------------------------------------------------
 
     async def _keep_announcing(self) -> None:
-        """Announce until the session ends."""
+        """Announce until the session expires or is revoked."""
         failures, interval_seconds = 0, 0.0
         while True:
             with contextlib.suppress(TimeoutError):
@@ -198,7 +211,7 @@ class Announcer:
                 if self._credentials.ended_session(error):
                     return
                 if is_refusal(error):
-                    log.warning("an announcement was refused: %s", error.message)
+                    log.warning("an announcement was rejected: %s", error.message)
                     self._full_list_wanted = True
                     await self._credentials.try_to_certify()
                 failures += 1
@@ -210,58 +223,68 @@ class Announcer:
                 _resolve(flushes, None)
 
     async def _announce(self) -> float:
-        """Send one announcement, with all changes or with the full list. Return the seconds until the next
-        announcement, if nothing changes before."""
+        """Announce the pending changes or the full list.
+
+        Return the seconds until the next periodic announcement.
+        """
         await self._update_addresses()
-        is_list, changed, self._changed = self._full_list_wanted, self._changed, set()
+        is_full_list = self._full_list_wanted
+        changed, self._changed = self._changed, set()
         self._may_be_listed = True
         try:
-            answer = await self._send(list(self._offered if is_list else changed), is_list=is_list)
+            keys = list(self._offered if is_full_list else changed)
+            response = await self._send(keys, is_full_list=is_full_list)
         except TrackerError:
             self._changed |= changed
             raise
-        self.revision = max(self.revision, answer.revision)
+        self.revision = max(self.revision, response.revision)
         self._on_answer()
-        self.on_announced(answer)
-        if answer.whole_wanted:
+        self.on_announced(response)
+        if response.whole_wanted:
             self.on_forgotten()
-        self._full_list_wanted = answer.whole_wanted
-        return 0.0 if answer.whole_wanted else answer.announce_seconds * _random.uniform(0.7, 1.0)
+        self._full_list_wanted = response.whole_wanted
+        return 0.0 if response.whole_wanted else response.announce_seconds * _random.uniform(0.7, 1.0)
 
-    async def _send(self, keys: list[ShareKey], *, is_list: bool) -> t.AnnounceAnswer:
-        """Send what this peer has of these shares; see `AnnounceBody`. Without any, that still renews the lease."""
-        size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
-        if is_list and len(keys) > size:
+    async def _send(self, keys: list[ShareKey], *, is_full_list: bool) -> t.AnnounceAnswer:
+        """Announce these shares in batches, and return the last response.
+
+        An empty batch still renews the lease.
+
+        A full list that needs several batches is sorted. Each batch then covers the key range from `after` to
+        `until`.
+        """
+        batch_size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
+        if is_full_list and len(keys) > batch_size:
             keys.sort(key=lambda key: swarm_key(*key))
-        for start in range(0, max(len(keys), 1), size):
-            part = keys[start : start + size]
-            until = swarm_key(*part[-1]) if is_list and start + size < len(keys) else ""
-            facts = [_fact(key, self._offered.get(key)) for key in part]
+        for start in range(0, max(len(keys), 1), batch_size):
+            batch = keys[start : start + batch_size]
+            until = swarm_key(*batch[-1]) if is_full_list and start + batch_size < len(keys) else ""
+            facts = [_fact(key, self._offered.get(key)) for key in batch]
             body = t.AnnounceBody(
-                addresses=self.addresses, facts=facts, whole=is_list and start == 0, machine=self.machine
+                addresses=self.addresses, facts=facts, whole=is_full_list and start == 0, machine=self.machine
             )
-            answer = await self._client.announce(self._peer_id, body, after=after, until=until)
+            response = await self._client.announce(self._peer_id, body, after=after, until=until)
             after = until
-            for dropped in answer.dropped:
+            for dropped in response.dropped:
                 key = ShareKey(dropped.group, dropped.name, dropped.manifest_id)
-                # What was offered again meanwhile is announced again.
+                # A share that changed during the request stays, and is announced again.
                 if key not in self._changed and self._offered.pop(key, None) is not None:
                     self._events.share_rejected(key, DROP_MESSAGES.get(dropped.reason, dropped.reason))
-        return answer
+        return response
 
 
 _random = random.Random()  # noqa: S311 - jitter
 
 
-def _fact(key: ShareKey, held: Offered | None) -> t.FactBody:
+def _fact(key: ShareKey, offered: Offered | None) -> t.FactBody:
     group, name, manifest_id = key
     return t.FactBody(
         group=group,
         name=name,
         manifest_id=manifest_id,
-        complete=held is not None and held.complete,
-        gone=held is None,
-        kept=held is not None and held.kept,
+        complete=offered is not None and offered.complete,
+        gone=offered is None,
+        kept=offered is not None and offered.kept,
     )
 
 

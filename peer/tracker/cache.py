@@ -1,9 +1,12 @@
-"""The tracker cache: the groups, files and peers that the trackers last named, so that files can be listed and downloaded
-while no tracker answers.
+"""A bounded, persistent cache of groups, files and peers, so that listing and downloading work during an
+outage.
 
-For each file of a group it has the id of the manifest, and some peers of its swarm. These peers can name further peers
-(peer exchange). `group_watch.py` and `download/peer_discovery.py` fill the cache, and downloads and followed groups read
-it. The tracker agent (`agent.py`) saves it in the home.
+For each file, the cache has the manifest id and a sample of the swarm. Those peers can supply further peers
+through peer exchange. Eviction is fair between users, so that one member cannot push out the entries of the
+others.
+
+`GroupWatch` and peer discovery fill the cache, downloads and synced folders read it, and `TrackerAgent` saves
+it in the home's database.
 """
 
 from __future__ import annotations
@@ -23,38 +26,39 @@ from peer.home.state_db import StateDatabase
 FILES_MAX: Final = 4_096
 PEERS_PER_FILE_MAX: Final = 24
 PEERS_PER_GROUP_MAX: Final = 32
-SAVED_SECONDS: Final = 5.0  # at least, between writes
-# On average; a large cache is written less often, because each write has all of it.
+SAVED_SECONDS: Final = 5.0  # The minimum interval between saves.
+# The average write rate limit. Every save writes the whole cache, so a large cache is saved less often.
 SAVED_BYTES_PER_SECOND: Final = 50_000
 
 _SETTING: Final = "known"
 
 
 class _Content(Struct):
-    """The setting's content."""
+    """The persisted form of the cache."""
 
     user: str
     files: list[t.FileView]
-    peers: dict[str, list[t.SwarmPeer]]  # by manifest id
+    peers: dict[str, list[t.SwarmPeer]]  # By manifest id.
     groups: list[t.GroupView]
     group_peers: dict[str, dict[str, t.SwarmPeer]]
 
 
 class TrackerCache:
-    """Starts with the saved content, or empty if that belongs to another user. For the event loop only."""
+    """Loads the saved cache, unless it belongs to another user. Use only from the event loop."""
 
     def __init__(self, database: StateDatabase, user: str) -> None:
         self._user = user
-        # By group and name; the file that was updated last is at the end.
+        # By (group, name), least recently updated first.
         self._files: OrderedDict[tuple[str, str], t.FileView] = OrderedDict()
-        # When the cache is full, the publisher with the most files loses the oldest one.
+        # Chooses the file to evict: the oldest file of the publisher with the most files.
         self._file_slots: ConnectionSlots[tuple[str, str]] = ConnectionSlots(FILES_MAX)
         # By manifest id, then by peer id.
         self._peers: OrderedDict[str, OrderedDict[str, t.SwarmPeer]] = OrderedDict()
-        # By group, then by peer id; the latest at the end. Also those that have left: they may return before a tracker.
+        # By group, then by peer id, most recent last. Peers that have left are kept, because they may come
+        # back before the trackers do.
         self._group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
-        self.groups: list[t.GroupView] = []  # of the user; change them with `set_groups`
-        self.file_revisions: dict[str, int] = {}  # by group: of the latest event about a file; not saved
+        self.groups: list[t.GroupView] = []  # The user's groups. Change them only with `set_groups`.
+        self.file_revisions: dict[str, int] = {}  # The revision of each group's latest file event. Not saved.
         self.setting = SavedSetting(
             database,
             _SETTING,
@@ -98,7 +102,8 @@ class TrackerCache:
         for file in self.files(group):
             if file.name not in by_name:
                 self.remove_file(group, file.name)
-        # Select first, because evicting file by file is slow for a large group with many publishers.
+        # Select the files to keep up front, taking turns between publishers, newest first. Evicting one file
+        # at a time is slow for a large group with many publishers.
         seen: Counter[str] = Counter()
         ranks: dict[str, int] = {}
         for file in reversed(by_name.values()):
@@ -129,22 +134,22 @@ class TrackerCache:
     def remove_group(self, group: str) -> None:
         self.set_files(group, [])
         self._group_peers.pop(group, None)
-        self.set_groups([each for each in self.groups if each.name != group])
+        self.set_groups([view for view in self.groups if view.name != group])
 
     # --- peers ----------------------------------------------------------------------------------
 
     def swarm(self, manifest_id: str) -> list[t.SwarmPeer]:
-        """Return the peers that had pieces of this version."""
+        """Return the peers that were last known to have pieces of this version."""
         return list(self._peers.get(manifest_id, {}).values())
 
     def peers(self, group: str, manifest_id: str) -> list[t.SwarmPeer]:
-        """Return the peers that had pieces of this version, then other peers of the group, which may have it now."""
+        """Return the version's swarm, followed by the group's other peers, which may have the version by now."""
         in_swarm, in_group = self._peers.get(manifest_id, OrderedDict()), self._group_peers.get(group, {})
         return [*in_swarm.values(), *(peer for peer in in_group.values() if peer.peer_id not in in_swarm)]
 
     @property
     def last_addresses(self) -> dict[str, list[str]]:
-        """Where the peers of all groups were last, by their ids."""
+        """The last known addresses of the peers in all groups, by peer id."""
         return {key: peer.addresses for peers in self._group_peers.values() for key, peer in peers.items()}
 
     def set_peers(self, group: str, manifest_id: str, peers: Iterable[t.SwarmPeer]) -> None:
@@ -155,9 +160,11 @@ class TrackerCache:
         self.setting.mark_changed()
 
     def put_peer(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
+        """Add or refresh a swarm member. A peer that is banned or has no address is removed instead."""
         by_id = self._peers.setdefault(manifest_id, OrderedDict())
         self._peers.move_to_end(manifest_id)
-        while len(self._peers) > FILES_MAX:  # removes the swarms of removed files and replaced versions, too
+        # This also ages out the swarms of removed files and old versions.
+        while len(self._peers) > FILES_MAX:
             self._peers.popitem(last=False)
         by_id.pop(peer.peer_id, None)
         self.put_group_peer(group, peer)
@@ -165,11 +172,12 @@ class TrackerCache:
             return
         by_id[peer.peer_id] = peer
         if len(by_id) > PEERS_PER_FILE_MAX:
-            # Remove a leecher if there is one, even a new one: seeders are more useful.
-            leecher = next((peer_id for peer_id, each in by_id.items() if not each.complete), None)
+            # Evict a leecher first, even the one just added, because seeders are more useful.
+            leecher = next((peer_id for peer_id, cached in by_id.items() if not cached.complete), None)
             by_id.pop(leecher or _oldest_of_largest_user(by_id))
 
     def put_group_peer(self, group: str, peer: t.SwarmPeer) -> None:
+        """Add or refresh a peer of the group. A peer that is banned or has no address is removed instead."""
         in_group = self._group_peers.setdefault(group, {})
         in_group.pop(peer.peer_id, None)
         self.setting.mark_changed()
@@ -181,6 +189,6 @@ class TrackerCache:
 
 
 def _oldest_of_largest_user(peers: Mapping[str, t.SwarmPeer]) -> str:
-    """Return the id of the peer to evict, so that no user can push out the peers of the others."""
+    """Return the id of the peer to evict: the oldest peer of the user with the most peers."""
     ((user, _),) = Counter(peer.user for peer in peers.values()).most_common(1)
     return next(peer.peer_id for peer in peers.values() if peer.user == user)

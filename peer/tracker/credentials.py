@@ -1,7 +1,9 @@
-"""The credentials of this peer: a token for each of its groups, its certificate, and the session of its user.
+"""Obtains and renews this peer's credentials: a token for each group, its certificate, and the user's
+session.
 
-Downloads and swarm connections show the tokens to other peers, to prove that this peer may have a group's pieces. All credentials
-are renewed after half of their life, long tokens sooner: `agent.py` calls `renew_due` about once a second.
+The peer presents a token to other peers to prove that it may download the group's pieces. A token is renewed
+halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. The certificate and the session
+are renewed together. `TrackerAgent` calls `renew_due` about once a second.
 """
 
 from __future__ import annotations
@@ -28,15 +30,19 @@ from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-RENEW_SECONDS_MAX: Final = 2.0  # how long a caller waits for a new token while the old one is still valid
-# A token is renewed at this age at the latest, so that it has nearly all of its time left when the trackers go away.
+RENEW_SECONDS_MAX: Final = 2.0  # The deadline for a renewal that a caller should not wait long for.
+# Tokens are renewed at this age at the latest, so that a long-lived token has almost its whole lifetime left
+# when an outage begins.
 TOKEN_AGE_MS_MAX: Final = 15 * 60_000
 
 NOT_A_MEMBER: Final = "this user is no longer a member of the group"
 
 
 class Credentials:
-    """`run_in_background` starts a task that is cancelled when the peer stops. For the event loop only."""
+    """The credentials of one peer. Use only from the event loop.
+
+    `run_in_background` must start a task that is cancelled when the peer stops.
+    """
 
     def __init__(
         self,
@@ -55,33 +61,35 @@ class Credentials:
         self._events = events
         self._run_in_background = run_in_background
         self._device_name = computer_name()
-        self._issued: set[str] = set()  # groups whose token was issued since the start
-        self._expired: set[str] = set()  # groups whose expiry was reported to `events`
-        self._renewing: set[str] = set()  # groups whose token is being renewed
-        self._certify_at = 0.0  # the earliest time for the next request for a certificate
+        # Groups whose token was issued in this run and needs no early renewal.
+        self._issued: set[str] = set()
+        self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
+        self._renewing: set[str] = set()  # Groups with a renewal in flight.
+        self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
         self._certify_seconds = timings.certify_seconds
         self._is_session_due = False
-        self.session_error: TrackerError | None = None  # set when the trackers have ended the session
+        self.session_error: TrackerError | None = None  # Set once the session has expired or been revoked.
 
     # --- session --------------------------------------------------------------------------------
 
     def ended_session(self, error: TrackerError) -> bool:
-        """Return whether an error means that the session has ended. If so, send no more requests, and serve nobody.
+        """Return whether `error` means that the session is no longer valid. If so, stop renewing and serving.
 
-        Without a session this peer hears of no revocation, so it cannot tell who still has a right.
+        Without a session, the peer receives no revocations and cannot tell who still has access, so the saved
+        permissions are cleared.
         """
         if error.code != "unauthenticated":
             return False
         if self.session_error is None:
             self.session_error = error
-            log.warning("the session has ended; sign in again to go on sharing")
+            log.warning("the session has ended; sign in again to continue sharing")
             self._rights.end()
             self._events.session_ended()
-            self._run_in_background(self._note_refusal())
+            self._run_in_background(self._save_session_rejection())
         return True
 
-    async def _note_refusal(self) -> None:
-        """Let `status` know of the refusal, also when no tracker answers."""
+    async def _save_session_rejection(self) -> None:
+        """Persist the rejection, so that `status` can report it without contacting a tracker."""
         await self._rights.setting.save()
         if (sign_in := self._identity.sign_in) is not None:
             try:
@@ -90,31 +98,36 @@ class Credentials:
                 log.warning("the end of the session could not be saved: %s", error)
 
     def renew_session_soon(self) -> None:
-        """A signing key was retired, perhaps because its node was removed. A session that it signed would end with it."""
+        """Schedule a session renewal after a signing key was retired, because that key may have signed the
+        session.
+        """
         self._is_session_due = True
-        self._certify_at = time.monotonic() + random.uniform(0, self._certify_seconds)  # noqa: S311 - not all peers at once
+        self._certify_at = time.monotonic() + random.uniform(0, self._certify_seconds)  # noqa: S311 - jitter
 
     # --- tokens ---------------------------------------------------------------------------------
 
     def token(self, group: str) -> str | None:
-        """Return the token for a group; None if there is no valid one."""
+        """Return the group's token, or None if it is missing or expired."""
         saved = self._rights.tokens.get(group)
         return saved.token if saved is not None and saved.expires_at_ms > self._clock.now_ms() else None
 
     def has_fresh_token(self, group: str) -> bool:
-        """Whether a tracker has confirmed the membership in the last half hour, however long the token lasts."""
+        """Return whether the group's token is valid and was issued within the last 30 minutes."""
         return (
             self.token(group) is not None
             and self._clock.now_ms() < self._rights.tokens[group].issued_at_ms + 2 * TOKEN_AGE_MS_MAX
         )
 
     def group_id(self, group: str) -> int | None:
-        """Return the id of the group that has this name, by the latest token; None without a token."""
+        """Return the group id from the latest token for this group name, or None without a token."""
         saved = self._rights.tokens.get(group)
         return saved.group_id if saved is not None else None
 
     def require_group_id(self, group: str) -> int:
-        """Like `group_id`, after `ensure_token`. Raises TrimaranError if the group or the session was lost since."""
+        """Like `group_id`, for use after `ensure_token`.
+
+        Raises `TrimaranError` if access has been lost since.
+        """
         group_id = self.group_id(group)
         if group_id is None and self.session_error is not None:
             raise translate_tracker_error(self.session_error)
@@ -127,11 +140,15 @@ class Credentials:
         return group_id
 
     def is_earlier_group(self, group: str, group_id: int) -> bool:
-        """Whether the name is known to belong to a group with another id now."""
+        """Return whether `group_id` is known to be a former group whose name has been reused."""
         return self.group_id(group) not in (None, group_id)
 
     async def ensure_token(self, group: str, *, hurries: bool = False) -> str:
-        """Return a valid token, from the home or from a tracker. Raises TrackerError."""
+        """Return a valid token, renewing it first if that is due. Raises `TrackerError`.
+
+        If the renewal fails because of an outage, a token that is still valid is returned. With `hurries`,
+        the request has a short deadline even if there is no token to fall back on.
+        """
         token = self.token(group)
         if token is None:
             return await self._renew_token(
@@ -148,29 +165,31 @@ class Credentials:
     def _is_renewal_due(self, group: str) -> bool:
         saved = self._rights.tokens.get(group)
         if saved is None or group not in self._issued:
-            # The token is from an earlier start of the peer. If this user has left the group and joined it again since,
-            # other peers refuse it.
+            # A token from an earlier run may be stale: other peers reject it if the user has since left and
+            # rejoined the group.
             return True
         due_at_ms = min(
             (saved.issued_at_ms + saved.expires_at_ms) // 2, saved.issued_at_ms + TOKEN_AGE_MS_MAX
         )
-        # Also due if it was issued in the future: then this machine's clock was ahead, and has been corrected.
+        # A token dated in the future is also due. The local clock was ahead and has since been corrected.
         return not saved.issued_at_ms <= self._clock.now_ms() <= due_at_ms
 
     async def _renew_token(self, group: str, client: Trackers) -> str:
-        answer = await client.issue_token(group, self._identity.peer_id)
-        self._clock.compare(answer.issued_at_ms)
-        # Measured by this peer's clock, so that a tracker's clock that is ahead does not prolong the token.
-        life_ms = answer.expires_at_ms - answer.issued_at_ms
+        response = await client.issue_token(group, self._identity.peer_id)
+        self._clock.compare(response.issued_at_ms)
+        # Measure the lifetime on this peer's clock, so that a tracker whose clock is ahead cannot extend it.
+        lifetime_ms = response.expires_at_ms - response.issued_at_ms
         now_ms = self._clock.now_ms()
         self._rights.put_token(
             group,
-            SavedToken(answer.token, now_ms, min(answer.expires_at_ms, now_ms + life_ms), answer.group_id),
+            SavedToken(
+                response.token, now_ms, min(response.expires_at_ms, now_ms + lifetime_ms), response.group_id
+            ),
         )
         self._issued.add(group)
         self._expired.discard(group)
         self._events.token_renewed(group)
-        return answer.token
+        return response.token
 
     async def _try_to_renew_token(self, group: str) -> None:
         try:
@@ -184,12 +203,12 @@ class Credentials:
             self._renewing.discard(group)
 
     def replace_token(self, group: str) -> None:
-        """Get a new token at once, because the present one is void or has another life."""
+        """Request a new token immediately, because the current one was revoked or the token lifetime changed."""
         self._issued.discard(group)
         self.renew_due([group])
 
     def renew_all_tokens(self) -> None:
-        """Renew the tokens soon: the cluster may have begun anew, and then other peers refuse the old ones."""
+        """Mark all tokens for renewal. If the cluster was restored, other peers reject the old tokens."""
         self._issued.clear()
 
     def forget_group(self, group: str) -> None:
@@ -198,22 +217,26 @@ class Credentials:
     # --- certificate ----------------------------------------------------------------------------
 
     async def certify(self) -> None:
-        """Register this peer with the trackers. Save the certificate and the longer session that they return. Raises
-        TrackerError, and OSError or CertificateError if the certificate cannot be saved or used."""
+        """Register this peer with the trackers, and save the certificate and extended session that they
+        return.
+
+        Raises `TrackerError`, or `OSError` or `CertificateError` if the certificate cannot be saved or
+        loaded.
+        """
         sign_in = self._identity.sign_in
         request = self._identity.certificate_request()
-        answer = await self._client.put_peer(self._identity.peer_id, request, self._device_name)
-        await self._identity.set_certificate(answer.certificate_pem)
+        response = await self._client.put_peer(self._identity.peer_id, request, self._device_name)
+        await self._identity.set_certificate(response.certificate_pem)
         self._is_session_due = False
-        if not answer.session:
-            return  # File links have no sessions.
+        if not response.session:
+            return  # Send links have no sessions.
         if await asyncio.to_thread(
-            self._identity.renew_session, sign_in, answer.session, answer.session_expires_at
+            self._identity.renew_session, sign_in, response.session, response.session_expires_at
         ):
-            self._client.replace_session(answer.session)
+            self._client.replace_session(response.session)
 
     async def try_to_certify(self) -> None:
-        """Call `certify`, but only log a failure. `renew_due` tries again later."""
+        """Call `certify`, and log a failure instead of raising it. `renew_due` retries later."""
         try:
             await self.certify()
         except TrackerError as error:
@@ -224,7 +247,7 @@ class Credentials:
     # --- renewal --------------------------------------------------------------------------------
 
     def renew_due(self, groups: Iterable[str]) -> None:
-        """Renew the credentials that are due, in the background. Also report expired tokens to `events`."""
+        """Start background renewals of the credentials that are due, and report expired tokens to `events`."""
         for group in groups:
             if self.token(group) is None and group not in self._expired:
                 self._expired.add(group)
@@ -242,9 +265,9 @@ class Credentials:
             self._run_in_background(self.try_to_certify())
 
     def seconds_to_next_expiry(self) -> float:
-        """Return the time until the next token expires; infinity without tokens.
+        """Return the time until the next token expires, or infinity if no token is valid.
 
-        At that moment other peers stop sending pieces, so the downloads must learn at once that the token has expired.
+        Other peers stop sending pieces at that moment, so downloads must be notified promptly.
         """
         now_ms = self._clock.now_ms()
         expiries = [

@@ -1,4 +1,7 @@
-"""The events that the tracker agent and its parts report to the rest of the peer. `Engine` receives them."""
+"""The callback interface through which the tracker agent notifies the rest of the peer.
+
+`Engine` implements it.
+"""
 
 from __future__ import annotations
 
@@ -14,60 +17,60 @@ class TrackerEvents(Protocol):
     """Called on the event loop. Methods must neither block nor raise."""
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
-        """A peer joined the swarm of `manifest_id`, or has all of it now. Only the first few are told."""
+        """A peer joined the swarm of `manifest_id` or became a seeder. Only the first few peers are reported."""
 
     def swarms_changed(self, group: str) -> None:
-        """Any swarm of the group may have a new peer. Any member can cause this often."""
+        """Any of the group's swarms may have new peers. Any member can trigger this frequently."""
 
     def rights_changed(self) -> None:
         """Tokens may have become valid or invalid. Also called about once a second, because tokens expire."""
 
     def session_ended(self) -> None:
-        """The trackers refuse this peer. It has no rights any more, and accepts no token."""
+        """The trackers rejected the session. This peer has dropped its permissions and accepts no tokens."""
 
     def token_renewed(self, group: str) -> None:
         """This peer has a new token for the group."""
 
     def group_deleted(self, group: str, group_id: int) -> None:
-        """Follows `group_lost` if the group is gone for ever."""
+        """The group was deleted permanently. Called after `group_lost`."""
 
     def token_expired(self, group: str) -> None:
-        """This peer has no valid token for the group any more."""
+        """This peer no longer has a valid token for the group."""
 
     def file_published(self, file: t.FileView) -> None: ...
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
-        """These are all files of the group now."""
+        """`listed` is the group's complete file list, and replaces any earlier one."""
 
     def file_removed(self, group: str, name: str) -> None: ...
 
     def file_renamed(self, file: t.FileView, old_name: str) -> None: ...
 
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
-        """No version of the file has these manifests any more."""
+        """These manifests no longer belong to any version of the file."""
 
     def keepers_changed(self, group: str) -> None:
-        """The keepers of the group, or what they should hold, may have changed."""
+        """The group's replicas or replica assignments may have changed."""
 
     def group_lost(self, group: str, reason: str) -> None:
-        """This user is no member of the group any more, or the group was deleted."""
+        """The user is no longer a member of the group, or the group was deleted."""
 
     def group_regained(self, group: str) -> None:
-        """This user is a member again of a group that was lost."""
+        """The user has rejoined a group that was reported as lost."""
 
     def join_requests_changed(self) -> None:
-        """The groups of this user, or the open requests to join them, may have changed."""
+        """The user's groups, or the pending requests to join them, may have changed."""
 
     def guest_links_allowed(self, group: str, allowed: bool) -> None:
-        """The owner of the group lets its members make guest links, or does not."""
+        """Reports whether the user may create public links to the group's files."""
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
-        """The trackers did not accept a share that this peer announced."""
+        """The trackers rejected a share that this peer announced."""
 
     def relayed(self, opened: socket.socket, caller: str) -> None:
-        """A relay passes a connection on. `caller` is the IP address of the other side."""
+        """A connection arrived through the relay. `caller` is the remote IP address."""
 
     def relay_ended(self) -> None:
-        """Other peers reach this one directly now."""
+        """The relay is no longer used, because this peer is directly reachable."""
 
     def trackers_unreachable(self) -> None: ...
     def trackers_reachable(self) -> None: ...

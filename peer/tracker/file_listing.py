@@ -1,7 +1,7 @@
-"""Listing a group's files while the event stream is running.
+"""Merges a group's paginated file list with the events that arrive while it is being fetched.
 
-A large list takes many requests, and may fail. The event stream carries revocations, so it must not wait for the list.
-File events that arrive in the meantime are collected, and merged into the list when it is complete.
+A large list takes many requests and may fail. The event stream carries revocations, so it must not wait for
+the list. `GroupWatch` records file events here instead, and they are merged in once the list is complete.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from cluster.api import types as t
 
 
 class FileListing:
-    """One listing in progress. For the event loop only."""
+    """One file listing in progress. Use only from the event loop."""
 
     def __init__(self, task: asyncio.Task[None]) -> None:
         self.task = task
         self.response: t.FilesAnswer | None = None
-        # By file name: the revision of the latest event, and the file after it. None means that the name is free.
+        # Maps a file name to its latest event's revision and the resulting file, or None if it was removed.
         self.changes: dict[str, tuple[int, t.FileView | None]] = {}
 
     def record(self, event: t.WatchEvent, revision: int) -> None:
@@ -31,9 +31,13 @@ class FileListing:
             self.changes[event.value["old_name"]] = (revision, None)
 
     def result(self, stream_revision: int) -> t.FilesAnswer | None:
-        """Return the files, given that all events up to `stream_revision` were recorded. None while it is too early."""
+        """Return the merged list, or None if the list or the stream is not far enough yet.
+
+        All events up to `stream_revision` must have been recorded.
+        """
         response = self.response
-        # Pages are read at different revisions. They agree with each other once the events between them are merged.
+        # Pages are read at different revisions. They are consistent only once the events up to the last
+        # page's revision are merged.
         if response is None or stream_revision < response.last_revision:
             return None
         files: dict[str, t.FileView | None] = {file.name: file for file in response.files}

@@ -1,9 +1,11 @@
-"""The group watch: learns from the trackers what changes in the groups of this peer.
+"""Keeps a peer's view of its groups up to date, with the list-and-watch pattern known from Kubernetes.
 
-The tracker agent (`agent.py`) runs it. It lists the state of the groups once, and then follows the trackers' event
-stream. With the events it updates the revocations, signing keys, quarantines and the tracker cache, and informs the
-rest of the peer (`TrackerEvents`). `_HANDLERS`, at the end of this module, has the method for each type of event;
-`state_machine/events.py` describes the types.
+The watch first lists each group's revocations and bans, and the cluster's signing keys. It then consumes the
+trackers' event stream from the revision of those lists. File lists can be large, so they are fetched in the
+background (`FileListing`) and never delay a revocation.
+
+Events update `SavedRights` and `TrackerCache`, and are passed on to the rest of the peer through
+`TrackerEvents`. `_HANDLERS` maps each event type to its method. `TrackerAgent` runs the watch.
 """
 
 from __future__ import annotations
@@ -41,24 +43,26 @@ log = logging.getLogger("trimaran.peer.trackers")
 
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0
-# Between two lists of the groups' state; the event stream brings the changes.
-LISTED_SECONDS: Final = 86_400.0
-# Between requests for signing keys. An attacker could cause many by showing tokens with invented keys.
+# The interval between full relists. In between, the event stream delivers the changes.
+RELIST_SECONDS: Final = 86_400.0
+# The minimum interval between fetches of the signing keys. An attacker could trigger fetches by presenting
+# tokens with made-up key ids.
 KEYS_SECONDS_MIN: Final = 1.0
 CONFIRM_SECONDS_MIN: Final = 0.25
-# Each confirmation is a write by every peer. Of a member who signs out more often, the rest are confirmed together.
+# Every confirmation is a write by every peer. Beyond this many sign-outs by one member within a window, the
+# remaining ones are confirmed together at the end of the window.
 CONFIRMED_PER_USER_MAX: Final = 8
-CONFIRMED_SECONDS: Final = 60.0
-FILE_LISTINGS_MAX: Final = 4  # groups whose files are listed at the same time
-SWARMS_LISTED_MAX: Final = 8  # swarms of each group whose peers are listed for the cache
-SWARM_LISTED_SECONDS: Final = 0.05  # between these requests
+CONFIRM_WINDOW_SECONDS: Final = 60.0
+FILE_LISTINGS_MAX: Final = 4  # The number of groups whose files are listed concurrently.
+SWARMS_LISTED_MAX: Final = 8  # The number of swarms per group that are sampled for the cache.
+SWARM_LISTED_SECONDS: Final = 0.05  # The pause between those swarm requests.
 
 
 class GroupEvent(Struct, frozen=True):
     """An event below `/groups/GROUP`."""
 
     group: str
-    path: list[str]  # below the group: ["files", NAME, "swarm", PEER_ID]
+    path: list[str]  # The path below the group, such as ["files", NAME, "swarm", PEER_ID].
     value: Mapping[str, Any]
     revision: int
 
@@ -73,12 +77,17 @@ class GroupEvent(Struct, frozen=True):
 
     @property
     def epoch(self) -> int:
-        """The group's epoch after the event. Tokens with a lower epoch are void."""
+        """The group's epoch after the event. A revocation applies to tokens with a lower epoch."""
         return int(self.value.get("epoch", self.revision))
 
 
 class GroupWatch:
-    """`on_answer` is called whenever a tracker has sent something. For the event loop only."""
+    """Watches all of a peer's groups over one event stream. Use only from the event loop.
+
+    `on_answer` is called whenever a tracker responds. After `join_group`, the `Authorizer` holds the group's
+    incoming requests until its permissions and files have been listed, or the trackers turn out to be
+    unavailable.
+    """
 
     def __init__(
         self,
@@ -109,18 +118,20 @@ class GroupWatch:
         self._on_answer = on_answer
         self._run_in_background = run_in_background
         self.groups: set[str] = set()
-        self._lost_groups: set[str] = set()  # also watched, because this user may become a member again
+        self._lost_groups: set[str] = set()  # Still watched, because the user may become a member again.
         self._groups_changed = asyncio.Event()
-        self._files_listed_at: dict[str, int] = {}  # by group: the list's revision, from which events go on
-        self._listings: dict[str, FileListing] = {}  # by group, until its files are listed
+        self._files_listed_at: dict[str, int] = {}  # The revision of each group's completed file list.
+        self._listings: dict[str, FileListing] = {}  # The file listings in progress, by group.
         self._listing_slots = asyncio.Semaphore(FILE_LISTINGS_MAX)
-        self._followed_revision: int | None = None  # up to which the events were handled
-        self._peers_listed_at: dict[str, float] = {}  # by group: when, for the cache
+        self._stream_revision: int | None = None  # All events up to this revision have been handled.
+        # When each group's swarms were last sampled (monotonic).
+        self._peers_listed_at: dict[str, float] = {}
         self._keys_wanted = asyncio.Event()
-        self._heard_epoch = 0  # of the latest removal that waits to be confirmed
+        self._unconfirmed_epoch = 0  # The highest revocation epoch that awaits confirmation, or 0.
         self._is_confirming = False
-        self._sign_outs: Counter[tuple[str, str]] = Counter()  # by group and user, within `CONFIRMED_SECONDS`
-        self._postponed_epoch = 0
+        # Sign-outs in the current window, by (group, user).
+        self._sign_outs: Counter[tuple[str, str]] = Counter()
+        self._postponed_epoch = 0  # The epoch to confirm when the window ends.
         authorizer.on_unknown_key = self._keys_wanted.set
 
     def join_group(self, group: str) -> None:
@@ -138,10 +149,10 @@ class GroupWatch:
         self._swarm_listeners.outdate(group)
         self._groups_changed.set()
 
-    # --- listing and following ------------------------------------------------------------------
+    # --- list and watch -------------------------------------------------------------------------
 
     async def keep_watching(self) -> None:
-        """Watch the groups until the session ends. No other error ends the watch."""
+        """Run the list-and-watch loop until the session is rejected. All other errors are retried."""
         failures = 0
         try:
             while True:
@@ -149,56 +160,59 @@ class GroupWatch:
                 self._groups_changed.clear()
                 try:
                     continued = frozenset({*self._files_listed_at, *self._listings})
-                    revision = await self._list_rights(groups)
+                    revision = await self._list_permissions(groups)
                     failures = 0
-                    self._events.join_requests_changed()  # the stream will not repeat earlier ones
-                    await self._follow_until_groups_change(groups, revision, continued)
+                    self._events.join_requests_changed()  # The stream does not replay earlier requests.
+                    await self._consume_until_groups_change(groups, revision, continued)
                     continue
                 except HistoryGone:
-                    self._start_over()
+                    self._reset()
                     continue
                 except TrackerError as error:
                     has_ended = self._credentials.ended_session(error)
-                    # A tracker that is only busy will list the rights soon.
+                    # Keep holding requests if the tracker is merely overloaded, because the list will succeed
+                    # soon.
                     if has_ended or is_outage(error):
                         self._authorizer.release_all()
                     if has_ended:
                         return
                 except Exception:
-                    log.exception("the group watch failed unexpectedly, and starts over")
-                    self._start_over()  # resuming the stream would deliver the same event again
+                    log.exception("the group watch failed unexpectedly; restarting it")
+                    self._reset()  # Resuming the stream would deliver the same event again.
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
         finally:
             await cancel_and_wait(*(listing.task for listing in self._listings.values()))
 
-    def _start_over(self) -> None:
-        """Give up the position in the event stream. Everything that the missed events changed is listed again."""
+    def _reset(self) -> None:
+        """Discard the stream position, so that everything the missed events could have changed is listed
+        again.
+        """
         self._credentials.renew_all_tokens()
         self._forget_files([*self._files_listed_at, *self._listings])
-        self._followed_revision = None
+        self._stream_revision = None
 
-    async def _list_rights(self, groups: list[str]) -> int:
-        """List revocations, signing keys and quarantines, and start listing the files that may have changed unseen.
+    async def _list_permissions(self, groups: list[str]) -> int:
+        """List revocations, signing keys and bans, and start the file listings that are missing.
 
-        Return the revision from which on events are needed.
+        Return the revision from which to watch.
         """
-        seen_revision = max([self._followed_revision or 0, *self._files_listed_at.values()])
+        seen_revision = max([self._stream_revision or 0, *self._files_listed_at.values()])
         groups, revisions = await self._list_revocations(groups)
         keys = await self._client.list_signing_keys()
         self._on_answer()
         self._rights.set_keys(keys.keys)
         for group in groups:
-            quarantine = await self._client.list_quarantine(group)
-            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in quarantine.peers))
+            bans = await self._client.list_quarantine(group)
+            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in bans.peers))
         revision = min([keys.revision, *revisions])
-        # The revision goes back when the trackers were restored from a backup.
-        if self._followed_revision is None or revision < seen_revision:
+        # The revision decreases if the cluster was restored from a backup.
+        if self._stream_revision is None or revision < seen_revision:
             self._forget_files([*self._files_listed_at, *self._listings])
-            self._followed_revision = revision
+            self._stream_revision = revision
         for group in groups:
             if group in self._files_listed_at:
-                self._serve(group)
+                self._start_serving(group)
             elif group in self.groups and group not in self._listings:
                 self._listings[group] = FileListing(asyncio.create_task(self._list_files(group)))
         self._events.rights_changed()
@@ -219,7 +233,8 @@ class GroupWatch:
                 revisions.append(listed.revision)
             except Exception as error:
                 if isinstance(error, ApiProblem) and error.code == "denied":
-                    revisions.append(error.problem.revision)  # the user may be accepted right after it
+                    # Watch from this revision, because the user may be accepted right after it.
+                    revisions.append(error.problem.revision)
                     if group in self.groups:
                         self._events.group_lost(group, NOT_A_MEMBER)
                 else:
@@ -246,7 +261,7 @@ class GroupWatch:
         for failures in itertools.count(1):
             try:
                 async with self._listing_slots:
-                    listing.changes.clear()  # the response will be newer
+                    listing.changes.clear()  # The response will include these changes.
                     listing.response = await self._client.list_files(group)
                 self._finish_listing(group)
                 return
@@ -259,20 +274,22 @@ class GroupWatch:
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     def _finish_listing(self, group: str) -> None:
-        """Pass the list on, if it is complete. From then on the group's file events are handled directly."""
+        """Publish the file list if it is complete. After that, the group's file events are handled directly."""
         listing = self._listings[group]
-        files = listing.result(self._followed_revision or 0)
+        files = listing.result(self._stream_revision or 0)
         if files is None:
             return
-        self._cache.file_revisions.pop(group, None)  # it is too high after a restore of the trackers
+        # The recorded revision may be too high after a cluster restore.
+        self._cache.file_revisions.pop(group, None)
         self._cache.set_files(group, files.files)
         self._events.files_listed(group, files)
         del self._listings[group]
         self._files_listed_at[group] = files.revision
         self._swarm_listeners.outdate(group)
         if listing.changes:
-            self._events.swarms_changed(group)  # their peers were announced before the files were known
-        self._serve(group)
+            # Swarm events for these files arrived before the files were known.
+            self._events.swarms_changed(group)
+        self._start_serving(group)
 
     def _forget_files(self, groups: Iterable[str]) -> None:
         for group in groups:
@@ -280,25 +297,26 @@ class GroupWatch:
             if (listing := self._listings.pop(group, None)) is not None:
                 listing.task.cancel()
 
-    def _serve(self, group: str) -> None:
-        """Let the group's waiting requests proceed, now that its rights and files are known."""
-        if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= LISTED_SECONDS:
+    def _start_serving(self, group: str) -> None:
+        """Release the group's held requests, now that its permissions and files are known."""
+        if time.monotonic() - self._peers_listed_at.get(group, float("-inf")) >= RELIST_SECONDS:
             self._peers_listed_at[group] = time.monotonic()
             self._run_in_background(self._cache_peers(group))
         self._authorizer.release(group)
 
     async def _confirm(self, epoch: int) -> None:
-        """Tell the trackers that this peer has saved a removal. `kick` and `device remove` name the peers that do not.
+        """Confirm to the trackers that this peer has saved the revocations up to `epoch`.
 
-        One word covers all earlier removals. So a member who signs out again and again causes few writes.
+        `kick` and `device remove` report the peers that have not confirmed. Confirmations are cumulative, so
+        calls are coalesced into at most one write per `CONFIRM_SECONDS_MIN`.
         """
-        self._heard_epoch = max(self._heard_epoch, epoch)
+        self._unconfirmed_epoch = max(self._unconfirmed_epoch, epoch)
         if self._is_confirming:
             return
         self._is_confirming = True
         try:
-            while epoch := self._heard_epoch:
-                self._heard_epoch = 0
+            while self._unconfirmed_epoch:
+                epoch, self._unconfirmed_epoch = self._unconfirmed_epoch, 0
                 if await self._rights.setting.save() is not None:
                     with suppress(TrackerError):
                         await self._client.note_heard(self._peer_id, epoch)
@@ -307,33 +325,40 @@ class GroupWatch:
             self._is_confirming = False
 
     async def _confirm_postponed(self) -> None:
-        await asyncio.sleep(CONFIRMED_SECONDS)
+        await asyncio.sleep(CONFIRM_WINDOW_SECONDS)
         epoch, self._postponed_epoch = self._postponed_epoch, 0
         self._sign_outs.clear()
         await self._confirm(epoch)
 
-    async def _follow_until_groups_change(
+    async def _consume_until_groups_change(
         self, groups: list[str], revision: int, continued: frozenset[str]
     ) -> None:
-        """Follow the events after `revision`, until the groups change, or for a day. Then the caller lists the state
-        again: the new list leaves out revocations that no valid token needs, which otherwise would accumulate."""
-        following = asyncio.create_task(self._follow(groups, revision, continued))
+        """Consume events until the set of groups changes or `RELIST_SECONDS` have passed.
+
+        The caller then lists the state again. The relist drops revocations of expired tokens, which would
+        otherwise accumulate.
+        """
+        consumer = asyncio.create_task(self._consume_stream(groups, revision, continued))
         changed = asyncio.create_task(self._groups_changed.wait())
         try:
             await asyncio.wait(
-                {following, changed}, timeout=LISTED_SECONDS, return_when=asyncio.FIRST_COMPLETED
+                {consumer, changed}, timeout=RELIST_SECONDS, return_when=asyncio.FIRST_COMPLETED
             )
-            if following.done():
-                following.result()
+            if consumer.done():
+                consumer.result()
         finally:
-            await cancel_and_wait(following, changed)
+            await cancel_and_wait(consumer, changed)
 
-    async def _follow(self, groups: list[str], listed: int, continued: frozenset[str]) -> None:
-        """The rights were listed at the revision `listed`. The files of the groups in `continued` were not listed again,
-        so their events are needed from where the last stream ended."""
+    async def _consume_stream(self, groups: list[str], listed: int, continued: frozenset[str]) -> None:
+        """Apply events from the stream until cancelled.
+
+        The permissions were listed at revision `listed`. The files of the groups in `continued` were not
+        listed again, so the stream resumes where the previous one ended. Up to `listed`, only the file, swarm
+        and replica events of those groups are applied.
+        """
         watched = frozenset(groups)
-        since = min(listed, self._followed_revision or listed) if continued else listed
-        self._followed_revision = since
+        since = min(listed, self._stream_revision or listed) if continued else listed
+        self._stream_revision = since
         prefixes = ["/groups", "/keys", f"/users/{self._user}/peers/{self._peer_id}"]
         async with aclosing(self._client.watch(prefixes, since)) as messages:  # type: ignore[type-var]
             async for message in messages:
@@ -346,12 +371,15 @@ class GroupWatch:
                             self._handle(event, message.revision, watched)
                         elif event.type.startswith(("file.", "version.", "swarm", "keepers.")):
                             self._handle(event, message.revision, continued & watched)
-                self._followed_revision = max(self._followed_revision, message.revision)
+                self._stream_revision = max(self._stream_revision, message.revision)
                 for group in list(self._listings):
                     self._finish_listing(group)
 
     def _revoke_ahead(self, event: t.WatchEvent, groups: frozenset[str], listed: int) -> None:
-        """Only end the right. The event comes again in its order, and then all else follows."""
+        """Apply a revocation that the tracker sent ahead of the stream order.
+
+        The event is delivered again in order, and its other effects are applied then.
+        """
         _, _, group, *path = event.path.split("/")
         revocation = GroupEvent(group, path, event.value, 0)
         if group in groups and revocation.epoch > listed:
@@ -361,6 +389,7 @@ class GroupWatch:
                 self._revoke(revocation, user=path[-1] if path else "")
 
     def _handle(self, event: t.WatchEvent, revision: int, groups: frozenset[str]) -> None:
+        """Dispatch one event. Events that have a handler in `_HANDLERS` are applied only for `groups`."""
         _, collection, *path = event.path.split("/")
         if event.type == "member.added" and path[-1] == self._user:
             self._events.join_requests_changed()
@@ -374,20 +403,22 @@ class GroupWatch:
             self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}
-            in_group = GroupEvent(path[0], path[1:], value, revision)
+            group_event = GroupEvent(path[0], path[1:], value, revision)
             try:
                 if event.type.startswith(("file.", "version.")):
-                    self._change_file_rights(event.type, in_group)  # the rights were listed before the files
-                    if revision <= self._files_listed_at.get(in_group.group, 0):
-                        return  # the list is newer
+                    # The permissions were listed before the files, so they need the event even if the file
+                    # list already includes it.
+                    self._update_file_revocations(event.type, group_event)
+                    if revision <= self._files_listed_at.get(group_event.group, 0):
+                        return  # The file list already includes this event.
                 if event.type.startswith("file."):
-                    if (listing := self._listings.get(in_group.group)) is not None:
+                    if (listing := self._listings.get(group_event.group)) is not None:
                         listing.record(event, revision)
                         return
-                    self._cache.file_revisions[in_group.group] = revision
-                handler(self, in_group)
+                    self._cache.file_revisions[group_event.group] = revision
+                handler(self, group_event)
             except msgspec.ValidationError as error:
-                log.warning("an event %s is not understood: %s", event.type, error)
+                log.warning("ignoring malformed %s event: %s", event.type, error)
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -399,7 +430,7 @@ class GroupWatch:
             self._swarm_listeners.peer_joined(event.group, manifest_id, peer)
         self._events.peer_joined(event.group, manifest_id, peer)
 
-    def _peer_offers_many(self, event: GroupEvent) -> None:
+    def _swarms_changed(self, event: GroupEvent) -> None:
         if "addresses" in event.value:
             peer = msgspec.convert({**event.value, "complete": False}, t.SwarmPeer)
             self._cache.put_group_peer(event.group, peer)
@@ -408,11 +439,11 @@ class GroupWatch:
 
     def _member_added(self, event: GroupEvent) -> None:
         if event.subject == self._user:
-            self._groups_changed.set()  # the groups are then listed again, which shows whether one was regained
+            self._groups_changed.set()  # Trigger a relist, which detects a regained group.
 
     def _member_changed(self, event: GroupEvent) -> None:
         if event.subject == self._user:
-            self._events.join_requests_changed()  # the roles are then listed again
+            self._events.join_requests_changed()  # Makes the peer list the user's roles again.
             if event.value.get("role") == "reader":
                 self._events.guest_links_allowed(event.group, False)
 
@@ -432,9 +463,8 @@ class GroupWatch:
             self._run_in_background(self._confirm(event.epoch))
         else:
             self._postponed_epoch = event.epoch
-        if (
-            event.subject == self._user
-        ):  # on another peer; this one still has its session, and gets a new token
+        if event.subject == self._user:
+            # The user signed out on another device. This peer's session is still valid, but its token is not.
             self._credentials.replace_token(event.group)
 
     def _group_deleted(self, event: GroupEvent) -> None:
@@ -442,7 +472,7 @@ class GroupWatch:
         self._events.group_lost(event.group, "the group was deleted")
         self._events.group_deleted(event.group, int(event.value["group_id"]))
 
-    def _change_file_rights(self, event_type: str, event: GroupEvent) -> None:
+    def _update_file_revocations(self, event_type: str, event: GroupEvent) -> None:
         if event_type in ("file.removed", "version.removed"):
             self._revoke_manifests(event)
         elif event_type in ("file.published", "file.replaced"):
@@ -522,23 +552,26 @@ class GroupWatch:
             await asyncio.sleep(KEYS_SECONDS_MIN)
 
     async def _cache_peers(self, group: str) -> None:
-        """Learn some running peers of the group from a few swarms, first from the newest file of each sharer."""
-        # Wait a random time, so that not all peers ask at once when the trackers answer again.
+        """Cache some online peers of the group by sampling a few swarms, starting with each publisher's
+        newest file.
+        """
+        # Add jitter, so that peers do not all ask at once after an outage.
         await asyncio.sleep(_random.random())
         files = sorted(self._cache.files(group), key=lambda file: file.shared_at)
         newest = {file.shared_by: file.name for file in files}
         files.sort(key=lambda file: newest[file.shared_by] == file.name)
-        named = 0
+        peer_count = 0
         for file in reversed(files[-SWARMS_LISTED_MAX:]):
             try:
-                answer = await self._client.show_swarm(group, file.name)
+                response = await self._client.show_swarm(group, file.name)
             except TrackerError as error:
                 if error.code == "not-found":
                     continue
                 self._peers_listed_at.pop(group, None)
                 return
-            self._cache.set_peers(group, answer.manifest_id, answer.peers)
-            if (named := named + len(answer.peers)) >= t.SWARM_SAMPLE_PEERS:
+            self._cache.set_peers(group, response.manifest_id, response.peers)
+            peer_count += len(response.peers)
+            if peer_count >= t.SWARM_SAMPLE_PEERS:
                 return
             await asyncio.sleep(SWARM_LISTED_SECONDS)
 
@@ -547,7 +580,7 @@ _random = random.Random()  # noqa: S311 - jitter
 
 _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "swarm.changed": GroupWatch._peer_changed,
-    "swarms.changed": GroupWatch._peer_offers_many,
+    "swarms.changed": GroupWatch._swarms_changed,
     "member.added": GroupWatch._member_added,
     "member.changed": GroupWatch._member_changed,
     "member.removed": GroupWatch._member_removed,

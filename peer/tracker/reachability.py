@@ -1,8 +1,9 @@
-"""The reachability of this peer: whether other peers can connect to it, as a tracker has tried.
+"""Checks whether other peers can connect to this peer, by asking a tracker to dial back (like libp2p's
+AutoNAT).
 
-The tracker agent (`agent.py`) runs it. A peer cannot see from inside that a firewall or a router stops all connections to
-it, and would call its shares complete although nobody can download them. So it asks a tracker to connect to it, each
-time its addresses change, and from time to time. While no attempt succeeds, it uses a relay. `ps` shows the result.
+A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs
+periodically and whenever the peer's addresses change. While it fails, the peer uses a relay
+(`RelayedAddress`). `TrackerAgent` runs the check, and `ps` shows the result.
 """
 
 from __future__ import annotations
@@ -25,15 +26,16 @@ from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-AGAIN_SECONDS: Final = 600.0  # until the next check, after a successful one
+RECHECK_SECONDS: Final = 600.0  # The interval between checks after a success.
 ANSWER_SECONDS_MAX: Final = 10.0
-# Peers' certificates begin a day before they are made, and are renewed two to three days before they end.
+# The clock error beyond which this peer rejects valid peer certificates. They are backdated by one day, and
+# renewed two to three days before they expire.
 CERTIFICATE_BEHIND_MS_MAX: Final = 86_400_000
 CERTIFICATE_AHEAD_MS_MAX: Final = 2 * 86_400_000
 
 
 class Reachability:
-    """For the event loop only."""
+    """Runs the dial-back check and keeps its latest result. Use only from the event loop."""
 
     def __init__(
         self,
@@ -48,12 +50,12 @@ class Reachability:
         self._announcer = announcer
         self._clock = clock
         self._relayed_address = relayed_address
-        self._checks: list[t.AddressCheck] | None = None  # the latest ones
-        self._error: str | None = None  # why no tracker has checked
+        self._checks: list[t.AddressCheck] | None = None  # The result for each address in the latest check.
+        self._error: str | None = None  # Why the latest check could not be run.
 
     @property
     def is_reachable(self) -> bool | None:
-        """Whether a tracker has reached this peer, or passes connections on to it; None while that is not known."""
+        """Whether this peer is reachable, directly or through a relay. None if that is unknown."""
         if self._checks is None or self._error:
             return None
         results = {check.result for check in self._checks}
@@ -63,14 +65,14 @@ class Reachability:
 
     @property
     def report(self) -> str:
-        """What is known, as sentences for the user; "" before the first check."""
+        """A message for the user about reachability and clock problems. Empty if nothing is known yet."""
         error = self._clock.error
-        clock = f"{error[0].upper()}{error[1:]}: set it right." if error else ""
+        clock_warning = f"{error[0].upper()}{error[1:]}. Correct the clock." if error else ""
         if not -CERTIFICATE_BEHIND_MS_MAX < self._clock.ahead_ms < CERTIFICATE_AHEAD_MS_MAX:
-            clock += (
-                " Until then it refuses the certificates of other peers, and so shares and downloads nothing."
+            clock_warning += (
+                " Until then, this device rejects other peers' certificates and cannot share or download."
             )
-        return " ".join(part for part in (self._result, clock) if part)
+        return " ".join(part for part in (self._result, clock_warning) if part)
 
     @property
     def _result(self) -> str:
@@ -79,6 +81,7 @@ class Reachability:
         return "" if self._checks is None else _describe(self._checks, self._relayed_address)
 
     async def keep_checking(self, timings: Timings) -> None:
+        """Check until cancelled: after each address change, and otherwise at the recheck or retry interval."""
         checked: list[str] | None = None
         next_at = 0.0
         while True:
@@ -87,21 +90,21 @@ class Reachability:
             if addresses == checked and time.monotonic() < next_at:
                 continue
             is_reached = await self._check(addresses)
-            pause_seconds = AGAIN_SECONDS if is_reached else timings.reachability_retry_seconds
+            pause_seconds = RECHECK_SECONDS if is_reached else timings.reachability_retry_seconds
             checked, next_at = addresses, time.monotonic() + pause_seconds
 
     async def _check(self, addresses: list[str]) -> bool:
-        """Have a tracker connect to this peer. Return whether it succeeded."""
+        """Ask a tracker to dial this peer, and turn the relay on or off. Return whether the dial succeeded."""
         try:
-            answer = await self._client.check_peer(self._peer_id, addresses)
+            response = await self._client.check_peer(self._peer_id, addresses)
         except TrackerError as error:
-            log.info("no tracker has checked whether this peer can be reached: %s", error.message)
-            if error.code != "no-such-route":  # File links have no tracker that could check it.
+            log.info("the reachability check failed: %s", error.message)
+            if error.code != "no-such-route":  # Send links have no tracker that could dial back.
                 self._error = error.message
             return False
-        self._clock.compare(answer.now_ms)
-        before, self._checks, self._error = self._result, answer.addresses, None
-        is_reached = any(check.result == "reached" for check in answer.addresses)
+        self._clock.compare(response.now_ms)
+        before, self._checks, self._error = self._result, response.addresses, None
+        is_reached = any(check.result == "reached" for check in response.addresses)
         self._relayed_address.want(not is_reached)
         if self._result != before:
             log.log(logging.INFO if is_reached else logging.WARNING, "%s", self._result)
@@ -111,7 +114,7 @@ class Reachability:
 def _is_private(url: str) -> bool:
     try:
         return not ip_address(urlsplit(url).hostname or "").is_global
-    except ValueError:  # a host name
+    except ValueError:  # The host is a name, not an IP address.
         return False
 
 
@@ -119,7 +122,7 @@ def _is_loopback(url: str) -> bool:
     host = urlsplit(url).hostname or ""
     try:
         return ip_address(host).is_loopback
-    except ValueError:  # a host name
+    except ValueError:  # The host is a name, not an IP address.
         return host == "localhost"
 
 
@@ -131,11 +134,10 @@ def _describe(checks: list[t.AddressCheck], relay: RelayedAddress) -> str:
         where = " in the same network" if all(map(_is_private, reached)) else ""
         return f"Other peers{where} can reach this one at {', '.join(reached)}."
     reasons = "; ".join(f"{check.address}: {check.reason}" for check in checks)
-    reasons = reasons or "this computer has no address in a network"
+    reasons = reasons or "this device has no network address"
     if relay.url:
         return (
-            f"Other peers reach this one by relay: {relay.url} passes their connections on. "
-            f"Direct connections are faster, but fail ({reasons})."
+            f"Other peers reach this one by relay, through {relay.url}. Direct connections fail ({reasons})."
         )
     no_relay = f" There is no relay either: {relay.error}" if relay.error else ""
     if not checks or any(check.result == "unreached" for check in checks):

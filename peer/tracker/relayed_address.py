@@ -1,8 +1,11 @@
-"""The relayed address: that of a tracker which passes connections on to this peer, while nobody can connect to it.
+"""The client side of the tracker relay, for a peer that cannot accept inbound connections (similar to TURN).
 
-`reachability.py` says whether this peer needs one. The peer keeps a request open to one tracker, which reports each
-connection on it. The peer then opens a connection to that tracker, and serves it like one that it has accepted. If the
-tracker fails, another one takes its place (`cluster/service/peers/relay.py` is the other side).
+The peer keeps a streaming request open to one tracker, and announces that tracker's address as its own. For
+each inbound connection, the tracker sends a ticket on the stream. The peer then connects to the tracker,
+presents the ticket, and serves the socket as if it had accepted it. If the tracker fails, the peer moves to
+another one.
+
+`Reachability` turns the relay on and off.
 """
 
 from __future__ import annotations
@@ -29,50 +32,50 @@ log = logging.getLogger("trimaran.peer.trackers")
 CONNECT_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 60.0
-# The relay is needed soon after the user has joined a group, and after a tracker has returned.
-SOON_CODES: Final = ("denied", "cluster-unavailable")
-SOON_SECONDS_MAX: Final = 5.0
+# These errors clear when the user joins a group or a tracker comes back, so they get a shorter backoff.
+TRANSIENT_CODES: Final = ("denied", "cluster-unavailable")
+TRANSIENT_RETRY_SECONDS_MAX: Final = 5.0
 
 
 class RelayedAddress:
-    """For the event loop only. `want` it or not, and `stop` it at the end."""
+    """Maintains a relay while one is wanted. Call `stop` at shutdown. Use only from the event loop."""
 
     def __init__(self, client: Trackers, peer_id: str, announcer: Announcer, events: TrackerEvents) -> None:
         self._client = client
         self._peer_id = peer_id
         self._announcer = announcer
         self._events = events
-        self._keeping: asyncio.Task[None] | None = None
-        self._answering: set[asyncio.Task[None]] = set()
+        self._relay_task: asyncio.Task[None] | None = None
+        self._connect_tasks: set[asyncio.Task[None]] = set()
         self._retry_seconds_max = RETRY_SECONDS_MAX
-        self.error: str | None = None  # why no tracker passes connections on, and what to do
+        self.error: str | None = None  # Why the last relay attempt failed, with a hint.
 
     @property
     def url(self) -> str | None:
         return next(iter(self._announcer.relayed_addresses), None)
 
     def want(self, is_wanted: bool) -> None:
-        """Get an address and keep it, or give it up."""
-        if is_wanted and self._keeping is None:
-            self._keeping = asyncio.create_task(self._keep())
-        elif not is_wanted and self._keeping is not None:
-            self._keeping.cancel()
-            self._keeping = None
+        """Start or stop using a relay."""
+        if is_wanted and self._relay_task is None:
+            self._relay_task = asyncio.create_task(self._maintain_relay())
+        elif not is_wanted and self._relay_task is not None:
+            self._relay_task.cancel()
+            self._relay_task = None
             self._announcer.set_relayed_addresses([])
             self._events.relay_ended()
 
     async def stop(self) -> None:
-        await cancel_and_wait(*self._answering, self._keeping)
+        await cancel_and_wait(*self._connect_tasks, self._relay_task)
 
-    async def _keep(self) -> None:
-        """Use one tracker after the other, each for as long as it answers."""
+    async def _maintain_relay(self) -> None:
+        """Use each tracker until it fails, and back off when none is available."""
         failures = 0
-        last = None  # the tracker that failed last is asked last
+        last = None  # The tracker whose relay broke most recently is tried last.
         while True:
             trackers = self._client.trackers
             random.shuffle(trackers)
-            for tracker in sorted(trackers, key=lambda each: each == last):
-                if await self._use(tracker):
+            for tracker in sorted(trackers, key=lambda url: url == last):
+                if await self._use_tracker(tracker):
                     failures, last = 0, tracker
                     break
             else:
@@ -80,33 +83,36 @@ class RelayedAddress:
                 failures += 1
                 await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, self._retry_seconds_max))
 
-    async def _use(self, tracker: str) -> bool:
-        """Have a tracker pass connections on, until it fails. Return whether it ever did."""
+    async def _use_tracker(self, tracker: str) -> bool:
+        """Relay through one tracker until it fails. Return whether the relay was established at all."""
         is_used = False
         try:
             async for message in self._client.relay_peer(tracker, self._peer_id):
                 if message.address:
                     is_used, self.error = True, None
-                    log.info("%s passes the connections of other peers on to this one", message.address)
-                    # A tracker behind a router has one address outside, and another in its own network.
+                    log.info("relaying inbound connections through %s", message.address)
+                    # A tracker behind NAT has an external and an internal address, so announce both.
                     dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]
                     self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
                 if message.ticket:
-                    answering = asyncio.create_task(self._answer(tracker, message))
-                    self._answering.add(answering)
-                    answering.add_done_callback(self._answering.discard)
+                    answering = asyncio.create_task(self._connect_back(tracker, message))
+                    self._connect_tasks.add(answering)
+                    answering.add_done_callback(self._connect_tasks.discard)
         except TrackerError as error:
             self.error = f"{error.message} {error.hint}".strip()
-            self._retry_seconds_max = SOON_SECONDS_MAX if error.code in SOON_CODES else RETRY_SECONDS_MAX
-            log.info("a tracker passes no connections on: %s", error.message)
+            self._retry_seconds_max = (
+                TRANSIENT_RETRY_SECONDS_MAX if error.code in TRANSIENT_CODES else RETRY_SECONDS_MAX
+            )
+            log.info("relay unavailable: %s", error.message)
         return is_used
 
-    async def _answer(self, tracker: str, message: t.RelayMessage) -> None:
-        """Open a connection for one that the tracker has reported, and serve it."""
+    async def _connect_back(self, tracker: str, message: t.RelayMessage) -> None:
+        """Connect to the tracker to claim an inbound connection, and hand the socket to the piece server."""
         try:
             host, port = host_and_port(tracker)
             opened = await asyncio.to_thread(socket.create_connection, (host, port), CONNECT_SECONDS)
-            opened.sendall(message.ticket.encode())  # fits into the buffer of a new connection
+            # Does not block, because the ticket fits into a new socket's buffer.
+            opened.sendall(message.ticket.encode())
         except (OSError, ValueError) as error:
             log.info("a connection from the relay %s failed: %s", tracker, error)
             return

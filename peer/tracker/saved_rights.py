@@ -1,8 +1,8 @@
-"""The saved rights: the tokens, signing keys and revocations with which a peer can exchange pieces while no tracker
-answers.
+"""Persists the authorization state that a peer needs to exchange pieces during a tracker outage.
 
-They are one setting in the home. `credentials.py` adds the tokens of this peer. `group_watch.py` adds signing keys and
-revocations, which this module also gives to the `Authorizer`: with them it checks the tokens of other peers.
+The state is one setting in the home's database. `Credentials` adds this peer's own tokens. `GroupWatch` adds
+signing keys, revocations and bans, which are also passed to the `Authorizer` so that it can verify other
+peers' tokens.
 """
 
 from __future__ import annotations
@@ -25,32 +25,35 @@ _SETTING: Final = "rights"
 
 
 class SavedToken(Struct, frozen=True):
-    """A token of this peer. The times are by the cluster clock (`swarm/cluster_clock.py`)."""
+    """One of this peer's tokens. The times are on the `ClusterClock`."""
 
     token: str
     issued_at_ms: int
     expires_at_ms: int
-    group_id: int  # distinguishes groups that had the same name
+    group_id: int  # Distinguishes groups that have had the same name.
 
 
 class _Content(Struct):
-    """The setting's content."""
+    """The persisted state. All dicts are keyed by group name."""
 
     user: str = ""
-    tokens: dict[str, SavedToken] = {}  # by group
+    tokens: dict[str, SavedToken] = {}
     keys: list[t.SigningKeyView] = []
-    revocations: dict[str, list[t.RevocationView]] = {}  # by group
-    quarantined: dict[str, frozenset[str]] = {}  # by group: peer ids
-    heard_at_ms: dict[str, int] = {}  # by group: when a tracker answered last
+    revocations: dict[str, list[t.RevocationView]] = {}
+    quarantined: dict[str, frozenset[str]] = {}  # The ids of banned peers.
+    heard_at_ms: dict[str, int] = {}  # The time of the last contact with a tracker.
 
 
 def forget_saved_rights(database: StateDatabase) -> None:
-    """Delete the rights of a peer that does not run. Blocks. Raises OSError."""
+    """Delete the saved state of a peer that is not running. Blocks. Raises OSError."""
     database.put_setting(_SETTING, msgspec.msgpack.encode(_Content()))
 
 
 class SavedRights:
-    """Starts with the saved rights, or empty if they belong to another user."""
+    """Loads the saved state, unless it belongs to another user, and keeps the `Authorizer` in step with it.
+
+    Use only from the event loop.
+    """
 
     def __init__(self, database: StateDatabase, user: str, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
@@ -64,9 +67,11 @@ class SavedRights:
             self._use_revocations(group, revocations)
 
     def end(self) -> None:
-        """Forget all rights, and take none from answers that are still on their way.
+        """Clear the state after the session was rejected, and ignore tokens and keys that are still in
+        flight.
 
-        Without signing keys no token is valid here. So the peer serves nobody, also after a start without trackers.
+        Without signing keys no token verifies, so the peer serves no one, even after a restart during an
+        outage.
         """
         self._has_ended = True
         self._content = _Content(user=self._content.user)
@@ -92,12 +97,12 @@ class SavedRights:
         self.setting.mark_changed()
 
     def heard_at_ms(self, group: str) -> int | None:
-        """Return until when this peer has had news of a group; None if it has never had a token for it."""
+        """Return when this peer last had current information about the group, or None without a token."""
         token = self.tokens.get(group)
         return None if token is None else max(token.issued_at_ms, self._content.heard_at_ms.get(group, 0))
 
     def set_heard_at(self, groups: Iterable[str], at_ms: int) -> None:
-        """This changes all the time, so it is only saved with the next other change."""
+        """Record a tracker contact. Contacts are frequent, so this does not trigger a save by itself."""
         self._content.heard_at_ms.update(dict.fromkeys(groups, at_ms))
 
     # --- for the tokens of other peers ----------------------------------------------------------
@@ -126,16 +131,18 @@ class SavedRights:
 
     def _use_revocations(self, group: str, revocations: Sequence[t.RevocationView]) -> None:
         self._authorizer.revocations.replace(
-            group, [(each.user, each.manifest_id, each.epoch) for each in revocations]
+            group, [(entry.user, entry.manifest_id, entry.epoch) for entry in revocations]
         )
 
     def revoke(self, revocation: t.RevocationView) -> None:
         """Add one revocation."""
         saved = self._content.revocations.setdefault(revocation.group, [])
-        if revocation.user:  # the latest covers the others, so a member who signs out often fills no list
-            if any(each.user == revocation.user and each.epoch >= revocation.epoch for each in saved):
+        # Keep only a user's latest revocation, which covers the earlier ones. Repeated sign-outs then cannot
+        # grow the list.
+        if revocation.user:
+            if any(entry.user == revocation.user and entry.epoch >= revocation.epoch for entry in saved):
                 return
-            saved[:] = [each for each in saved if each.user != revocation.user]
+            saved[:] = [entry for entry in saved if entry.user != revocation.user]
         saved.append(revocation)
         self._authorizer.revocations.add(
             revocation.group, revocation.epoch, user=revocation.user, manifest_id=revocation.manifest_id
@@ -147,14 +154,17 @@ class SavedRights:
         self.setting.mark_changed()
 
     def allow_again(self, group: str, manifest_id: str, revision: int) -> None:
-        """End the revocation of one version of a file: it was published again. A later one, which came ahead, stays."""
+        """Lift the revocation of a file version that was published again at `revision`.
+
+        A later revocation, which may have been delivered ahead of the stream order, stays in force.
+        """
         revocations = self._content.revocations.get(group, [])
-        epochs = [each.epoch for each in revocations if each.manifest_id == manifest_id]
+        epochs = [entry.epoch for entry in revocations if entry.manifest_id == manifest_id]
         if max(epochs, default=0) > revision:
             return
         self._authorizer.revocations.lift(group, manifest_id=manifest_id)
         if epochs:
             self._content.revocations[group] = [
-                each for each in revocations if each.manifest_id != manifest_id
+                entry for entry in revocations if entry.manifest_id != manifest_id
             ]
             self.setting.mark_changed()

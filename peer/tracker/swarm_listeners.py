@@ -1,4 +1,7 @@
-"""What the group watch has heard of the files for whose peers something waits. The fetcher listens, and so asks rarely."""
+"""Subscriptions to swarm changes, so that code waiting for a file's peers need not poll the trackers.
+
+`GroupWatch` publishes the changes, and the fetcher subscribes.
+"""
 
 from __future__ import annotations
 
@@ -10,30 +13,31 @@ from cluster.api import types as t
 
 
 class Listener:
-    """The news of one version. Its owner takes them."""
+    """The pending updates for one file version. The subscriber consumes and resets them."""
 
     def __init__(self, name: str, manifest_id: str) -> None:
         self.name = name
         self.manifest_id = manifest_id
-        self.peers: dict[str, t.SwarmPeer] = {}  # by id: those that have come
-        self.is_outdated = True  # the trackers may say something else than in their last answer
+        self.peers: dict[str, t.SwarmPeer] = {}  # Peers that have joined the swarm, by id.
+        self.is_outdated = True  # True if the subscriber should query the trackers again.
         self.has_news = asyncio.Event()
 
     async def wait(self, seconds: float) -> None:
+        """Wait for an update, for at most `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self.has_news.wait()
 
 
 class SwarmListeners:
-    """For the event loop only."""
+    """The registry of listeners. Use only from the event loop."""
 
     def __init__(self) -> None:
-        self._listeners: dict[str, set[Listener]] = {}  # by group
+        self._listeners: dict[str, set[Listener]] = {}  # By group.
 
     @contextmanager
     def listen(self, group: str, name: str, manifest_id: str) -> Iterator[Listener]:
-        """Listen before asking the trackers. Then no peer can come between their answer and the wait."""
+        """Subscribe to a file version. Do this before querying the trackers, so that no new peer is missed."""
         listener = Listener(name, manifest_id)
         self._listeners.setdefault(group, set()).add(listener)
         try:
@@ -50,7 +54,7 @@ class SwarmListeners:
                 listener.has_news.set()
 
     def outdate(self, group: str, name: str | None = None) -> None:
-        """A file has changed, or its swarm has. Without `name`, that may be any file of the group."""
+        """Mark the listeners of a file as outdated, or those of the whole group if `name` is None."""
         for listener in self._listeners.get(group, ()):
             if name in (None, listener.name):
                 listener.is_outdated = True

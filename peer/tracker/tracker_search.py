@@ -1,10 +1,11 @@
-"""The search for a tracker that has moved: this peer's side of `cluster/node/moves.py` (decision 407).
+"""Finds an embedded tracker again after its IP address has changed.
 
-The tracker calls this peer, and names its new addresses. A peer behind a firewall gets no call, so it asks the peers that
-it knows. Either way it asks for the status at these addresses, and believes only a node whose key the trackers have
-listed. It then keeps the addresses in that status, not those that it was told.
+Normally the tracker pushes its new addresses to this peer. A peer behind a firewall cannot receive that
+request, so during an outage it also asks other peers. In both cases the addresses are only hints. The peer
+requests the status there, accepts it only from a node whose key it already knows, and adopts the addresses in
+that status.
 
-`LocalSession` (`peer/session/local.py`) runs the search beside the engine, and gives its routes to the piece server.
+`LocalSession` runs the search next to the engine, and mounts its two routes on the piece server.
 """
 
 from __future__ import annotations
@@ -29,13 +30,16 @@ from peer.tracker.agent import TrackerAgent
 
 log = logging.getLogger("trimaran.peer.trackers")
 
-ASK_SECONDS: Final = 10.0  # between two rounds, while no tracker answers
+ASK_SECONDS: Final = 10.0  # The interval between rounds of asking peers during an outage.
 ASKED_PER_ROUND_MAX: Final = 8
 STATUS_SECONDS_MAX: Final = 2.0
 
 
 class TrackerSearch:
-    """For the event loop only."""
+    """Asks peers for tracker addresses, and serves the same requests from others.
+
+    Use only from the event loop.
+    """
 
     def __init__(
         self, client: TrackerClient, agent: TrackerAgent, identity: Identity, home: Path, ca: Path
@@ -49,8 +53,11 @@ class TrackerSearch:
     async def _cluster(self) -> HomeCluster:
         return await asyncio.to_thread(load_cluster, self._home) or HomeCluster(user="", trackers=())
 
-    async def _follow(self, urls: list[str]) -> bool:
-        """Take the addresses that a present node names, if one answers at these URLs. Return whether one does."""
+    async def _verify_and_adopt(self, urls: list[str]) -> bool:
+        """Adopt the addresses reported by a known node at one of `urls`.
+
+        Return whether such a node responded.
+        """
         status = await status_of_node(urls, self._ca, (await self._cluster()).node_keys)
         if status is not None:
             log.info("the tracker %s has moved to %s", status.node, ", ".join(status.addresses))
@@ -60,6 +67,7 @@ class TrackerSearch:
     # --- asking other peers ---------------------------------------------------------------------
 
     async def keep_asking(self) -> None:
+        """While the trackers are unreachable, periodically ask a random sample of cached peers."""
         while True:
             await asyncio.sleep(ASK_SECONDS * random.uniform(0.7, 1.3))  # noqa: S311 - jitter
             if self._agent.trackers_unreachable and (await self._cluster()).is_in_a_home:
@@ -68,19 +76,22 @@ class TrackerSearch:
                 await asyncio.gather(*(self._ask(*peer) for peer in asked))
 
     async def _ask(self, peer_id: str, addresses: list[str]) -> None:
-        named = await call_peer(self._identity.client_context(), peer_id, addresses) or []
-        if new := [url for url in named if url not in self._client.trackers]:
-            await self._follow(new)
+        urls = await call_peer(self._identity.client_context(), peer_id, addresses) or []
+        if new := [url for url in urls if url not in self._client.trackers]:
+            await self._verify_and_adopt(new)
 
     # --- routes ---------------------------------------------------------------------------------
 
     async def show(self, _: web.BaseRequest) -> web.Response:
-        """Name the known trackers. The caller's certificate is enough: its token may have expired without them."""
+        """Handle GET: return the known tracker URLs.
+
+        A peer certificate is enough, because the caller's token may have expired during the outage.
+        """
         known = TrackerUrls(self._client.trackers[-URLS_MAX:])
         return web.Response(body=msgspec.json.encode(known), content_type="application/json")
 
     async def take_news(self, request: web.BaseRequest) -> web.Response:
-        """A node names its addresses."""
+        """Handle PUT: a node reports its new addresses. Responds 502 if they cannot be verified."""
         caller = certificates.certificate_of(request.get_extra_info("ssl_object"))
         node_keys = (await self._cluster()).node_keys
         if caller is None or certificates.key_fingerprint(caller.public_key()) not in node_keys:
@@ -90,9 +101,10 @@ class TrackerSearch:
         except ValueError:
             return web.Response(status=400)
         if not self._knows(urls):
-            with suppress(TrackerError):  # another node may answer, and say that the caller was removed
+            # Ask the known trackers first, because they may report that the caller has been removed.
+            with suppress(TrackerError):
                 await self._client.within(STATUS_SECONDS_MAX).status()
-        if self._knows(urls) or await self._follow(urls):
+        if self._knows(urls) or await self._verify_and_adopt(urls):
             return await self.show(request)
         return web.Response(status=502)
 

@@ -1,7 +1,7 @@
-"""`Trackers`: what a running peer asks the trackers.
+"""The `Trackers` protocol: the part of the tracker API that a running peer uses.
 
-The engine (`peer/session/engine.py`) and its parts know the trackers only by this interface. `TrackerClient` implements
-it for a cluster. Without a cluster, `FileLinkTrackers` (`peer/trackerless/file_link_trackers.py`) answers from a file link.
+The engine and its components depend only on this interface. `TrackerClient` implements it for a cluster, and
+`FileLinkTrackers` implements it without a cluster, from the information in a send link.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from state_machine.commands import PeerFault, PublishVersion
 
 
 class Trackers(Protocol):
-    """The methods raise `TrackerError`s. `TrackerClient` describes them."""
+    """See `TrackerClient` for the methods. They raise `TrackerError`."""
 
     @property
     def trackers(self) -> list[str]: ...

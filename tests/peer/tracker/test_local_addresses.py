@@ -1,6 +1,6 @@
-"""The addresses that a peer tells the trackers, on a machine whose network this test makes and changes.
+"""The addresses that a peer announces while its network changes.
 
-The machine is a network namespace with nothing but `lo`, so no packet leaves it.
+The tests run in a network namespace that has only `lo`, so no packet leaves the device.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 
 from peer.tracker.local_addresses import LocalAddresses
 
-# Commands of `ip` between two calls of `urls`, and the trackers' host names.
+# The child takes the `ip` commands to run between calls of `urls`, and the trackers' host names.
 CHILD = """
 import json, subprocess, sys
 sys.path[:0] = json.loads(sys.argv[1])
@@ -44,7 +44,7 @@ OTHER_NETWORK = [
 def urls_while_the_network_changes(
     host: str, trackers: list[str], changes: list[list[str]]
 ) -> list[list[str]]:
-    """Run in the namespace: the URLs of a peer after each change of the network."""
+    """Run inside the network namespace, and report the peer's URLs after each network change."""
 
     def resolve(name: str, *_: object, **__: object) -> list[tuple[object, ...]]:
         return [(0, 0, 0, "", (address, 0)) for address in NAMES.get(name, [name])]
@@ -75,33 +75,33 @@ def urls(host: str, trackers: list[str], *changes: list[str]) -> list[list[str]]
     return told
 
 
-def test_a_tracker_with_addresses_of_both_versions_of_ip() -> None:
+def test_dual_stack_tracker() -> None:
     trackers = ["https://tracker.example:7000"]
     assert urls("0.0.0.0", trackers, NETWORK)[-1] == ["https://10.9.0.50:7300"]
     assert urls("", trackers, NETWORK)[-1][-1] == "https://10.9.0.50:7300"
     assert urls("", trackers, NETWORK)[-1][0].startswith("https://[2001:db8:1::")
 
 
-def test_the_addresses_follow_the_network() -> None:
+def test_addresses_track_network_changes() -> None:
     trackers = ["https://tracker.example:7000"]
     assert urls("0.0.0.0", trackers, NETWORK, OTHER_NETWORK) == [
-        [],  # before the machine has a network
+        [],  # The device has no network yet.
         ["https://10.9.0.50:7300"],
         ["https://10.9.0.60:7300"],
     ]
 
 
 @pytest.mark.parametrize("tracker", ["this-machine", "six.example"])
-def test_loopback_is_never_told_to_trackers_that_serve_other_machines(tracker: str) -> None:
+def test_loopback_is_never_announced_to_network_trackers(tracker: str) -> None:
     assert urls("0.0.0.0", [f"https://{tracker}:7000"], NETWORK) == [[], ["https://10.9.0.50:7300"]]
 
 
 @pytest.mark.parametrize("tracker", ["127.0.0.1", "localhost", "[::1]"])
-def test_trackers_on_loopback_are_told_loopback(tracker: str) -> None:
+def test_loopback_is_announced_to_loopback_trackers(tracker: str) -> None:
     addresses = LocalAddresses("https", "0.0.0.0", 7300, lambda: [f"https://{tracker}:7000"])
     assert addresses.urls() == ["https://127.0.0.1:7300"]
 
 
-def test_a_peer_that_listens_on_one_address_tells_that_address() -> None:
+def test_specific_listen_address_is_announced() -> None:
     addresses = LocalAddresses("http", "::1", 7300, lambda: ["https://tracker.example:7000"])
     assert addresses.urls() == ["http://[::1]:7300"]

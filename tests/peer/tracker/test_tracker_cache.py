@@ -55,7 +55,7 @@ def empty_cache() -> TrackerCache:
     ],
     ids=["left", "in quarantine"],
 )
-async def test_a_peer_that_is_gone_is_not_in_the_saved_cache(
+async def test_departed_peer_is_not_in_the_saved_cache(
     tmp_path: Path, remove: Callable[[TrackerCache], None]
 ) -> None:
     database = StateDatabase(tmp_path / "state.db")
@@ -65,17 +65,17 @@ async def test_a_peer_that_is_gone_is_not_in_the_saved_cache(
     remove(cache)
     await cache.setting.save()
     saved = TrackerCache(database, "ada")
-    assert [each.peer_id for each in saved.swarm(manifest_id(1))] == ["cho"]
+    assert [cached.peer_id for cached in saved.swarm(manifest_id(1))] == ["cho"]
     database.close()
 
 
-def test_a_peer_that_has_left_is_still_tried_whatever_another_member_announces() -> None:
+def test_departed_peer_is_still_tried_whatever_another_member_announces() -> None:
     cache = empty_cache()
     cache.put_peer("boats", manifest_id(1), peer("cho"))
     cache.set_peers("boats", manifest_id(1), [])
     for number in range(100):
         cache.put_peer("boats", manifest_id(2), msgspec.structs.replace(peer(str(number)), user="eve"))
-    assert "cho" in [each.peer_id for each in cache.peers("boats", manifest_id(1))]
+    assert "cho" in [cached.peer_id for cached in cache.peers("boats", manifest_id(1))]
     assert not cache.peers("another group", manifest_id(1))
 
 
@@ -85,7 +85,7 @@ def test_peers_of_replaced_versions_are_removed(monkeypatch: pytest.MonkeyPatch)
     for version in range(100):
         cache.put_file(file("log.tar", version))
         cache.set_peers("boats", manifest_id(version), [peer("ada"), peer("ben")])
-    assert [each.peer_id for each in cache.peers("boats", manifest_id(99))] == ["ada", "ben"]
+    assert [cached.peer_id for cached in cache.peers("boats", manifest_id(99))] == ["ada", "ben"]
     known = [version for version in range(100) if cache.peers("no group", manifest_id(version))]
     assert known == list(range(92, 100))
 
