@@ -45,7 +45,7 @@ async def test_two_new_users_share_a_file_through_the_web_ui(
         link = await anas.get_by_label("Link", exact=True).input_value()
 
         await begin(bens, "ben", link[:-4])
-        await bens.get_by_text("That is not a whole link.").wait_for()
+        await bens.get_by_text("The link is incomplete.").wait_for()
         await begin(bens, "ana", link)
         await bens.get_by_text("is taken").wait_for()
         await begin(bens, "ben", link)
