@@ -1,6 +1,5 @@
-"""The parts that tests, chaos tests and benchmarks share: trackers, peers, processes, ports, links and waiting.
+"""Helpers shared by the tests, chaos tests and benchmarks: trackers, peers, processes, ports, proxies and polling.
 
-There is one way to start each thing. Trackers and peers as real processes: `trackers/processes.py` and
-`peers/processes.py`. Trackers and peers inside the test's own process, for quick tests: `trackers/in_memory.py` and
-`peers/devices.py`.
+`trackers.processes` and `peers.processes` start trackers and peers as real processes. `trackers.in_memory` and
+`peers.devices` run them inside the test process, which is faster.
 """

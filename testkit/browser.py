@@ -1,4 +1,4 @@
-"""A browser that shows the pages of peers, and takes the pictures of the documentation."""
+"""Playwright helpers for web UI tests: console error capture, accessibility checks and documentation screenshots."""
 
 from __future__ import annotations
 
@@ -16,42 +16,43 @@ _VIOLATIONS = """async (options) => (await axe.run({resultTypes: ["violations"],
 
 
 class Browser:
-    """Opens pages in a chromium that Playwright drives. `faults` has the errors on their consoles, such as a script
-    that the page's policy refuses."""
+    """Opens pages in Chromium. `faults` collects their console errors, such as Content Security Policy violations."""
 
     def __init__(self, chromium: Any) -> None:
         self._chromium = chromium
         self.faults: list[str] = []
 
     async def open(self, address: str, **options: Any) -> Any:
-        """Return the page. `options` are those of a context, such as `viewport` and `color_scheme`."""
+        """Open a URL in a new browser context, and return the page. `options` are Playwright context options."""
         context = await self._chromium.new_context(**({"viewport": {"width": 1280, "height": 800}} | options))
         page = await context.new_page()
         page.set_default_timeout(60_000)
         page.on("pageerror", lambda error: self.faults.append(str(error)))
-        page.on("console", self._note)
+        page.on("console", self._record_console_error)
         await page.goto(address)
         return page
 
-    def _note(self, message: Any) -> None:
-        # The browser also reports each refused request, and a peer that does not answer.
+    def _record_console_error(self, message: Any) -> None:
+        # Chromium also logs every failed HTTP request. Tests cause those on purpose, so they are not errors.
         if message.type == "error" and not message.text.startswith("Failed to load resource"):
             self.faults.append(message.text)
 
 
 async def assert_accessible(page: Any) -> None:
-    """Assert that axe-core, with all its default rules, finds nothing in what the page shows now, light and dark."""
+    """Assert that axe-core's default rules find no violation on the page, in the light and the dark colour scheme."""
     if not await page.evaluate("'axe' in window"):
-        await page.evaluate(AXE.read_text() + ";0")  # the page's policy would refuse a script element
+        # The Content Security Policy would block a script element.
+        await page.evaluate(AXE.read_text() + ";0")
     is_dark = await page.evaluate("matchMedia('(prefers-color-scheme: dark)').matches")
     other, own = ("light", "dark") if is_dark else ("dark", "light")
-    for scheme, options in ((other, _COLOUR_RULES), (own, {})):  # only the colours differ
+    # The colour rules suffice for the other scheme, because only the colours differ.
+    for scheme, options in ((other, _COLOUR_RULES), (own, {})):
         await page.emulate_media(color_scheme=scheme)
         violations = await page.evaluate(_VIOLATIONS, options)
         assert not violations, f"{scheme}: " + "\n".join(violations)
 
 
 async def take_picture(page: Any, name: str) -> None:
-    """Take a picture for the documentation, if `TRIMARAN_PICTURES` is set."""
+    """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set."""
     if WANTS_PICTURES:
         await page.screenshot(path=PICTURES / f"{name}.png")

@@ -1,6 +1,6 @@
-"""A private DHT of libtorrent's nodes: `python -m testkit.dht_nodes HOST PORT...`.
+"""Runs a private BitTorrent DHT (BEP 5) of libtorrent nodes: `python -m testkit.dht_nodes HOST PORT...`.
 
-It prints `ready` when the nodes know each other. Then it prints, in hex, each packet that a node receives.
+The process prints `ready` once the nodes have found one another, and then prints every DHT packet in hex.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ SETTINGS = {
 def main() -> None:
     host, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
     nodes = [libtorrent.session(SETTINGS | {"listen_interfaces": f"{host}:{port}"}) for port in ports]
-    while lonely := [node for node in nodes if node.status().dht_nodes < len(nodes) * 2 // 3]:
-        for node in lonely:
+    while unconnected := [node for node in nodes if node.status().dht_nodes < len(nodes) * 2 // 3]:
+        for node in unconnected:
             node.add_dht_node((host.strip("[]"), random.choice(ports)))
             node.pop_alerts()
         time.sleep(0.02)

@@ -43,7 +43,7 @@ def read(directory: Path) -> dict[str, bytes]:
 
 
 def names(directory: Path) -> set[str]:
-    return {each.name for each in directory.iterdir()}
+    return {entry.name for entry in directory.iterdir()}
 
 
 async def arrives(path: Path, content: str | bytes) -> None:
@@ -69,7 +69,10 @@ def corrupt(path: Path) -> None:
 
 @contextmanager
 def paused_hashing() -> Iterator[Callable[[], bool]]:
-    """Hold up the next file that is hashed for a share until the block ends. Yields a check of whether it is held."""
+    """Block the next file hash of a share until the `with` block ends.
+
+    Yields a function that says if one is blocked.
+    """
     is_held, may_continue = threading.Event(), threading.Event()
 
     def cut_slowly(*arguments: Any) -> ChunkList:
@@ -91,11 +94,11 @@ def disk_space(*, total_bytes: int, free_bytes: int, below: Path = Path("/")) ->
     real = os.statvfs
 
     def statvfs(path: Path) -> os.statvfs_result:
-        found = real(path)
+        actual = real(path)
         if not Path(path).is_relative_to(below):
-            return found
-        fields = (1, 1, total_bytes, free_bytes, free_bytes, *found[5:])
-        return os.statvfs_result(fields, {"f_fsid": found.f_fsid})
+            return actual
+        fields = (1, 1, total_bytes, free_bytes, free_bytes, *actual[5:])
+        return os.statvfs_result(fields, {"f_fsid": actual.f_fsid})
 
     with mock.patch("os.statvfs", statvfs):
         yield

@@ -1,6 +1,6 @@
-"""Processes that start with their modules loaded, for tests that need hundreds of short ones.
+"""The fork server that starts processes with their modules already imported, for tests that need hundreds.
 
-Python has only one fork server for each process, so this is the only list of what it loads.
+Python allows only one fork server per process, so this list must cover all of its users.
 """
 
 from __future__ import annotations

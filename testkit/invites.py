@@ -39,7 +39,7 @@ def group_invite(
 def access_key(
     group: str, name: str, secret_hash: str, may_write: bool, expires_ms: int, actor: str, at_ms: int
 ) -> CreateInvite:
-    """With `expires_ms` 0, the key does not expire."""
+    """Build the command that creates an access key. An `expires_ms` of 0 means that the key never expires."""
     return CreateInvite(KeyGrant(group, name, may_write), secret_hash, expires_ms or NEVER_MS, actor, at_ms)
 
 
@@ -63,7 +63,7 @@ def account_invite(secret_hash: str, expires_ms: int) -> CreateInvite:
 def tracker_invite(
     secret_hash: str, expires_ms: int, only_for: tuple[str, str] | None = None
 ) -> CreateInvite:
-    """The node n1 issues the invite, for the CA with the pin "pin"."""
+    """Build a tracker invite issued by node n1 for the CA pin "pin". `only_for` is (node id, Raft address)."""
     return CreateInvite(
         TrackerGrant("pin", only_for), secret_hash, expires_ms, "", 0, Issuer("node n1", None, "n1")
     )
@@ -77,7 +77,7 @@ async def new_tracker_invite(operator: TrackerClient, node_id: str, raft: str) -
 
 
 def key_user_of(value: bytes) -> str:
-    """Return the member name of an access key, given the value of the command that has created it."""
+    """Return the member name of an access key, given the result of the command that created the key."""
     return msgspec.json.decode(value, type=Invite[AnyGrant]).key_user
 
 

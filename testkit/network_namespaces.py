@@ -1,7 +1,7 @@
-"""Hosts of a test or a benchmark: this machine's loopback, or network namespaces on a bridge with limited upload.
+"""Simulated hosts for tests and benchmarks: Linux network namespaces on a bridge, with limited upload bandwidth.
 
-Where the user is not root, or `ip` is missing, namespaces cannot be made: `Hosts.limited` raises
-`Unavailable` with the reason, and the scenario is skipped with it.
+Namespaces need root and iproute2. Without them, `limited` raises `Unavailable`, and the other helpers fall back to
+the loopback interface.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from dataclasses import dataclass
 
 
 class Unavailable(Exception):
-    """This machine cannot provide such hosts; the message says why."""
+    """This machine cannot create the requested hosts. The message gives the reason."""
 
 
 @dataclass(frozen=True)
 class Host:
     name: str
     address: str
-    prefix: tuple[str, ...] = ()  # what a command is run under
+    prefix: tuple[str, ...] = ()  # Prepend this to a command to run the command on this host.
 
 
 LOOPBACK = Host("loopback", "127.0.0.1")
 
 
 def _ip(*words: str) -> None:
-    done = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Unavailable(f"ip {' '.join(words)}: {done.stderr.strip()}")
+    result = subprocess.run(["ip", *words], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise Unavailable(f"ip {' '.join(words)}: {result.stderr.strip()}")
 
 
 @contextmanager
@@ -41,30 +41,31 @@ def limited(
     burst_seconds: float = 0.0,
     network: str = "10.77",
 ) -> Iterator[tuple[list[Host], Host]]:
-    """Hosts on one bridge, each with its own address and upload limit (`tbf`; 0 is unlimited), and one
-    more on the bridge itself, unlimited, for trackers.
+    """Create one host per upload rate on a common bridge. Yields these hosts, and an unlimited host for trackers.
 
-    A link that stands still for longer than its burst lasts (a virtual machine whose host has other work) never makes up
-    for it: `burst_seconds` of its rate are the least that it is let catch up on."""
+    Rates are enforced by a token bucket filter (`tbf`), and 0 means unlimited. The bucket holds `burst_bytes`, or
+    `burst_seconds` of traffic if that is more. A large bucket lets a link catch up after a virtual machine has
+    stalled. `network` is the first two octets of a /16. Raises `Unavailable`.
+    """
     if os.geteuid() != 0:
         raise Unavailable("network namespaces need root")
     if not shutil.which("ip") or not shutil.which("tc"):
         raise Unavailable("network namespaces need ip and tc (Debian: iproute2)")
-    mark = f"tb{os.getpid() % 10_000}"
-    bridge = f"{mark}br"
-    made: list[str] = []
+    name_prefix = f"tb{os.getpid() % 10_000}"
+    bridge = f"{name_prefix}br"
+    namespaces: list[str] = []
     try:
         _ip("netns", "add", bridge)
-        made.append(bridge)
+        namespaces.append(bridge)
         _ip("-n", bridge, "link", "add", "br0", "type", "bridge")
         _ip("-n", bridge, "link", "set", "br0", "up")
         _ip("-n", bridge, "link", "set", "lo", "up")
         _ip("-n", bridge, "addr", "add", f"{network}.255.254/16", "dev", "br0")
         hosts = []
         for number, rate in enumerate(upload_bytes_per_second, 1):
-            name = f"{mark}n{number}"
+            name = f"{name_prefix}n{number}"
             _ip("netns", "add", name)
-            made.append(name)
+            namespaces.append(name)
             _ip(
                 "link",
                 "add",
@@ -95,19 +96,19 @@ def limited(
                 burst = max(burst_bytes, int(rate * burst_seconds))
                 command = ["tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", f"{rate * 8}bit",
                            "burst", str(burst), "latency", "50ms"]  # fmt: skip
-                done = subprocess.run([*run, *command], capture_output=True, text=True, check=False)
-                if done.returncode:
-                    raise Unavailable(f"{' '.join(command)}: {done.stderr.strip()}")
+                result = subprocess.run([*run, *command], capture_output=True, text=True, check=False)
+                if result.returncode:
+                    raise Unavailable(f"{' '.join(command)}: {result.stderr.strip()}")
             hosts.append(Host(name, address, tuple(run)))
         yield hosts, Host(bridge, f"{network}.255.254", ("ip", "netns", "exec", bridge))
     finally:
-        for name in reversed(made):
+        for name in reversed(namespaces):
             subprocess.run(["ip", "netns", "delete", name], capture_output=True, check=False)
 
 
 @contextmanager
 def hosts_or_loopback(count: int) -> Iterator[list[Host]]:
-    """Hosts with one network namespace each; where those cannot be made, this machine."""
+    """Yield `count` hosts in separate network namespaces, or the loopback host `count` times if that is impossible."""
     with ExitStack() as stack:
         try:
             hosts, _ = stack.enter_context(limited([0] * count))
@@ -118,8 +119,10 @@ def hosts_or_loopback(count: int) -> Iterator[list[Host]]:
 
 @contextmanager
 def quiet_loopback() -> Iterator[Host]:
-    """One namespace with its own loopback and reno: the default congestion control may be BBR, which
-    costs a quarter on loopback. Falls back to the machine's own loopback."""
+    """Yield a namespace whose loopback uses Reno congestion control, or the machine's own loopback as a fallback.
+
+    The system default may be BBR, which loses about a quarter of the throughput on loopback.
+    """
     name = f"tblo{os.getpid() % 10_000}"
     if os.geteuid() != 0 or not shutil.which("ip"):
         yield LOOPBACK

@@ -1,4 +1,4 @@
-"""People who type commands in homes of their own, as processes. They inherit no setting of Trimaran."""
+"""Simulated CLI users. Each runs `trimaran` as a subprocess in a separate home, with no inherited settings."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ FILES_OF_AN_UNUSED_HOME = {"lock", "manifests", "background.log", "peer.log"}  #
 
 @dataclass
 class Person:
+    """A user of the command line. `variables` are extra environment variables."""
+
     home: Path
-    python_path: str = str(ROOT)  # where Python looks for modules first
+    python_path: str = str(ROOT)  # The value of PYTHONPATH.
     host: Host = LOOPBACK
     variables: dict[str, str] = field(default_factory=dict)
 
@@ -34,7 +36,7 @@ class Person:
         return clean | self.variables | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
 
     def start(self, *words: str) -> Process:
-        """Start a command with `--json`, and with a user's folder of its own. The caller ends it."""
+        """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""
         return Process(
             [sys.executable, "-m", "trimaran", *words, "--json"],
             self.home.with_suffix(f".{words[0]}.log"),
@@ -43,7 +45,7 @@ class Person:
         )
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        """Run a command as a script would: stdin is no terminal."""
+        """Run a command non-interactively and capture its output. Uses the fork server where possible."""
         if not (INSTALLED or self.host.prefix) and self.python_path == str(ROOT):
             return run_warm(list(words), self.environment, stdin, 120, self.home.parent)
         return subprocess.run(
@@ -58,45 +60,46 @@ class Person:
         )
 
     def on_terminal(self, *words: str, typed: str = "") -> str:
-        """All that a command writes to a terminal, with its control sequences. `typed` answers its questions."""
-        ours, theirs = pty.openpty()
+        """Run a command on a pseudo-terminal with the input `typed`. Return its output, including escape sequences."""
+        controller, terminal = pty.openpty()
         with subprocess.Popen(
             [sys.executable, "-m", "trimaran", *words],
             env=self.environment | {"TERM": "xterm"},
             cwd=self.home.parent,
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
         ):
-            os.close(theirs)
-            os.write(ours, typed.encode())
+            os.close(terminal)
+            os.write(controller, typed.encode())
             written = b""
-            with suppress(OSError):  # the last process has closed the terminal
-                while part := os.read(ours, 65536):
+            # Reading fails once the last process has closed the terminal.
+            with suppress(OSError):
+                while part := os.read(controller, 65536):
                     written += part
-        os.close(ours)
+        os.close(controller)
         return written.decode()
 
     def answer(self, *words: str) -> Any:
-        """The JSON answer of a command that must succeed."""
-        done = self.run(*words, "--json")
-        assert done.returncode == 0, f"{words}: exit {done.returncode}\n{done.stderr}"
-        return orjson.loads(done.stdout)
+        """Run a command that must succeed, and return its parsed JSON output."""
+        result = self.run(*words, "--json")
+        assert result.returncode == 0, f"{words}: exit {result.returncode}\n{result.stderr}"
+        return orjson.loads(result.stdout)
 
     def refusal(self, *words: str) -> tuple[int, str]:
-        """The exit code and the message of a command that must fail."""
-        done = self.run(*words, "--json")
-        assert done.returncode != 0, f"{words} succeeded: {done.stdout}"
-        return done.returncode, orjson.loads(done.stderr.splitlines()[-1])["error"]["message"]
+        """Run a command that must fail, and return its exit code and error message."""
+        result = self.run(*words, "--json")
+        assert result.returncode != 0, f"{words} succeeded: {result.stdout}"
+        return result.returncode, orjson.loads(result.stderr.splitlines()[-1])["error"]["message"]
 
 
 def first_answer(command: Process) -> Any:
-    """Wait for the first JSON document of a command that `Person.start` began."""
+    """Wait for the first JSON document from a command started with `Person.start`, and return the document."""
 
     def documents() -> list[str]:
         return [line for line in command.output().split("\n")[:-1] if line.startswith("{")]
 
-    wait_until(lambda: bool(documents()), 60, "its answer", [command])
+    wait_until(lambda: bool(documents()), 60, "the command's first JSON output", [command])
     document = orjson.loads(documents()[0])
     assert "error" not in document, document
     return document

@@ -1,9 +1,9 @@
-"""Ports for trackers and peers that the rig and the tests start, stop and start again.
+"""Reserves TCP ports for trackers and peers that tests start and restart.
 
-A port is chosen long before its process listens, and must be free again at every restart. So they are below the
-ephemeral range, where no outgoing connection takes them, apart from where the demo looks, and each is reserved for as
-long as this process lives: by an abstract Unix socket of its name, which the kernel lets go of whatever happens.
-Two processes that merely looked whether a port was free would choose the same ones.
+A port is chosen long before its process listens, and must still be free at every restart. Ports therefore come from
+a range below the ephemeral ports and apart from the demo's ports. Parallel test processes could still pick the same
+free port, so each port is also locked by binding an abstract Unix socket named after it. The kernel releases the
+lock when the process exits.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _candidates = itertools.cycle(random.Random(os.getpid()).sample(range(FIRST, LAS
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that are nobody's until this process ends. Raises `OSError` when none are left."""
+    """Reserve `count` ports on 127.0.0.1 until this process exits. Raises `OSError` if too few are free."""
     found: list[int] = []
     for candidate in itertools.islice(_candidates, LAST - FIRST):
         if _is_free(candidate) and _reserve(candidate):
@@ -33,9 +33,12 @@ def free_ports(count: int) -> list[int]:
 
 
 def free_base_port(nodes: int) -> int:
-    """As `free_ports`, for trackers that `prepare` numbers: HTTP on it and the next ones, Raft 100 above."""
+    """Reserve consecutive HTTP ports for `nodes` trackers, and Raft ports `RAFT_PORT_OFFSET` higher.
+
+    Return the first.
+    """
     for base in itertools.islice(_candidates, LAST - FIRST):
-        ports = [base + node + apart for apart in (0, RAFT_PORT_OFFSET) for node in range(nodes)]
+        ports = [base + node + offset for offset in (0, RAFT_PORT_OFFSET) for node in range(nodes)]
         if ports[-1] < LAST and all(_is_free(port) for port in ports):
             reserved = len(_reserved)
             if all(_reserve(port) for port in ports):
@@ -55,11 +58,11 @@ def _is_free(port: int) -> bool:
 
 
 def _reserve(port: int) -> bool:
-    mark = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    lock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        mark.bind(f"\0trimaran-rig-port-{port}")
+        lock.bind(f"\0trimaran-rig-port-{port}")
     except OSError:
-        mark.close()
+        lock.close()
         return False
-    _reserved.append(mark)
+    _reserved.append(lock)
     return True

@@ -1,4 +1,4 @@
-"""Programs that tests and benchmarks start, measure from outside, and end."""
+"""Starts, signals, measures and stops subprocesses for tests and benchmarks. Measurements read Linux's /proc."""
 
 from __future__ import annotations
 
@@ -19,11 +19,10 @@ TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Process:
-    """A running program in a process group of its own. Its output is appended to the file `log`.
+    """A subprocess in its own session and process group, whose output is appended to the file `log`.
 
-    Its standard input stays open until this process ends, so that trackers end with the test that started them.
-    `environment` is the complete environment of the program; None gives it the one of this process. `prefix` is a command
-    that runs the program, such as `ip netns exec NAME`.
+    Its stdin is a pipe that closes when the test process exits, which makes trackers exit too. `environment`
+    replaces the whole environment, and None inherits it. `prefix` wraps the command, as in `ip netns exec NAME`.
     """
 
     def __init__(
@@ -49,7 +48,7 @@ class Process:
 
     @property
     def exit_code(self) -> int | None:
-        """None while the program runs; negative when a signal ended it."""
+        """The exit code: None while the process runs, and negative if a signal killed the process."""
         return self._child.poll()
 
     @property
@@ -57,26 +56,27 @@ class Process:
         return self.exit_code is None
 
     def output(self) -> str:
-        """What the program has written so far."""
+        """Return the output since this process started."""
         with self.log.open("rb") as file:
             file.seek(self._log_start)
             return file.read().decode(errors="replace")
 
-    # --- ending and pausing ---------------------------------------------------------------------------
+    # --- signals ----------------------------------------------------------------------------------
 
     def send(self, number: signal.Signals) -> None:
+        """Send a signal to the whole process group."""
         if self.is_alive:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, number)
 
     def kill(self) -> None:
-        """End the program and its children at once, as `kill -9` does."""
+        """Kill the process group with SIGKILL, and wait for the process to exit."""
         self.send(signal.SIGKILL)
         self._child.wait()
         self._close()
 
     def stop(self, within_seconds: float = 10.0, number: signal.Signals = signal.SIGTERM) -> int:
-        """Ask the program to end, and kill it when it does not. Returns the exit code."""
+        """Send the signal `number`, wait up to `within_seconds`, and kill what is left. Return the exit code."""
         if self.is_alive:
             self._child.send_signal(number)
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -86,7 +86,7 @@ class Process:
         return self.exit_code
 
     def pause(self) -> bool:
-        """Stop the program until `resume`; returns whether it stands still."""
+        """Suspend the process with SIGSTOP until `resume`. Return whether it stopped within two seconds."""
         self.send(signal.SIGSTOP)
         deadline = time.monotonic() + 2
         while self.is_alive and time.monotonic() < deadline:
@@ -98,7 +98,7 @@ class Process:
         self.send(signal.SIGCONT)
 
     async def ends_within(self, seconds: float) -> bool:
-        """Wait for the program's end without blocking the event loop."""
+        """Return whether the process exits within `seconds`. Does not block the event loop."""
         deadline = time.monotonic() + seconds
         while self.is_alive:
             if time.monotonic() > deadline:
@@ -111,14 +111,15 @@ class Process:
         if self._child.stdin is not None:
             self._child.stdin.close()
 
-    # --- measuring ------------------------------------------------------------------------------------
+    # --- resource usage ---------------------------------------------------------------------------
 
     def cpu_seconds(self) -> float:
-        """User and system time of the program, its living children, and the children it has waited for."""
+        """Return the user and system CPU time of the process, its live children, and the children it has reaped."""
+        # Fields 11 to 14 are utime, stime, cutime and cstime; see proc(5).
         return sum(int(field) for _, fields in self._session() for field in fields[11:15]) / TICKS
 
     def peak_bytes(self) -> int:
-        """The peak resident set of the largest process of its session."""
+        """Return the largest peak resident set size of any live process in the session."""
         peak = 0
         for pid, _ in self._session():
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -128,7 +129,7 @@ class Process:
         return peak
 
     def _session(self) -> list[tuple[int, list[str]]]:
-        """Every living process of its session, as (pid, the fields of its stat after the name)."""
+        """Return (pid, the fields of /proc/PID/stat after the command name) for every live process in the session."""
         found = []
         for entry in os.scandir("/proc"):
             if entry.name.isdigit():
@@ -140,7 +141,7 @@ class Process:
 
 
 def kill_daemon(home: Path) -> None:
-    """Kill the on-demand daemon of a home, if it has one, so that its successor resumes nothing."""
+    """Kill a home's on-demand daemon, if there is one, and keep the next daemon from resuming its work."""
     daemon = lock_holder(home)
     if daemon is not None and daemon.pid != os.getpid():
         with contextlib.suppress(ProcessLookupError):
@@ -159,27 +160,31 @@ def kill_daemons_below(directory: Path) -> None:
 def wait_until(
     condition: Callable[[], bool], seconds: float, what: str, alive: Iterable[Process] = ()
 ) -> float:
-    """Wait until the condition holds, for programs without an event loop; returns the seconds it took.
+    """Poll until a condition holds, without an event loop. Return the elapsed seconds.
 
-    Raises `TimeoutError`, or `RuntimeError` when one of the processes `alive` has ended.
+    Raises `TimeoutError` after `seconds`, or `RuntimeError` if a process in `alive` exits.
     """
-    begun = time.monotonic()
+    started_at = time.monotonic()
     while not condition():
         for process in alive:
             if not process.is_alive:
                 raise RuntimeError(
-                    f"{process.command[0]} ended while waiting for {what}:\n{process.output()[-2000:]}"
+                    f"{process.command[0]} exited while waiting for {what}:\n{process.output()[-2000:]}"
                 )
-        if time.monotonic() - begun > seconds:
+        if time.monotonic() - started_at > seconds:
             raise TimeoutError(f"{what}: not within {seconds:.0f} s")
         time.sleep(0.01)
-    return time.monotonic() - begun
+    return time.monotonic() - started_at
 
 
 def wait_until_blocked(pid: int) -> None:
-    """Wait until a program that has shown a prompt waits for the answer, or has ended. Call this before sending it a
-    signal: Python overlooks one that arrives in the moment before it begins to read."""
+    """Wait until a process that has shown a prompt is blocked on input, or has exited.
+
+    Call this before sending a signal, because Python misses a signal that arrives just before it starts to read.
+    """
     state = ["ps", "-o", "state=", "-p", str(pid)]
     wait_until(
-        lambda: subprocess.check_output(state).startswith((b"S", b"I", b"Z")), 30, "it waits for input"
+        lambda: subprocess.check_output(state).startswith((b"S", b"I", b"Z")),
+        30,
+        "the process waits for input",
     )

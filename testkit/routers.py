@@ -1,6 +1,6 @@
-"""Home routers in network namespaces: nftables translates addresses, and miniupnpd opens ports on request.
+"""Simulated home routers in network namespaces, with nftables for NAT and miniupnpd for port mapping.
 
-No namespace has a link to this machine's own network.
+No namespace is connected to this machine's real network.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from testkit.network_namespaces import Host, Unavailable
 from testkit.processes import Process, wait_until
 
-OUTSIDE = "11.77"  # miniupnpd refuses to work if the router's outer address is private or reserved
+OUTSIDE = "11.77"  # miniupnpd does not work if the router's WAN address is private or reserved.
 _RULES = """
 table inet filter {
     chain miniupnpd {}
@@ -28,15 +28,18 @@ table inet filter {
 
 
 def _run(host: Host, command: str, stdin: str = "") -> str:
-    done = subprocess.run([*host.prefix, "sh", "-ec", command], input=stdin, capture_output=True, text=True)
-    if done.returncode:
-        raise Unavailable(f"{command}: {done.stderr.strip()}")
-    return done.stdout
+    result = subprocess.run([*host.prefix, "sh", "-ec", command], input=stdin, capture_output=True, text=True)
+    if result.returncode:
+        raise Unavailable(f"{command}: {result.stderr.strip()}")
+    return result.stdout
 
 
 @contextmanager
 def behind(router: Host, network: str) -> Iterator[Host]:
-    """Make a host a router, and return a new host behind it. `network` is like 192.168.1. Raises `Unavailable`."""
+    """Turn a host into a NAT router, and yield a new host on its LAN.
+
+    `network` is the first three octets of the LAN, such as "192.168.1". Raises `Unavailable`.
+    """
     name = f"{router.name}h"
     host = Host(name, f"{network}.2", ("ip", "netns", "exec", name))
     subprocess.run(["ip", "netns", "add", name], check=True)
@@ -55,11 +58,11 @@ def behind(router: Host, network: str) -> Iterator[Host]:
 
 @contextmanager
 def opening_ports(router: Host, protocol: str, folder: Path) -> Iterator[None]:
-    """Let the router open ports by `natpmp` or by `upnp`. Raises `Unavailable`."""
+    """Run a port mapping service on the router. `protocol` is "natpmp" or "upnp". Raises `Unavailable`."""
     if not shutil.which("miniupnpd"):
         raise Unavailable("miniupnpd is not installed (Debian: miniupnpd-nftables)")
     settings = folder / f"{protocol}.conf"
-    switches = [f"enable_{each}={'yes' if each == protocol else 'no'}" for each in ("natpmp", "upnp")]
+    switches = [f"enable_{name}={'yes' if name == protocol else 'no'}" for name in ("natpmp", "upnp")]
     settings.write_text("\n".join(["ext_ifname=eth0", "listening_ip=lan", *switches, ""]))
     command = ["miniupnpd", "-d", "-f", str(settings), "-P", str(settings.with_suffix(".pid"))]
     daemon = Process(command, settings.with_suffix(".log"), prefix=router.prefix)
@@ -75,5 +78,5 @@ def forwards_a_port(router: Host) -> bool:
 
 
 def received_from_outside(router: Host) -> int:
-    """The bytes that have come in over the router's uplink."""
+    """Return the number of bytes that the router has received on its WAN interface."""
     return int(_run(router, "cat /proc/net/dev").partition("eth0:")[2].split()[0])

@@ -1,4 +1,4 @@
-"""Tells whether two state machines hold the same state, whatever the order of their rows."""
+"""Hashes the state of a state machine, so that tests can compare nodes regardless of row order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from state_machine.state.tables import NestedTable
 
 
 def state_digest(machine: StateMachine) -> bytes:
-    """Return a SHA-256 over all rows in the order of their keys. Derived data follows from the rows."""
+    """Return a SHA-256 of all rows in key order. Indexes are left out, because they are derived from the rows."""
     state = machine.state
     sha = hashlib.sha256(encode((state.revision, state.registration, state.requests.floor_ms, state.level)))
     for name in TABLES:

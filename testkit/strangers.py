@@ -1,12 +1,12 @@
-"""Strangers who hold connections to a server, and prove nothing.
+"""A Slowloris attack: unauthenticated clients that hold many connections to a server open.
 
-They come from ten loopback addresses. Some connections stay silent, some stop in the middle of the TLS handshake, and some
-send it one byte at a time. With the server's authority, some finish the handshake and send a request one byte at a time.
-When the server closes a connection, the stranger opens another.
+The clients connect from ten loopback addresses. A connection sends nothing, stalls in the TLS handshake, or sends
+the handshake one byte at a time. Given the server's CA, a fourth kind completes the handshake and sends a request
+one byte at a time. Closed connections are reopened.
 
-Tests use `Strangers`. Chaos runs start a process of its own, whose priority they can lower:
+Use the class directly, or run the attack as a separate process, whose priority can be lowered:
 
-    python -m testkit.strangers HOST PORT CONNECTIONS_PER_ADDRESS CA
+    python -m testkit.network.slowloris HOST PORT CONNECTIONS_PER_ADDRESS CA
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from contextlib import suppress
 from typing import Final, Self
 
 ADDRESSES: Final = 10
-CONNECTIONS_EACH: Final = 60
-AGAIN_SECONDS: Final = 0.5
-_HANDSHAKE: Final = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(
-    200
-)  # a ClientHello begins like this
+CONNECTIONS_EACH: Final = 60  # Per address.
+PAUSE_SECONDS: Final = 0.5
+# The start of a TLS ClientHello.
+_HANDSHAKE: Final = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(200)
+_SILENT, _PARTIAL_HANDSHAKE, _SLOW_HANDSHAKE, _SLOW_REQUEST = range(4)
 
 
 class Strangers:
-    """An async context manager: the connections last until its end."""
+    """An async context manager that runs the attack until it exits."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Strangers:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _hold(self, address: str, kind: int) -> None:
-        tls = self._tls if kind == 3 else None
+        tls = self._tls if kind == _SLOW_REQUEST else None
         while True:
             with suppress(OSError, TimeoutError):
                 reader, writer = await asyncio.open_connection(
@@ -64,25 +64,27 @@ class Strangers:
                 )
                 self.opened += 1
                 try:
-                    await self._talk(reader, writer, kind)
+                    await self._stall(reader, writer, kind)
                 finally:
                     writer.transport.abort()
-            await asyncio.sleep(AGAIN_SECONDS)
+            await asyncio.sleep(PAUSE_SECONDS)
 
-    async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, kind: int) -> None:
-        """Send nothing, a part of a handshake, or a few bytes one by one, until the server closes the connection."""
-        if kind == 1:
+    async def _stall(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, kind: int) -> None:
+        """Misbehave according to `kind`, and then wait until the server closes the connection."""
+        if kind == _PARTIAL_HANDSHAKE:
             writer.write(_HANDSHAKE)
-        elif kind >= 2:
-            for byte in _HANDSHAKE if kind == 2 else b"G" * len(_HANDSHAKE):
+        elif kind in (_SLOW_HANDSHAKE, _SLOW_REQUEST):
+            data = _HANDSHAKE if kind == _SLOW_HANDSHAKE else b"G" * len(_HANDSHAKE)
+            for byte in data:
                 writer.write(bytes([byte]))
-                await asyncio.sleep(AGAIN_SECONDS)
+                await asyncio.sleep(PAUSE_SECONDS)
                 if reader.at_eof() or reader.exception() is not None:
                     break
         try:
             await reader.read()
         finally:
-            self.closed_by_server += reader.at_eof() or reader.exception() is not None
+            if reader.at_eof() or reader.exception() is not None:
+                self.closed_by_server += 1
 
 
 async def _main(host: str, port: str, connections_each: str, ca: str) -> None:

@@ -1,8 +1,7 @@
-"""A TCP proxy on every link, with a hand on each direction.
+"""A fault-injecting TCP proxy, similar to Toxiproxy. It needs no root privileges.
 
-Owned here: what a link does to the bytes that pass: let them through, hold them (a partition: neither
-end is told, as with a cut cable), delay them, throttle them, reset the connection, duplicate or garble a
-chunk. No root needed. Faults are set while connections live and act on them at once.
+Each direction of a link can be partitioned, delayed or throttled, and can reset the connection or duplicate or
+corrupt a chunk. Faults take effect immediately, also on open connections. All objects belong to one event loop.
 """
 
 from __future__ import annotations
@@ -15,26 +14,26 @@ import struct
 from dataclasses import dataclass, field
 
 CHUNK_BYTES = 64 * 1024
-HELD_BYTES_MAX = (
-    4 << 20
-)  # what a held direction keeps before it stops reading, as a cut cable's buffers would
+# A partitioned direction buffers at most this much, and then stops reading.
+HELD_BYTES_MAX = 4 << 20
 
 
 @dataclass
 class Direction:
-    """What happens to bytes going one way. `forward` is from who dialled to who listens."""
+    """The faults and counters of one direction of a link. Probabilities apply to each chunk that is read."""
 
-    held: bool = False
+    held: bool = False  # Partitioned: data is buffered, and neither side is notified.
     delay_seconds: float = 0.0
-    bytes_per_second: float = 0.0  # 0: as fast as it goes
-    garble_chance: float = 0.0  # of each chunk: one bit is flipped
-    duplicate_chance: float = 0.0  # of each chunk: it is sent twice
-    reset_chance: float = 0.0  # of each chunk: the connection is reset instead
+    bytes_per_second: float = 0.0  # 0 is unlimited.
+    garble_chance: float = 0.0  # Flips one bit.
+    duplicate_chance: float = 0.0  # Sends the chunk twice.
+    reset_chance: float = 0.0  # Resets the connection instead of sending the chunk.
     passed_bytes: int = 0
-    bitten: int = 0  # how often a fault acted on bytes
+    bitten: int = 0  # Counts how often a fault affected traffic.
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def set(self, **faults: float) -> None:
+        """Set fault fields by name. Raises `ValueError` for an unknown name."""
         for name, value in faults.items():
             if name not in (
                 "held",
@@ -44,7 +43,7 @@ class Direction:
                 "duplicate_chance",
                 "reset_chance",
             ):
-                raise ValueError(f"a direction has no fault {name!r}")
+                raise ValueError(f"unknown fault {name!r}")
             setattr(self, name, value)
         self._changed.set()
 
@@ -66,7 +65,7 @@ class Direction:
 
 
 class NetworkLink:
-    """One listening port that leads to one target."""
+    """A proxy from one loopback port to `target`. `forward` is the direction from the client to the target."""
 
     def __init__(self, name: str, target: tuple[str, int], seed: int) -> None:
         self.name, self.target = name, target
@@ -78,7 +77,7 @@ class NetworkLink:
         self.port = 0
 
     async def start(self, port: int = 0) -> int:
-        """Listen on loopback; returns the port."""
+        """Listen on loopback, and return the port."""
         self._server = await asyncio.start_server(self._accepted, "127.0.0.1", port, limit=CHUNK_BYTES)
         self.port = int(self._server.sockets[0].getsockname()[1])
         return self.port
@@ -92,7 +91,7 @@ class NetworkLink:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def cut(self, *, forward: bool = True, backward: bool = True) -> None:
-        """Hold what passes; connections stay up and hear nothing."""
+        """Partition the link. Connections stay open, but no data passes."""
         if forward:
             self.forward.set(held=True)
         if backward:
@@ -103,7 +102,7 @@ class NetworkLink:
         self.backward.heal()
 
     def reset(self) -> int:
-        """Reset every connection that is up (RST); returns how many."""
+        """Reset all open connections with RST, and return their number."""
         pairs = list(self._open)
         for pair in pairs:
             for writer in pair:
@@ -112,18 +111,18 @@ class NetworkLink:
 
     async def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            # A cut link does not connect either: the dialler hears nothing until it gives up or it heals.
+            # A partitioned link also stalls new connections, until the client gives up or the link heals.
             await self.forward.until_open()
             await self.backward.until_open()
-            far_reader, far_writer = await asyncio.open_connection(*self.target, limit=CHUNK_BYTES)
+            target_reader, target_writer = await asyncio.open_connection(*self.target, limit=CHUNK_BYTES)
         except OSError:
             _reset(writer)
             return
-        pair = (writer, far_writer)
+        pair = (writer, target_writer)
         self._open.add(pair)
         tasks = [
-            asyncio.ensure_future(self._carry(reader, far_writer, self.forward)),
-            asyncio.ensure_future(self._carry(far_reader, writer, self.backward)),
+            asyncio.ensure_future(self._relay(reader, target_writer, self.forward)),
+            asyncio.ensure_future(self._relay(target_reader, writer, self.backward)),
         ]
         self._tasks.update(tasks)
         try:
@@ -137,13 +136,13 @@ class NetworkLink:
             for end in pair:
                 end.close()
 
-    async def _carry(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: Direction
+    async def _relay(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: Direction
     ) -> None:
-        """Read, wait as the link says, write. A queue between keeps delay from becoming a bandwidth limit."""
+        """Relay one direction of a connection. The queue keeps a delay from also limiting the bandwidth."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(maxsize=HELD_BYTES_MAX // CHUNK_BYTES)
         loop = asyncio.get_running_loop()
-        sender = asyncio.ensure_future(self._send(queue, writer, way))
+        sender = asyncio.ensure_future(self._send(queue, writer, direction))
         try:
             while data := await reader.read(CHUNK_BYTES):
                 if sender.done():
@@ -157,45 +156,45 @@ class NetworkLink:
                 await sender
 
     async def _send(
-        self, queue: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, way: Direction
+        self, queue: asyncio.Queue[tuple[float, bytes]], writer: asyncio.StreamWriter, direction: Direction
     ) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            came_at, data = await queue.get()
-            if way.delay_seconds:
-                way.bitten += 1
-                await asyncio.sleep(max(0.0, came_at + way.delay_seconds - loop.time()))
-            await way.until_open()
+            received_at, data = await queue.get()
+            if direction.delay_seconds:
+                direction.bitten += 1
+                await asyncio.sleep(max(0.0, received_at + direction.delay_seconds - loop.time()))
+            await direction.until_open()
             if not data:
                 if writer.can_write_eof():
                     writer.write_eof()
                 return
-            if way.reset_chance and self._random.random() < way.reset_chance:
-                way.bitten += 1
+            if direction.reset_chance and self._random.random() < direction.reset_chance:
+                direction.bitten += 1
                 _reset(writer)
                 return
-            if way.garble_chance and self._random.random() < way.garble_chance:
-                way.bitten += 1
-                data = _flip(data, self._random)
+            if direction.garble_chance and self._random.random() < direction.garble_chance:
+                direction.bitten += 1
+                data = _flip_random_bit(data, self._random)
             repeat = 1
-            if way.duplicate_chance and self._random.random() < way.duplicate_chance:
-                way.bitten += 1
+            if direction.duplicate_chance and self._random.random() < direction.duplicate_chance:
+                direction.bitten += 1
                 repeat = 2
             for _ in range(repeat):
                 writer.write(data)
-                way.passed_bytes += len(data)
+                direction.passed_bytes += len(data)
             try:
                 await writer.drain()
             except ConnectionError:
                 return
-            if way.bytes_per_second:
-                way.bitten += 1
-                await asyncio.sleep(len(data) * repeat / way.bytes_per_second)
+            if direction.bytes_per_second:
+                direction.bitten += 1
+                await asyncio.sleep(len(data) * repeat / direction.bytes_per_second)
 
 
-def _flip(data: bytes, chance: random.Random) -> bytes:
-    place = chance.randrange(len(data))
-    return data[:place] + bytes([data[place] ^ (1 << chance.randrange(8))]) + data[place + 1 :]
+def _flip_random_bit(data: bytes, rng: random.Random) -> bytes:
+    index = rng.randrange(len(data))
+    return data[:index] + bytes([data[index] ^ (1 << rng.randrange(8))]) + data[index + 1 :]
 
 
 def _reset(writer: asyncio.StreamWriter) -> None:

@@ -1,6 +1,6 @@
-"""Stock BitTorrent clients that seed files, and the links and torrent files with which others find them.
+"""Seeds files with a standard BitTorrent client (aria2), and creates magnet links and torrent files for them.
 
-They name one another's addresses, so that nobody asks the DHT or a public tracker.
+Magnet links include the seeder's address (`x.pe`, BEP 9), so that tests need no public DHT or tracker.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from testkit.processes import Process, wait_until
 
 
 def missing() -> str:
-    """Why BitTorrent cannot be tested here; "" if it can."""
+    """Return the reason why BitTorrent tests cannot run on this machine, or "" if they can."""
     if find_spec("libtorrent") is None:
         return "libtorrent is not installed; `make test-slow` installs it"
     return "" if shutil.which("aria2c") else "aria2 is not installed"
@@ -28,14 +28,14 @@ def missing() -> str:
 
 @dataclass(frozen=True)
 class Seeded:
-    """What aria2 seeds: the magnet link names its address, the torrent file does not."""
+    """A file that aria2 seeds. The magnet link includes the seeder's address, but the torrent file does not."""
 
     magnet: str
     torrent: Path
 
 
 class Aria2:
-    """aria2, seeding files of one folder."""
+    """An aria2 process that seeds the named files of one directory."""
 
     def __init__(self, folder: Path, *names: str) -> None:
         self.folder = folder
@@ -45,7 +45,7 @@ class Aria2:
             [
                 *("aria2c", "--no-conf", f"--dir={folder}", f"--listen-port={self.port}", "--seed-ratio=0"),
                 *("--enable-dht=false", "--enable-dht6=false", "--bt-enable-lpd=false", "--check-integrity=true"),
-                *(str(each.torrent) for each in self.seeded.values()),
+                *(str(seeded.torrent) for seeded in self.seeded.values()),
             ],
             folder.with_suffix(".aria2.log"),
         )  # fmt: skip
@@ -62,20 +62,20 @@ class Aria2:
     def _describe(self, path: Path) -> Seeded:
         import libtorrent
 
-        made = libtorrent.create_torrent(
+        creator = libtorrent.create_torrent(
             libtorrent.list_files(str(path)), 0, libtorrent.create_torrent.v1_only
         )
-        libtorrent.set_piece_hashes(made, str(path.parent))
+        libtorrent.set_piece_hashes(creator, str(path.parent))
         torrent = path.parent.with_suffix(".torrents") / f"{path.name}.torrent"
         torrent.parent.mkdir(exist_ok=True)
-        torrent.write_bytes(libtorrent.bencode(made.generate()))
+        torrent.write_bytes(libtorrent.bencode(creator.generate()))
         magnet = libtorrent.make_magnet_uri(libtorrent.load_torrent_file(str(torrent)))
         return Seeded(f"{magnet}&x.pe=127.0.0.1:{self.port}", torrent)
 
 
 @contextmanager
 def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Process, int]]:
-    """Run `dht_nodes.py`. Return its process, and the port of one node."""
+    """Run a private DHT of `count` nodes. Yields its process and the port of one node."""
     ports = free_ports(count)
     command = [sys.executable, "-W", "ignore", "-m", "testkit.dht_nodes", host.address, *map(str, ports)]
     nodes = Process(command, log, prefix=host.prefix)
@@ -87,5 +87,5 @@ def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Proces
 
 
 def python_path() -> str:
-    """Where commands find libtorrent, if it is not in the environment of this interpreter."""
+    """Return a PYTHONPATH with which subprocesses find libtorrent, even if it is outside the virtual environment."""
     return ":".join(path for path in sys.path if path)

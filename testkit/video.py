@@ -1,4 +1,4 @@
-"""A real WebM video of any size, in which a browser can seek, made without an encoder."""
+"""Builds a valid, seekable WebM video of any size without a video encoder."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ WIDTH, HEIGHT = 320, 180
 
 
 def key_frame(webp: bytes) -> bytes:
-    """Return the picture in a lossy WebP file, which is a key frame of VP8 (RFC 9649, 2.5)."""
-    at = 12
+    """Extract the VP8 key frame from a lossy WebP file (RFC 9649, section 2.5)."""
+    offset = 12
     while True:
-        kind, size_bytes = struct.unpack_from("<4sI", webp, at)
+        kind, size_bytes = struct.unpack_from("<4sI", webp, offset)
         if kind == b"VP8 ":
-            return webp[at + 8 : at + 8 + size_bytes]
-        at += 8 + size_bytes + size_bytes % 2
+            return webp[offset + 8 : offset + 8 + size_bytes]
+        offset += 8 + size_bytes + size_bytes % 2
 
 
 def webm(frames: Sequence[bytes], frame_bytes: int) -> bytes:
-    """Return a video with one key frame a second (RFC 9559).
+    """Return a video with one key frame per second, in the Matroska format (RFC 9559).
 
-    Each frame is filled up with random bytes, which a decoder ignores. So no two chunks of the file are equal.
+    Each frame is padded to `frame_bytes` with random bytes, which decoders ignore, so that no chunks are
+    duplicates.
     """
     header = _element("1A45DFA3", _element("4282", b"webm"), _number("4287", 2), _number("4285", 2))
     info = _element(
@@ -42,19 +43,26 @@ def webm(frames: Sequence[bytes], frame_bytes: int) -> bytes:
         for second, frame in enumerate(frames)
     ]
 
-    def cues(first_at: int) -> bytes:
-        places = (
-            (second, _element("B7", _number("F7", 1), _number("F1", first_at + second * len(clusters[0]))))
+    def cues(first_cluster_offset: int) -> bytes:
+        positions = (
+            (
+                second,
+                _element(
+                    "B7", _number("F7", 1), _number("F1", first_cluster_offset + second * len(clusters[0]))
+                ),
+            )
             for second in range(len(frames))
         )
         return _element(
-            "1C53BB6B", *(_element("BB", _number("B3", 1000 * second), place) for second, place in places)
+            "1C53BB6B",
+            *(_element("BB", _number("B3", 1000 * second), position) for second, position in positions),
         )
 
     return header + _element("18538067", head, cues(len(head) + len(cues(0))), *clusters)
 
 
 def _element(name: str, *parts: bytes) -> bytes:
+    """Encode an EBML element. `name` is the element id in hex, and the size always takes eight bytes."""
     return b"".join([bytes.fromhex(name), (1 << 56 | sum(map(len, parts))).to_bytes(8), *parts])
 
 

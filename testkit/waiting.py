@@ -1,4 +1,4 @@
-"""Waiting for a condition with a deadline."""
+"""Polling helpers that wait for a condition, with a timeout."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ T = TypeVar("T")
 
 
 async def until(condition: Callable[[], object], seconds: float = 30.0, what: str = "the condition") -> float:
-    """Wait until the condition (a function, or a coroutine function) holds; returns the seconds it took.
+    """Poll a function or coroutine function until it returns a true value. Return the elapsed seconds.
 
-    Raises `TimeoutError` after `seconds`. The default is long, so that a slow machine fails no test.
+    Raises `TimeoutError` after `seconds`. The default is generous, so that tests pass on a slow machine.
     """
-    begun = time.monotonic()
+    started_at = time.monotonic()
     while True:
-        answer = condition()
-        if inspect.isawaitable(answer):
-            answer = await answer
-        waited = time.monotonic() - begun
-        if answer:
+        result = condition()
+        if inspect.isawaitable(result):
+            result = await result
+        waited = time.monotonic() - started_at
+        if result:
             return waited
         if waited > seconds:
             raise TimeoutError(f"{what}: not within {seconds:g} s")

@@ -1,9 +1,10 @@
-"""Runs a command line in a process of its own that did not have to load the modules first.
+"""Runs CLI commands in processes forked from a server that has already imported the modules.
 
-A test run makes hundreds of short commands, and three quarters of each is loading Python modules. A fork server
-loads them once; each command is then a fresh process with its own arguments, environment and standard streams, that
-enters where the installed command enters. `TRIMARAN_INSTALLED=1` (or TRIMARAN_FULL) starts the installed command instead.
-A daemon that such a command starts is forked from it for the same reason.
+A test run executes hundreds of short commands, and imports take three quarters of their time. Each command is still
+a new process with its own arguments, environment and standard streams, and uses the installed command's entry
+point. A daemon that the command starts is forked too.
+
+Set `TRIMARAN_INSTALLED` or `TRIMARAN_FULL` to start a new interpreter for every command instead.
 """
 
 from __future__ import annotations
@@ -24,17 +25,20 @@ from trimaran.child_processes import child_options
 from trimaran.processes import _launch
 
 INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARAN_FULL"))
-_replaced_streams: list[object] = []  # They would close their descriptors if they were collected.
+# Keeps the old streams alive, because garbage collection would close their descriptors.
+_replaced_streams: list[object] = []
 
 
 def run_warm(
     argv: list[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
 ) -> subprocess.CompletedProcess[str]:
-    """Raises `TimeoutError`."""
+    """Run `trimaran` with these arguments, and capture its output. Raises `TimeoutError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "in").write_text(stdin)
-        process = FORK_SERVER.Process(target=_enter, args=(argv, dict(environment), str(folder), str(cwd)))
+        process = FORK_SERVER.Process(
+            target=_run_in_child, args=(argv, dict(environment), str(folder), str(cwd))
+        )
         process.start()
         process.join(timeout_seconds)
         if process.exitcode is None:
@@ -46,7 +50,7 @@ def run_warm(
         )
 
 
-def _enter(argv: list[str], environment: dict[str, str], folder: str, working_folder: str) -> None:
+def _run_in_child(argv: list[str], environment: dict[str, str], folder: str, working_folder: str) -> None:
     for number, (name, flags) in enumerate(
         [("in", os.O_RDONLY), ("out", os.O_WRONLY | os.O_CREAT), ("err", os.O_WRONLY | os.O_CREAT)]
     ):
@@ -65,7 +69,7 @@ def _enter(argv: list[str], environment: dict[str, str], folder: str, working_fo
 
 
 def _fork_daemon(options: bytes, log: BinaryIO, environment: Mapping[str, str] | None) -> bytes:
-    """Does what `trimaran.processes._launch` does, without starting a new interpreter."""
+    """Replace `trimaran.processes._launch` with a fork, which avoids starting a new interpreter."""
     from peer.process.on_demand import main
 
     reading, writing = os.pipe()

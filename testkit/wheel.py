@@ -1,4 +1,4 @@
-"""The product as a user installs it: a wheel in a new venv."""
+"""Builds the wheel and installs it in a new virtual environment, as a user would."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from testkit.processes import ROOT
 
 
 def install_wheel(folder: Path) -> Path:
-    """Return the Python of the venv. It borrows the dependencies of this one, so that nothing is downloaded."""
+    """Return the new environment's Python. It reuses this environment's dependencies, so nothing is downloaded."""
     subprocess.run(
         [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder], cwd=ROOT, check=True
     )

@@ -81,7 +81,7 @@ class Internals:
 
     @property
     def engine(self) -> Engine:
-        assert self.session.engine is not None, "nobody is signed in"
+        assert self.session.engine is not None, "no user is signed in"
         return self.session.engine
 
 
@@ -104,7 +104,10 @@ async def _embedded_daemon(settings: PeerSettings, user: str, password: str) -> 
 
 
 class _EmbeddedConnection(Connection):
-    """Sends every call to the embedded daemon. The usual connection would start a process if that is stopped."""
+    """Sends every call to the embedded daemon.
+
+    The default connection would start a process if the daemon is stopped.
+    """
 
     def _open(self, options: HomeOptions) -> socket.socket:
         if (opened := connect_to_peer(self.options.home_folder)) is None:
@@ -200,7 +203,7 @@ class Device(_AsyncView[Client]):
     verify = _awaitable(Client.verify)
 
     def __init__(self, settings: PeerSettings, user: str, password: str, machine: str) -> None:
-        """`machine` names the physical machine. Copies on one machine count as one copy."""
+        """`machine` names the physical machine. Replicas on the same machine count as one replica."""
         super().__init__(self, lambda client: client)
         self.settings = settings
         self.user = user
@@ -219,7 +222,7 @@ class Device(_AsyncView[Client]):
         self._internals: Internals | None = None
 
     async def call(self, use: Callable[[Client], R]) -> R:
-        """Run a function with a blocking client in a thread. Cancelling it has the effect of Ctrl-C."""
+        """Run a function with a blocking client in a thread. Cancelling the call has the effect of Ctrl-C."""
         connection = _EmbeddedConnection(_home_options(self.settings))
         # The call gets a thread of its own, because the daemons need the event loop's pool.
         thread, client = ThreadPoolExecutor(1), Client(Clusters(connection, has_others=False))
@@ -234,7 +237,7 @@ class Device(_AsyncView[Client]):
 
     async def call_stopped(self, use: Callable[[Client], R]) -> R:
         """Like `call`, for a stopped device. The client starts a real process, which is stopped afterwards."""
-        assert not self.is_running, f"the daemon of {self.user} runs"
+        assert not self.is_running, f"the daemon of {self.user} is running"
 
         def run() -> R:
             with Client(Clusters(Connection(_home_options(self.settings)), has_others=False)) as client:
@@ -257,9 +260,9 @@ class Device(_AsyncView[Client]):
 
     async def start(self, **settings: Any) -> None:
         """Start the daemon, and return when it serves. `settings` change fields of `PeerSettings` from now on."""
-        assert not self.is_running, f"the daemon of {self.user} already runs"
+        assert not self.is_running, f"the daemon of {self.user} is already running"
         self.settings = replace(self.settings, **settings)
-        os.environ[MACHINE_VARIABLE] = self._machine  # A daemon reads it only while it starts.
+        os.environ[MACHINE_VARIABLE] = self._machine  # A daemon reads this variable only at startup.
         try:
             daemon = _embedded_daemon(self.settings, self.user, self._password)
             self._internals = await self._daemon.enter_async_context(daemon)
@@ -288,7 +291,7 @@ class Device(_AsyncView[Client]):
         await self.call(
             lambda client: client.limits(up_bytes_per_second=upload, down_bytes_per_second=download)
         )
-        self.settings = self.internals.host.settings  # The limits outlast a restart.
+        self.settings = self.internals.host.settings  # Keep the limits across a restart.
 
     async def login(self, password: str) -> None:
         """Sign in again. This is the daemon's part of `account.login`, whose other part manages processes."""
@@ -304,7 +307,7 @@ class Device(_AsyncView[Client]):
         listing = await self.files.browse(shared, recursive=True)
         return [entry.path for entry in listing.entries if entry.kind == "file"]
 
-    # The next three methods have no public counterpart. They keep that dependency on the daemon in one place.
+    # The next three methods have no counterpart in the public API. They live here so that tests need no internals.
 
     def set_clock_ahead(self, seconds: int) -> None:
         """Make the daemon's time run ahead of the real time, until it next hears from a tracker."""
@@ -334,15 +337,15 @@ class Device(_AsyncView[Client]):
         """Wait until the status of the only synced group satisfies a condition, and return it."""
 
         async def status() -> FollowReport:
-            (report,) = (each for each in await self.sync.list() if each.mode != "send-only")
+            (report,) = (row for row in await self.sync.list() if row.mode != "send-only")
             return report
 
         return await eventually(status, condition)
 
     async def until_held_back(self, name: str, code: str) -> FollowReport:
-        """Wait until the sync status says that a share does not arrive, for the reason with this code."""
+        """Wait until the sync status lists a share as skipped, with this reason code."""
         return await self.until_sync(
-            lambda report: (name, code) in [(each.name, each.code) for each in report.held_back]
+            lambda report: (name, code) in [(skipped.name, skipped.code) for skipped in report.held_back]
         )
 
 

@@ -1,4 +1,4 @@
-"""A hostile member who publishes versions without having their content. It shares no code with the daemon."""
+"""A hostile member that publishes versions without having their content. It shares no code with the daemon."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class FakeSeeder:
 
     def __init__(self, trackers: TrackerClient, peer_id: str) -> None:
         self.address = ""
-        self.sent_manifests: set[str] = set()  # their ids
+        self.sent_manifests: set[str] = set()  # Manifest ids.
         self._trackers = trackers
         self._peer_id = peer_id
         self._manifests: dict[str, bytes] = {}  # by id
@@ -53,6 +53,7 @@ class FakeSeeder:
         await self._trackers.announce(self._peer_id, t.AnnounceBody(addresses=[self.address], facts=[fact]))
 
     async def answer(self, request: web.Request) -> web.Response:
+        """Serve a manifest or its chunk lists. Every other request gets 404."""
         manifest_id, resource = request.match_info["manifest_id"], request.match_info["resource"]
         if manifest_id not in self._manifests or resource not in ("manifest", "lists"):
             return web.Response(status=404)

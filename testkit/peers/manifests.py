@@ -1,4 +1,4 @@
-"""Versions made of plain dictionaries, for tests of what is stored on the disk."""
+"""Builds share versions from plain dictionaries, for storage tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from peer.paths import is_own_name
 
 PIECE = 256 << 10
 
-# By path: the bytes of a file, the target of a link, or None for an empty folder. The path "" makes it a single file.
+# Maps each path to a file's bytes, a symlink's target, or None for an empty directory. The path "" denotes a
+# single-file share.
 Content: TypeAlias = Mapping[str, bytes | str | None]
 
 
@@ -24,7 +25,7 @@ class Shared:
     def __init__(self, content: Content) -> None:
         self.content = content
         files = {path: data for path, data in sorted(content.items()) if isinstance(data, bytes)}
-        self.joined = memoryview(b"".join(files.values()))
+        self.joined = memoryview(b"".join(files.values()))  # All file contents, concatenated in path order.
         self.lists = [cut(io.BytesIO(data), len(data)) for data in files.values()]
         self.manifest = Manifest.of(
             "file" if "" in content else "folder",
@@ -38,6 +39,7 @@ class Shared:
 
 
 def write_content(root: Path, content: Content) -> Path:
+    """Create the files, symlinks and empty directories of `content` below `root`, and return `root`."""
     for name, data in content.items():
         path = root / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -51,7 +53,7 @@ def write_content(root: Path, content: Content) -> Path:
 
 
 def read_content(root: Path) -> dict[str, bytes | str | None]:
-    """Return what is at a path, without the folders that Trimaran uses itself."""
+    """Read a file or directory tree as `Content`, leaving out Trimaran's internal directories."""
     if root.is_symlink():
         return {"": os.readlink(root)}  # noqa: PTH115 - a Path would drop "./"
     if not root.is_dir():

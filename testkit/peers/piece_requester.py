@@ -1,7 +1,7 @@
-"""A member who asks a peer for pieces without end, as a hostile program would after it lost its right.
+"""A hostile client that keeps requesting pieces after its permission has been revoked.
 
-Trimaran's own peer stops by itself when it loses its right, so it cannot show that seeders refuse. These requests go on
-with the token that the member has.
+The real daemon stops requesting once it loses access, so it cannot show that seeders enforce a revocation. This
+client keeps using the token that it has.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from cluster.client.client import TrackerClient
 from testkit.peers.processes import PASSWORD
 
 READ_BYTES = 32 * 1024
-AGAIN_SECONDS = 0.02
-WHOLE_PIECE = b"\x80"  # the body of a request for all chunks of a piece: an empty msgpack map
+RETRY_SECONDS = 0.02
+WHOLE_PIECE = b"\x80"  # An empty msgpack map requests all chunks of a piece.
 
 
-def chunks_in(answer: bytes) -> bytes:
-    """Return the content in the answer with a piece, without the ranges after it."""
-    return answer[: -4 - int.from_bytes(answer[-4:])]
+def chunks_in(response: bytes) -> bytes:
+    """Return the chunk data of a piece response, without the trailer that lists the ranges."""
+    return response[: -4 - int.from_bytes(response[-4:])]
 
 
 class Member:
-    """A user with a key, a certificate and, once admitted, a token."""
+    """A user with a peer key, a certificate and, after joining a group, an access token."""
 
     def __init__(self, user: str, folder: Path, ca: Path, urls: list[str]) -> None:
         self.user, self.ca = user, ca
@@ -44,27 +44,29 @@ class Member:
         self.expires_at_ms = 0
 
     async def sign_up(self) -> None:
+        """Register the account, sign in, and save a certificate for the peer key."""
         await self.trackers.register(self.user, PASSWORD)
         signed_in = await self.trackers.login(self.user, PASSWORD)
         self.trackers = self.trackers.as_session(signed_in.session)
-        answer = await self.trackers.put_peer(self.peer_id, certificates.peer_request(self.key))
-        write_durably(self.folder / "peer.pem", answer.certificate_pem.encode())
+        response = await self.trackers.put_peer(self.peer_id, certificates.peer_request(self.key))
+        write_durably(self.folder / "peer.pem", response.certificate_pem.encode())
 
     async def join(self, group: str, owner: TrackerClient) -> None:
-        """Be admitted by the owner, and get a token for the group."""
+        """Join a group with the owner's approval, and fetch a token for the group."""
         await self.trackers.request_join(group)
         await owner.accept_request(group, self.user)
         await self.renew(group)
 
     async def renew(self, group: str) -> None:
-        answer = await self.trackers.issue_token(group, self.peer_id)
-        self.token, self.expires_at_ms = answer.token, answer.expires_at_ms
+        response = await self.trackers.issue_token(group, self.peer_id)
+        self.token, self.expires_at_ms = response.token, response.expires_at_ms
 
     def tls(self) -> ssl.SSLContext:
         context = certificates.peer_client_context(
             self.ca, self.folder / "peer.pem", self.folder / "peer.key"
         )
-        context.sslobject_class = ssl.SSLObject  # whoever answers
+        # Use the plain class, which does not check the server's peer id.
+        context.sslobject_class = ssl.SSLObject
         return context
 
     async def close(self) -> None:
@@ -72,9 +74,10 @@ class Member:
 
 
 class PieceRequester:
-    """Asks one peer for all pieces of a file, again and again, until `stop`. Times are monotonic seconds.
+    """Requests all pieces of a share from one peer in a loop, until `stop` is called.
 
-    `tls` is None for a peer without TLS. With a `peer_id` the peer's certificate must have it.
+    `tls` is None for a peer without TLS. `peer_id` is passed as the TLS server name. `token` is called for every
+    request.
     """
 
     def __init__(
@@ -93,12 +96,12 @@ class PieceRequester:
         self._tls, self._server_name = tls, (peer_id or self._host) if tls else None
         self.last_status = 0
         self.bytes = 0
-        self.last_byte_at = 0.0
+        self.last_byte_at = 0.0  # From `time.monotonic`.
         self.last_byte_wall_ms = 0
-        self.answers: Counter[int] = Counter()  # by status
-        self.cut = 0  # answers that broke off in the middle
+        self.answers: Counter[int] = Counter()  # Counts responses by HTTP status.
+        self.cut = 0  # Counts piece responses that were cut off midway.
         self._indexes = itertools.cycle(range(pieces))
-        self._tasks = [asyncio.create_task(self._ask_on()) for _ in range(connections)]
+        self._tasks = [asyncio.create_task(self._request_forever()) for _ in range(connections)]
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -109,16 +112,16 @@ class PieceRequester:
     def refused(self) -> int:
         return self.answers[401] + self.answers[403] + self.answers[404]
 
-    async def _ask_on(self) -> None:
+    async def _request_forever(self) -> None:
         while True:
             writer: asyncio.StreamWriter | None = None
-            inside = False
+            is_receiving_piece = False
             try:
                 reader, writer = await asyncio.open_connection(
                     self._host, int(self._port), ssl=self._tls, server_hostname=self._server_name
                 )
                 while True:
-                    inside = False
+                    is_receiving_piece = False
                     path = f"/v2/swarms/{self._manifest_id}/pieces/{next(self._indexes)}"
                     head = (
                         f"POST {path} HTTP/1.1\r\nHost: peer\r\nAuthorization: Bearer {self._token()}\r\n"
@@ -129,22 +132,25 @@ class PieceRequester:
                     status = int(lines[0].split()[1])
                     self.answers[status] += 1
                     self.last_status = status
-                    left = next(int(line[15:]) for line in lines if line.startswith("content-length:"))
-                    inside = status == 200
-                    while left:
-                        data = await reader.read(min(left, READ_BYTES))
+                    remaining_bytes = next(
+                        int(line[15:]) for line in lines if line.startswith("content-length:")
+                    )
+                    is_receiving_piece = status == 200
+                    while remaining_bytes:
+                        data = await reader.read(min(remaining_bytes, READ_BYTES))
                         if not data:
                             raise ConnectionResetError
-                        left -= len(data)
-                        if inside:
+                        remaining_bytes -= len(data)
+                        if is_receiving_piece:
                             self.bytes += len(data)
                             self.last_byte_at = time.monotonic()
                             self.last_byte_wall_ms = time.time_ns() // 1_000_000
-                    if not inside:
-                        await asyncio.sleep(AGAIN_SECONDS)
+                    if not is_receiving_piece:
+                        await asyncio.sleep(RETRY_SECONDS)
             except (OSError, asyncio.IncompleteReadError, ssl.SSLError):
-                self.cut += inside
-                await asyncio.sleep(AGAIN_SECONDS)
+                if is_receiving_piece:
+                    self.cut += 1
+                await asyncio.sleep(RETRY_SECONDS)
             finally:
                 if writer is not None:
                     with contextlib.suppress(OSError, RuntimeError):

@@ -1,4 +1,4 @@
-"""Peers as real processes: a user with a home, who acts through the `trimaran` command, and the peer on that home."""
+"""Runs peers as real processes: a daemon on its own home, driven through the `trimaran` command."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ START_ATTEMPTS = 5
 
 
 class CommandFailed(RuntimeError):
-    """A command ended with another exit code than 0, or did not end in time (`code` is -1)."""
+    """A command exited with a nonzero `code`, or timed out (`code` is -1)."""
 
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)
@@ -31,7 +31,11 @@ class CommandFailed(RuntimeError):
 
 
 class Peer:
-    """A user and the peer of that user. `program` are the interpreter's arguments that run the long-running peer."""
+    """A user's home and its daemon.
+
+    `program` holds the Python arguments that run the daemon. `prefix` wraps every command, as in `ip netns exec
+    NAME`. A `ca` of None disables TLS.
+    """
 
     def __init__(
         self,
@@ -49,7 +53,7 @@ class Peer:
         self.process: Process | None = None
         self.peer_id = ""
         self.address = ""
-        self.commands: set[asyncio.subprocess.Process] = set()
+        self.commands: set[asyncio.subprocess.Process] = set()  # CLI commands that are still running.
         self._kills = 0
         self._program, self._prefix = program, prefix
         self._common = ["--home", str(home), "--trackers", ",".join(trackers), "--json"]
@@ -61,20 +65,21 @@ class Peer:
         return self.process is not None and self.process.is_alive
 
     async def run(self, *words: str, seconds: float = 60.0) -> Any:
-        """Run one `trimaran` command in the peer's home; returns its JSON answer. Raises `CommandFailed`."""
+        """Run a `trimaran` command in this home, and return its parsed JSON output. Raises `CommandFailed`."""
         kills = self._kills
         process = await asyncio.create_subprocess_exec(
             *self._prefix, sys.executable, *PROGRAM, *words, *self._common, stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE, cwd=ROOT, env=_environment(),
         )  # fmt: skip
         self.commands.add(process)
-        if self._kills != kills:  # the peer was killed while this command started, and must not outlive it
+        # The peer was killed while this command was starting, so the command must die too.
+        if self._kills != kills:
             process.kill()
-        told = f"{self.name}: trimaran {' '.join(words)}"
+        description = f"{self.name}: trimaran {' '.join(words)}"
         try:
             out, err = await asyncio.wait_for(process.communicate(), seconds)
         except TimeoutError:
-            raise CommandFailed(f"{told}: no end within {seconds:.0f} s", -1) from None
+            raise CommandFailed(f"{description}: timed out after {seconds:.0f} s", -1) from None
         finally:
             self.commands.discard(process)
             if process.returncode is None:
@@ -82,14 +87,14 @@ class Peer:
                 await process.wait()
         if process.returncode:
             raise CommandFailed(
-                f"{told}: exit {process.returncode}: {err.decode().strip()}", process.returncode
+                f"{description}: exit {process.returncode}: {err.decode().strip()}", process.returncode
             )
         return orjson.loads(out.splitlines()[-1]) if out.strip() else None
 
     async def start(self, *options: str, environment: Mapping[str, str] | None = None) -> None:
-        """Start a foreground daemon with these options; returns when it serves.
+        """Start a foreground daemon with these options, and return when it is serving.
 
-        Commands that began while there was no daemon use an on-demand one, which this replaces. They are ended first.
+        Running commands are killed first, because they may use an on-demand daemon that this daemon replaces.
         """
         for _ in range(START_ATTEMPTS):
             for command in list(self.commands):
@@ -98,7 +103,7 @@ class Peer:
                     await command.wait()
             if await self._start_once(options, environment or {}):
                 return
-        raise RuntimeError(f"{self.name} does not start: {self.log.read_text(errors='replace')[-500:]}")
+        raise RuntimeError(f"{self.name} failed to start: {self.log.read_text(errors='replace')[-500:]}")
 
     async def _start_once(self, options: Sequence[str], environment: Mapping[str, str]) -> bool:
         listen = () if "--listen" in options else ("--listen", "127.0.0.1:0")
@@ -119,22 +124,22 @@ class Peer:
         return True
 
     async def stop(self) -> int:
-        """End the peer as Ctrl-C does; returns its exit code."""
+        """Stop the daemon with SIGINT, and return its exit code."""
         assert self.process is not None
         return await asyncio.to_thread(self.process.stop, 20.0, signal.SIGINT)
 
     def kill(self) -> None:
-        """End the peer as `kill -9` does, and the commands that talk to it."""
+        """Kill the daemon and all running commands with SIGKILL."""
         self._kills += 1
         for command in self.commands:
             with contextlib.suppress(ProcessLookupError):
                 command.kill()
         if self.process is not None:
             self.process.kill()
-        kill_daemon(self.home)  # A command may have started one.
+        kill_daemon(self.home)  # A command may have started an on-demand daemon.
 
 
 def _environment() -> dict[str, str]:
-    """This process's environment without its own settings of Trimaran."""
+    """Return this process's environment, with the test password as the only `TRIMARAN_` variable."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
     return clean | {"TRIMARAN_PASSWORD": PASSWORD}

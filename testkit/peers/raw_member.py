@@ -1,4 +1,4 @@
-"""A member who sends requests to trackers and peers directly, and so skips every check of the client and the daemon."""
+"""A member that sends raw requests to trackers and peers, bypassing all checks in the client and the daemon."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The storage of a peer without its network, and a way to step in between its system calls."""
+"""Drives a peer's storage layer without a network, and injects crashes between its system calls."""
 
 from __future__ import annotations
 
@@ -30,7 +30,11 @@ _CHANGING_CALLS: Final = "mkdir rmdir rename link unlink symlink chmod fchmod ut
 
 
 class Receiver:
-    """Brings the copy `folder`/disk/boat to versions, by the steps of `peer/download/runner.py`."""
+    """Updates the working copy in `folder`/disk/boat to given versions, with the same steps as a real download.
+
+    `get` runs a whole update. Tests that interfere in between call `plan`, `prepare`, `fetch` and `apply`
+    themselves.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.target = folder / "disk/boat"
@@ -51,12 +55,13 @@ class Receiver:
         self.database.close()
 
     def kill(self) -> None:
-        """Forget what is only in memory. Nothing is synced."""
+        """Simulate a crash: drop the in-memory staging state without syncing anything."""
         if self.staging is not None:
             self.staging.close()
             self.staging = None
 
     def plan(self, shared: Shared, mode: Mode) -> Plan:
+        """Compare the working copy with a version, and return the steps that update the working copy."""
         copy, manifest, selector = self.copy, shared.manifest, Selector(Selection())
         version = Version(
             manifest_id=manifest.id,
@@ -73,10 +78,10 @@ class Receiver:
             return make_plan(wanted_of(manifest, copy.top, selector), rows, look, mode, selector)
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:
-        """Open the staging folder, and copy into it what this peer has."""
+        """Open the staging directory, and fill it with the chunks that are available locally."""
         staging = self.staging = self.staging or Staging(self.staging_path, self.copy.group, self.store)
         self.store.stagings[str(self.staging_path)] = self.copy.group
-        large = (each for each in shared.lists if each.size_bytes > SMALL_BYTES_MAX)
+        large = (chunks for chunks in shared.lists if chunks.size_bytes > SMALL_BYTES_MAX)
         self.store.index.put_lists(self.copy.group, large)
         needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
         staging.want(shared.manifest, needed, _ignore)
@@ -97,22 +102,24 @@ class Receiver:
         return outcome
 
     def get(self, content: Content, mode: Mode = Mode.FOLLOW) -> Outcome:
+        """Update the working copy to `content`. Plans again, up to three times, if the plan becomes outdated."""
         shared = Shared(content)
         for _ in range(3):
             plan = self.plan(shared, mode)
             self.prepare(shared, plan)
             self.fetch(shared)
-            if not (outcome := self.apply(plan)).is_outdated:
+            outcome = self.apply(plan)
+            if not outcome.is_outdated:
                 self.kill()
                 remove_tree(self.staging_path)
                 return outcome
-        raise AssertionError(f"the update does not end: {outcome.conflicts}")
+        raise AssertionError(f"the update did not converge: {outcome.conflicts}")
 
     def content(self) -> dict[str, bytes | str | None]:
         return read_content(self.target)
 
     def trashed(self) -> list[bytes | str | None]:
-        """Return all files and links that the trash lists, also those in folders."""
+        """Return the contents of all files and symlinks in the trash, including those inside trashed directories."""
         return [data for row in self.trash.rows() for data in read_content(location(row)).values()]
 
 
@@ -121,14 +128,14 @@ def _ignore(size_bytes: int) -> None:
 
 
 class Killed(BaseException):
-    """The process has ended here."""
+    """Simulates the death of the process at the point where it is raised."""
 
 
 @contextmanager
 def before_each_call(hook: Callable[[int], object]) -> Iterator[None]:
-    """Call `hook` before each call that changes a file or the database, with the number of such calls before it.
+    """Call `hook` before every call that changes a file or the database, passing the number of such calls so far.
 
-    If it raises `Killed`, all later calls do, too: a killed process cleans nothing up.
+    Once the hook raises `Killed`, every later call raises it too, because a killed process cannot clean up.
     """
     count, is_inside, is_killed = 0, False, False
 
@@ -158,7 +165,7 @@ def before_each_call(hook: Callable[[int], object]) -> Iterator[None]:
 
 
 def kill_at(number: int) -> Callable[[int], None]:
-    """Return a hook for `before_each_call`."""
+    """Return a hook for `before_each_call` that simulates a crash before the call with this zero-based number."""
 
     def hook(count: int) -> None:
         if count == number:

@@ -81,12 +81,16 @@ class Crew:
         return read(Path(report.path))
 
     async def report(self, user: str) -> KeepReport:
+        """Return the status of the only replica on a user's device."""
         (report,) = await self[user].replicas.local()
         return report
 
     async def replica_counts(self, name: str) -> list[int]:
         """Return how many replicas hold each version of a share, oldest first."""
-        return [each.copies.kept if each.copies else 0 for each in await self["ana"].log(f"{GROUP}/{name}")]
+        return [
+            version.copies.kept if version.copies else 0
+            for version in await self["ana"].log(f"{GROUP}/{name}")
+        ]
 
     async def until_replicated(self, name: str, *counts: int) -> None:
         await eventually(lambda: self.replica_counts(name), lambda found: found == list(counts))
@@ -111,12 +115,13 @@ class Crew:
         return first, read(model)
 
     async def released_by_ben(self) -> Path:
-        """Let Ben's replica hold two versions and then release them, because Cho's has them. Return his directory."""
+        """Have Ben's replica store two versions and release them as over-replicated. Return Ben's replica directory."""
         directory = await self.add_replica("ben")
         await self.add_replica("cho")
         await self.share_two_versions()
         await self["ana"].unshare(f"{GROUP}/model")
-        async with self.suspended("cho"):  # so that Ben is first
+        # Suspend Cho's replica, so that Ben's is the one that releases the versions.
+        async with self.suspended("cho"):
             await self.set_replication_factor(1)
             await until(lambda: not (directory / "model").exists())
         return directory
@@ -145,7 +150,10 @@ class Crew:
     # --- controls inside the daemon -------------------------------------------------------------
 
     async def reconcile(self, *users: str) -> None:
-        """Run the periodic check of these replicas twice. What has not begun by then would not happen."""
+        """Run the periodic check of these replicas twice.
+
+        Any action that is due has started by the time this returns.
+        """
         for user in (*users, *users):
             await self[user].internals.engine.keepers.by_group[GROUP].try_round(looks_at_all=True)
 
@@ -167,7 +175,7 @@ class Crew:
 
 def stored_contents(replica: Path) -> list[bytes]:
     """Return the contents of all files in a replica's directory, except its marker and unfinished downloads."""
-    tops = (each for each in replica.iterdir() if each.suffix != ".part")
+    tops = (entry for entry in replica.iterdir() if entry.suffix != ".part")
     paths = (path for top in tops for path in (top, *top.rglob("*")))
     return sorted(path.read_bytes() for path in paths if path.is_file() and path.name != "replica")
 

@@ -1,4 +1,7 @@
-"""Real peers on loopback around real trackers (over a cluster in memory)."""
+"""Runs peer sessions inside the test process, with white-box access, against in-memory trackers.
+
+Prefer `Devices`, which drives the daemon through the public client.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ from trimaran.settings import HomeOptions
 
 
 def ignore(progress: Progress) -> None:
-    """Nobody looks."""
+    """Discard a progress update."""
 
 
 def options_of(settings: PeerSettings) -> HomeOptions:
@@ -41,11 +44,15 @@ def options_of(settings: PeerSettings) -> HomeOptions:
 
 
 class Session(LocalSession):
-    """A session with the verbs that tests call most, as methods that take the group and the name."""
+    """A session that offers the most common RPC methods as plain methods, taking a group and a share name."""
 
     async def share(self, path: Path, group: str, name: str | None, **options: Any) -> ShareReport:
-        """Unlike the verb, this creates no group."""
-        given = Given(**{each: options.pop(each) for each in Given.__struct_fields__ if each in options})
+        """Publish a share. Unlike the RPC method, this never creates the group."""
+        overrides = {}
+        for field in Given.__struct_fields__:
+            if field in options:
+                overrides[field] = options.pop(field)
+        given = Given(**overrides)
         return await (await self.start_engine()).publisher.share(path, group, name, given=given, **options)
 
     async def get(
@@ -102,7 +109,7 @@ class Session(LocalSession):
 
 
 async def open_session(settings: PeerSettings) -> Session:
-    """Lock a home in this process. The session answers clients. The caller closes it."""
+    """Lock a home in this process, and listen on its control socket. The caller must close the session."""
     host = ServingHost(options_of(settings))
     host.settings, host.make_session = settings, Session
     session = await host.session()
@@ -117,13 +124,16 @@ def host_of(session: LocalSession) -> ServingHost:
 
 
 async def serve(session: LocalSession) -> asyncio.Task[None]:
-    """Let a session serve. The task fails if the daemon would exit with an error. The caller cancels it."""
+    """Start serving, and return a task that fails if the daemon would exit with an error.
+
+    The caller cancels the task.
+    """
     await session.serve()
     return asyncio.create_task(host_of(session).wait_for_exit())
 
 
 class Peers:
-    """The peers of a test, each with a home and a user of its name, all members of the group `boats`."""
+    """The peers of one test. Each has a home named after its user, and is a member of the group `boats`."""
 
     def __init__(self, trackers: Trackers, folder: Path) -> None:
         self.trackers = trackers
@@ -133,6 +143,7 @@ class Peers:
         self._timings = Timings()
 
     def set_timings(self, **changes: float) -> None:
+        """Change fields of the `Timings` that all peers share, including the peers that are already running."""
         for name, seconds in changes.items():
             force_setattr(self._timings, name, seconds)
 
@@ -147,6 +158,7 @@ class Peers:
         )
 
     async def account(self, user: str, group: str = "boats") -> None:
+        """Register a user. The first user creates the group, and later users join it."""
         session = await self.trackers.user(user)
         if not self._owner:
             self._owner = session
@@ -161,13 +173,13 @@ class Peers:
         return self._owner
 
     async def open(self, user: str, **changes: object) -> Session:
-        """A signed-in session of the user's home."""
+        """Return a signed-in session for the user's home. Registers the user if the home is new."""
         if not (self.folder / user / "session.json").exists():
             await self.account(user)
         return await self.add(user, **changes)
 
     async def add(self, user: str, password: str = PASSWORD, /, **changes: object) -> Session:
-        """The same for a user that has an account already, of whatever groups."""
+        """Like `open`, for a user who already has an account."""
         known = (self.folder / user / "session.json").exists()
         session = await open_session(self.settings(user, **changes))
         self._open.append(session)
@@ -211,18 +223,18 @@ async def get(
 
 
 def full(database: StateDatabase, is_full: bool) -> None:
-    """Let the database grow no more, as on a full disk; or let it grow again."""
+    """Simulate a full disk by capping the database at its current size, or lift the cap."""
     (pages,) = database.connection.execute("PRAGMA page_count").fetchone()
     database.connection.execute(f"PRAGMA max_page_count={pages if is_full else 1 << 30}")
 
 
 def names(folder: Path) -> set[str]:
-    return {each.name for each in folder.iterdir()}
+    return {entry.name for entry in folder.iterdir()}
 
 
 def silently_other_bytes(path: Path) -> None:
-    """Change a file so that size, mtime and inode say nothing of it."""
-    seen = path.stat()
+    """Overwrite a file with random bytes, keeping its size, modification time and inode."""
+    before = path.stat()
     with path.open("r+b") as file:
-        file.write(os.urandom(seen.st_size))
-    os.utime(path, ns=(seen.st_atime_ns, seen.st_mtime_ns))
+        file.write(os.urandom(before.st_size))
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))

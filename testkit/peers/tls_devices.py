@@ -1,4 +1,4 @@
-"""Devices with mutual TLS around three tracker processes, for scenarios that in-memory trackers cannot play."""
+"""Devices that use mutual TLS with three tracker processes, for scenarios that in-memory trackers cannot cover."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from testkit.trackers.processes import Trackers
 
 
 class TlsDevices:
-    """The first user owns `GROUP`, and later users are members."""
+    """The devices of one test. The first user owns `GROUP`, and later users are members."""
 
     def __init__(self, trackers: Trackers, directory: Path, cleanup: AsyncExitStack) -> None:
         self.trackers = trackers
@@ -28,7 +28,10 @@ class TlsDevices:
         self._cleanup = cleanup
 
     async def add(self, user: str, *, first: str = "n1", **settings: Any) -> Device:
-        """Register a member, and start a device that prefers the tracker `first`. `settings` are of `PeerSettings`."""
+        """Register a member, and start a device that prefers the tracker `first`.
+
+        `settings` are `PeerSettings` fields.
+        """
         await self._register(user)
         nodes = sorted(self.trackers.nodes.values(), key=lambda node: node.node_id != first)
         defaults = PeerSettings(

@@ -24,25 +24,29 @@ class WebUiClient:
         self.token = ""
 
     async def ask(self, method: str, path: str, **options: Any) -> tuple[int, Any]:
+        """Send an authenticated request. Return the HTTP status and the body, which is parsed if it is JSON."""
         headers = {"Authorization": f"Bearer {self.token}"} | options.pop("headers", {})
-        async with self._http.request(method, self.site + path, headers=headers, **options) as answer:
-            is_json = answer.content_type == "application/json"
-            return answer.status, await answer.json() if is_json else await answer.text()
+        async with self._http.request(method, self.site + path, headers=headers, **options) as response:
+            is_json = response.content_type == "application/json"
+            return response.status, await response.json() if is_json else await response.text()
 
     async def enter(self) -> int:
-        status, answer = await self.ask("POST", "/api/enter", json={"code": self.code})
-        self.token = answer.get("token", "")
+        """Exchange the sign-in code for a token, and return the HTTP status."""
+        status, body = await self.ask("POST", "/api/enter", json={"code": self.code})
+        self.token = body.get("token", "")
         return status
 
     async def document(self, key: str, test: Callable[[Any], object] = bool) -> Any:
-        """Wait until a live document passes the test."""
+        """Read the server-sent event stream until the document `key` satisfies `test`, and return the document."""
         headers = {"Authorization": f"Bearer {self.token}"}
         async with asyncio.timeout(60), self._http.get(f"{self.site}/api/events", headers=headers) as events:
             async for line in events.content:
-                found = line.startswith(b"data: ") and json.loads(line[6:])["put"].get(key)
+                if not line.startswith(b"data: "):
+                    continue
+                found = json.loads(line[6:])["put"].get(key)
                 if found and test(found):
                     return found
-        raise AssertionError("the events have ended")
+        raise AssertionError("the event stream ended")
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""Trackers on loopback over a cluster in memory, and a user's hands to talk to them."""
+"""Runs the real tracker HTTP service on loopback over an in-memory consensus, with helpers for common requests."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ PASSWORD = "correct horse battery"
 
 
 def peer_id(name: str) -> str:
+    """Return a well-formed peer id derived from a name."""
     return b32encode(sha256(name.encode()).digest()).decode().rstrip("=").lower()
 
 
@@ -36,6 +37,7 @@ def manifest_id(name: str) -> str:
 
 
 def file_body(name: str = "a", **changes: Any) -> dict[str, Any]:
+    """Return a valid request body for publishing a file, with `changes` applied."""
     return {
         "kind": "file",
         "size_bytes": 100_000,
@@ -57,7 +59,7 @@ class Reply:
 
     @property
     def code(self) -> str:
-        """Of a problem document; "" for an answer."""
+        """The error code of a problem document, or "" for a successful response."""
         return str(self.json.get("code", "")) if self.status >= 400 else ""
 
 
@@ -76,7 +78,7 @@ class Node:
 
 @dataclass
 class Trackers:
-    """`trackers[0]` is the first leader."""
+    """An in-memory cluster and an HTTP client for it. `trackers[0]` is the initial leader."""
 
     http: aiohttp.ClientSession
     cluster: MemoryCluster = field(default_factory=MemoryCluster)
@@ -97,25 +99,25 @@ class Trackers:
         node: int = 0,
         headers: Mapping[str, str] | None = None,
     ) -> Reply:
-        """A write gets a new key unless one is given; `key=""` sends none."""
-        sent = dict(headers or {})
+        """Send a request to one node. Writes get a fresh idempotency key unless `key` is given; `key=""` sends none."""
+        request_headers = dict(headers or {})
         if session:
-            sent["Authorization"] = f"Bearer {session}"
+            request_headers["Authorization"] = f"Bearer {session}"
         if key is None and method != "GET":
             key = new_key()
         if key:
-            sent["Idempotency-Key"] = key
+            request_headers["Idempotency-Key"] = key
         if body is not None:
             data = orjson.dumps(body)
         if data is not None:
-            sent.setdefault("Content-Type", "application/json")
+            request_headers.setdefault("Content-Type", "application/json")
         async with self.http.request(
-            method, self.nodes[node].url + path, data=data, headers=sent, allow_redirects=False
+            method, self.nodes[node].url + path, data=data, headers=request_headers, allow_redirects=False
         ) as response:
             return Reply(response.status, response.headers, await response.read())
 
     def restore(self, snapshot: bytes) -> None:
-        """Give all nodes the state with which a new cluster begins that is restored from a snapshot."""
+        """Reset all nodes to the initial state of a new cluster that was restored from `snapshot`."""
         now_ms = self.nodes[0].service.wall_ms()
         for node in self.nodes:
             loader = node.machine.loader()
@@ -123,12 +125,13 @@ class Trackers:
             loader.finish()
             keys = list(node.machine.state.signing_keys.items())
             begin_new_cluster(node.machine.state, node.consensus.node_id, now_ms)
-            for key_id, key in keys:  # here the nodes stay
+            # Unlike in a real restore, the same nodes keep running, so they keep their signing keys.
+            for key_id, key in keys:
                 node.machine.state.signing_keys.put(key_id, key)
             node.service.hub.restored()
 
     async def user(self, name: str, *, node: int = 0) -> str:
-        """Register and sign in; the session."""
+        """Register a user, sign in, and return the session."""
         reply = await self.call("POST", "/v1/users", body={"user": name, "password": PASSWORD}, node=node)
         assert reply.status == 200, reply.body
         return await self.login(name, node=node)
@@ -142,7 +145,7 @@ class Trackers:
         return session
 
     async def group(self, name: str, owner: str, members: Mapping[str, str] | None = None) -> None:
-        """Sessions: of the owner, and by name of those who join."""
+        """Create a group. `owner` is the owner's session, and `members` maps the users who join to their sessions."""
         assert (await self.call("POST", "/v1/groups", body={"name": name}, session=owner)).status == 200
         for user, session in (members or {}).items():
             reply = await self.call("POST", f"/v1/groups/{name}/join-requests", session=session)
@@ -166,7 +169,7 @@ class Trackers:
         assert reply.status == 200, reply.body
 
     async def login_with_key(self, group: str, secret: str, computer: str) -> str:
-        """The session of the peer `peer_id(computer)`."""
+        """Sign in with an access key as the peer with this device name, and return the session."""
         body = {"secret": secret, "peer_id": peer_id(computer), "csr_pem": "", "name": computer}
         reply = await self.call("POST", f"/v1/groups/{group}/sessions", body=body, key="")
         assert reply.status == 200, reply.body
@@ -207,7 +210,7 @@ async def start_node(
 
 
 QUICK: dict[str, Any] = {
-    # Tests hash many passwords: the weakest parameters argon2 takes.
+    # Tests hash many passwords, so use the cheapest parameters that Argon2 accepts.
     "hash_memory_kib": 8,
     "hash_passes": 1,
     "propose_seconds": 2.0,
@@ -239,8 +242,7 @@ async def running(
 
 
 async def unreachable(trackers: Trackers) -> None:
-    """Make the trackers unreachable: close their connections and accept no new ones. The trackers themselves go on
-    running."""
+    """Close all connections to the trackers and stop accepting new ones. The trackers keep running."""
     for node in trackers.nodes:
         for site in list(node.runner.sites):
             await site.stop()
@@ -251,5 +253,6 @@ async def unreachable(trackers: Trackers) -> None:
 
 
 async def reachable(trackers: Trackers) -> None:
+    """Undo `unreachable`."""
     for node in trackers.nodes:
         await web.TCPSite(node.runner, "127.0.0.1", node.port).start()

@@ -1,7 +1,7 @@
-"""A cluster in memory: the same contract as Raft's, without network, disk or elections of its own.
+"""An in-memory fake of the consensus interface, without network, disk or automatic elections.
 
-`MemoryCluster` holds the one log; each `MemoryConsensus` is a node that applies it to its own machine.
-Tests pull the strings: lag a node, cut it off, move the leader, fill the disk, lose answers.
+`MemoryCluster` holds the single log, and each `MemoryConsensus` applies the log to its own state machine. Tests set
+attributes to make a node lag, partition it, fill the disk or drop results, and call `elect` to move the leadership.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from cluster.consensus import (
 
 
 class MemoryCluster:
+    """The shared log and leadership of all nodes. Each log entry is a batch of commands."""
+
     def __init__(self) -> None:
         self.log: list[list[bytes]] = []
         self.term = 1
@@ -46,17 +48,18 @@ class MemoryCluster:
         return node
 
     def elect(self, node_id: str | None) -> None:
-        before = self.leader
+        """Start a new term with this leader, or with no leader."""
+        previous = self.leader
         self.term += 1
         self.leader = node_id
-        if before is not None and before != node_id:
-            self.nodes[before].tell_leadership(False)
+        if previous is not None and previous != node_id:
+            self.nodes[previous].tell_leadership(False)
         if node_id is not None:
             self.nodes[node_id].catch_up()
             self.nodes[node_id].tell_leadership(True)
 
     def gather(self, command: bytes, node: MemoryConsensus, future: asyncio.Future[ProposalEnd]) -> None:
-        """Many proposals, one entry: those of one turn of the loop."""
+        """Queue a proposal. All proposals from one event loop iteration are committed as one entry."""
         self._waiting.append((command, node, future))
         if not self._scheduled:
             self._scheduled = True
@@ -74,19 +77,22 @@ class MemoryCluster:
 
 
 class MemoryConsensus:
+    """One node of a `MemoryCluster`."""
+
     def __init__(self, cluster: MemoryCluster, node_id: str, replica: Replica) -> None:
         self._cluster = cluster
         self._node_id = node_id
         self._replica = replica
-        self.log_level = replica.log_level_max  # tests lower it: a node that is not upgraded yet
+        # Tests lower this to simulate a node that has not been upgraded.
+        self.log_level = replica.log_level_max
         self.applied = 0
-        self.ahead_ms = 0  # tests set it: a node with a wrong clock
-        self.cut_off = False
-        self.lagging = False
-        self.lose_answers = False
+        self.ahead_ms = 0  # Tests set this to simulate clock skew.
+        self.cut_off = False  # Partitioned: rejects proposals and applies nothing.
+        self.lagging = False  # Accepts proposals, but applies nothing.
+        self.lose_answers = False  # Proposals commit, but their callers time out.
         self.stopped = False
         self.membership_error: MembershipError | None = None
-        self.changes: list[tuple[str, Any]] = []
+        self.changes: list[tuple[str, Any]] = []  # Records requested membership and leadership changes.
         self._results: dict[int, list[Any]] = {}
         self._waiters: list[tuple[int, int, asyncio.Future[ProposalEnd], int]] = []
         self._barriers: list[tuple[int, asyncio.Future[None]]] = []
@@ -106,12 +112,14 @@ class MemoryConsensus:
         self.stopped = True
 
     def catch_up(self) -> None:
+        """Apply all committed entries, and wake the proposals and read barriers that wait for them."""
         if self.lagging or self.cut_off:
             return
         while self.applied < len(self._cluster.log):
             results = self._replica.apply(self._cluster.log[self.applied])
             self.applied += 1
-            self._results = {self.applied: results}  # only the latest can still be waited for
+            # Only the results of the latest entry can still be awaited.
+            self._results = {self.applied: results}
             for index, position, future, term in self._waiters:
                 if index == self.applied and not future.done():
                     future.set_result(Applied(index, term, results[position]))
@@ -141,7 +149,7 @@ class MemoryConsensus:
             return Rejected(Refusal.OVERLOADED)
         future: asyncio.Future[ProposalEnd] = asyncio.get_running_loop().create_future()
         cluster.gather(command, self, future)
-        handle = asyncio.get_running_loop().call_later(deadline_seconds, _give_up, future)
+        handle = asyncio.get_running_loop().call_later(deadline_seconds, _time_out, future)
         try:
             return await future
         finally:
@@ -159,7 +167,7 @@ class MemoryConsensus:
             async with asyncio.timeout(deadline_seconds):
                 await future
         except TimeoutError:
-            raise BarrierError("not in time") from None
+            raise BarrierError("timed out") from None
 
     def status(self) -> ConsensusStatus:
         cluster = self._cluster
@@ -215,7 +223,7 @@ class MemoryConsensus:
         pass
 
     def on_log_written(self, callback: Callable[[float], None]) -> None:
-        """There is no disk."""
+        """Do nothing, because this log is never written to a disk."""
 
     async def add_node(self, node: NodeInfo, *, deadline_seconds: float) -> None:
         self._change("add", node)
@@ -233,6 +241,6 @@ class MemoryConsensus:
         self.changes.append((kind, what))
 
 
-def _give_up(future: asyncio.Future[ProposalEnd]) -> None:
+def _time_out(future: asyncio.Future[ProposalEnd]) -> None:
     if not future.done():
         future.set_result(Unknown("the deadline passed"))

@@ -1,4 +1,4 @@
-"""A node's key and certificate on disk, for transports and Raft nodes that tests start without a tracker."""
+"""Creates node keys and certificates, for tests that start Raft transports and nodes without a full tracker."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.node.certificates.authority import ClusterAuthority, raft_client_co
 
 
 class Credentials:
-    """A node's key and certificate on disk, from some authority."""
+    """A node's key and certificate, issued by `authority` and written to a new subdirectory of `folder`."""
 
     def __init__(self, folder: Path, authority: ClusterAuthority, node_id: str, name: str = "") -> None:
         folder = folder / (name or node_id)

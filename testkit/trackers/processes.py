@@ -1,4 +1,4 @@
-"""Trackers as real processes, each on its own data folder: created, started, ended, and started again."""
+"""Runs trackers as real processes, each with its own data directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ READY_SECONDS = 30.0
 
 
 class Tracker:
-    """One tracker. `program` are the interpreter's arguments that run it on the data folder that follows them."""
+    """One tracker process. `program` holds the Python arguments, to which the data directory is appended."""
 
     def __init__(
         self, config: NodeConfig, *, program: Sequence[str] = PROGRAM, prefix: Sequence[str] = ()
@@ -45,7 +45,7 @@ class Tracker:
 
     @property
     def is_serving(self) -> bool:
-        """Whether the tracker has told that it serves, since its last start."""
+        """Whether the tracker has printed its startup message since it was last started."""
         return self.process is not None and '"data_dir"' in self.process.output()
 
     def start(self, environment: Mapping[str, str] | None = None) -> None:
@@ -55,7 +55,7 @@ class Tracker:
             self.process = Process(command, self.log, environment=environment, prefix=self._prefix)
 
     def kill(self) -> bool:
-        """End the process as `kill -9` does; returns whether it was alive."""
+        """Kill the process with SIGKILL, and return whether it was running."""
         was_alive = self.is_alive
         if self.process is not None:
             self.process.kill()
@@ -63,13 +63,13 @@ class Tracker:
 
 
 def create_trackers(folder: Path, settings: Sequence[Mapping[str, Any]]) -> list[NodeConfig]:
-    """Create the data folders of a new cluster in `folder`. `settings` are the flags of `tracker init` for each node."""
-    configs = [parse_config(folder / each["node_id"], flags=each, environment={}) for each in settings]
+    """Create the data directories of a new cluster in `folder`. `settings` holds each node's `tracker init` flags."""
+    configs = [parse_config(folder / flags["node_id"], flags=flags, environment={}) for flags in settings]
     return create_cluster(configs)
 
 
 class Trackers:
-    """A cluster of trackers at one address of this machine."""
+    """A cluster of tracker processes, named n1, n2 and so on, that listen on one address of this machine."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Trackers:
         return [node.url for node in self.nodes.values()]
 
     def client(self, *node_ids: str, operator: bool = False) -> TrackerClient:
-        """A client of these trackers, or of all. `close` closes it."""
+        """Return a client for the given nodes, or for all nodes. `close` closes the client."""
         client = TrackerClient(
             [self.nodes[node_id].url for node_id in node_ids or self.nodes],
             ca=self.ca,
@@ -123,6 +123,7 @@ class Trackers:
         await asyncio.gather(*(self.until_ready(node_id) for node_id in node_ids or self.nodes))
 
     async def status(self, node_id: str) -> StatusAnswer | None:
+        """Return a node's status, or None if the node does not respond within two seconds."""
         url = self.nodes[node_id].url
         async with TrackerClient([url], ca=self.ca, insecure=self.insecure) as client:
             with suppress(TrackerError):
@@ -140,20 +141,24 @@ class Trackers:
         await until(is_ready, seconds, f"{node_id} is ready")
 
     async def leader(self) -> str:
-        """The leader that a majority names."""
+        """Wait until a majority of the nodes agrees on a leader, and return the leader's id."""
         found = ""
 
         async def agreed() -> bool:
             nonlocal found
-            seen = [status.leader for n in self.nodes if (status := await self.status(n)) and status.quorum]
-            found = next((n for n in seen if n and seen.count(n) * 2 > len(self.nodes)), "")
+            votes = []
+            for node_id in self.nodes:
+                status = await self.status(node_id)
+                if status and status.quorum:
+                    votes.append(status.leader)
+            found = next((vote for vote in votes if vote and votes.count(vote) * 2 > len(self.nodes)), "")
             return bool(found)
 
         await until(agreed, READY_SECONDS, "a leader")
         return found
 
     def kill(self, *node_ids: str) -> None:
-        """End these trackers, or all, at the same moment."""
+        """Kill the given nodes, or all nodes, simultaneously with SIGKILL."""
         chosen = [self.nodes[node_id] for node_id in node_ids or self.nodes]
         for node in chosen:
             if node.process is not None:
@@ -162,7 +167,7 @@ class Trackers:
             node.kill()
 
     async def terminate(self, node_id: str) -> int:
-        """Ask a tracker to end; returns its exit code."""
+        """Stop a tracker with SIGTERM, and return its exit code."""
         process = self.nodes[node_id].process
         assert process is not None
         return await asyncio.to_thread(process.stop, READY_SECONDS)
