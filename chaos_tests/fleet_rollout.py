@@ -1,8 +1,8 @@
-"""Real peers with one access key follow three versions of a folder. Each has a network namespace, so this needs root.
+"""Rolls out three versions of a folder to real peers that share one access key. Needs root for network namespaces.
 
-During the second version, one follower and the leader of the three trackers are killed. For the third, the command of one
-follower fails. Each version must arrive whole everywhere, the sharer may send at most 1.5 copies of what changed, and
-`rollout --wait` must name the computer whose command failed.
+During the second version, one server and the Raft leader are killed. For the third version, one server's `--exec`
+hook fails. Each version must arrive intact everywhere, the publisher may upload at most 1.5 times the changed
+bytes, and `rollout --wait` must name the server whose hook failed.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from testkit.people import Person, first_answer
 from testkit.processes import Process, wait_until
 from testkit.trackers.processes import Trackers
 
-COPIES_MAX: Final = 1.5
+UPLOAD_RATIO_MAX: Final = 1.5
 SHARD_BYTES: Final = 16 << 20
-SHARER_BYTES_PER_SECOND: Final = 2 << 20  # so that the kills come while a version is on its way
+PUBLISHER_BYTES_PER_SECOND: Final = 2 << 20  # Slow enough that the kills land mid-transfer.
 WAIT_SECONDS: Final = 600
-SOURCES: Final = Path(json.__file__).parents[1]  # Python's own library has real files
-COMMAND: Final = 'test ! -e "$HOME.broken" && echo "$TRIMARAN_EVENT_VERSION" > "$HOME.version"'
+SOURCES: Final = Path(json.__file__).parents[1]  # The standard library supplies realistic files.
+HOOK: Final = 'test ! -e "$HOME.broken" && echo "$TRIMARAN_EVENT_VERSION" > "$HOME.version"'
 
 
 def sent_bytes(host: Host) -> int:
-    """All that has left a host, with the headers of its packets and what it says to the trackers."""
+    """Return all bytes that a host has sent, including packet headers and tracker traffic."""
     return int(subprocess.check_output([*host.prefix, "cat", "/sys/class/net/eth0/statistics/tx_bytes"]))
 
 
@@ -40,8 +40,8 @@ def files_of(folder: Path) -> dict[Path, bytes]:
     return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-def change(model: Path, version: int) -> int:
-    """Add a package, write a shard, and at last drop a package. Return the size of the new files."""
+def write_version(model: Path, version: int) -> int:
+    """Add a package and write a shard; version 3 also drops a package. Return the size of the new and changed files."""
     model.mkdir(exist_ok=True)
     before = files_of(model)
     packages = ("asyncio", "email", "xml")
@@ -55,9 +55,11 @@ def change(model: Path, version: int) -> int:
 
 
 class Fleet:
+    """Three trackers, the publisher Ana, and `count` servers that mirror her group. `stack` tears everything down."""
+
     def __init__(self, folder: Path, count: int, stack: ExitStack) -> None:
         self._stack = stack
-        (own, *hosts), bridge = stack.enter_context(limited([SHARER_BYTES_PER_SECOND, *[0] * count]))
+        (own, *hosts), bridge = stack.enter_context(limited([PUBLISHER_BYTES_PER_SECOND, *[0] * count]))
         self.trackers = Trackers(folder / "trackers", host=bridge.address, prefix=bridge.prefix)
         stack.callback(self.trackers.kill)
         for node in self.trackers.nodes.values():
@@ -70,18 +72,19 @@ class Fleet:
         self.ana.answer("group", "create", "crew")
         first_answer(self.start(self.ana, "start", "--foreground"))
         key = self.ana.answer("key", "create", "crew", "--name", "fleet")["key"]
-        self.followers = [
-            Person(folder / name, host=host, variables={"TRIMARAN_KEY": key, "TRIMARAN_MACHINE": name})
-            for number, host in enumerate(hosts, 1)
-            for name in [f"server-{number:02}"]
-        ]
-        self.processes = [self.follow(each) for each in self.followers]
+        self.servers: list[Person] = []
+        for number, host in enumerate(hosts, 1):
+            name = f"server-{number:02}"
+            server_variables = {"TRIMARAN_KEY": key, "TRIMARAN_MACHINE": name}
+            self.servers.append(Person(folder / name, host=host, variables=server_variables))
+        self.processes = [self.start_sync(server) for server in self.servers]
 
     def start(self, person: Person, *words: str) -> Process:
-        self._stack.callback((process := person.start(*words)).kill)
+        process = person.start(*words)
+        self._stack.callback(process.kill)
         return process
 
-    def follow(self, person: Person) -> Process:
+    def start_sync(self, person: Person) -> Process:
         words = (
             "sync",
             "add",
@@ -91,18 +94,21 @@ class Fleet:
             "--mode",
             "mirror",
             "--exec",
-            COMMAND,
+            HOOK,
         )
-        first_answer(process := self.start(person, *words))
+        process = self.start(person, *words)
+        first_answer(process)
         return process
 
-    def kill_a_follower_and_the_leader(self, begun_bytes: int) -> None:
-        """The follower is started again, because a rollout waits for it. The leader stays dead."""
+    def kill_server_and_leader(self, threshold_bytes: int) -> None:
+        """Kill both once Ana has sent `threshold_bytes`. Only the server restarts, because the rollout waits for it."""
         leader = self.ana.answer("cluster", "status")["leader"]
-        wait_until(lambda: sent_bytes(self.ana.host) > begun_bytes, WAIT_SECONDS, "the version is on its way")
+        wait_until(
+            lambda: sent_bytes(self.ana.host) > threshold_bytes, WAIT_SECONDS, "the upload has started"
+        )
         self.processes[0].kill()
         self.trackers.kill(leader)
-        self.processes[0] = self.follow(self.followers[0])
+        self.processes[0] = self.start_sync(self.servers[0])
 
     def wait_for_rollout(self) -> tuple[int | None, str]:
         waiting = self.start(self.ana, "rollout", "crew/model", "--wait", "--timeout", f"{WAIT_SECONDS}s")
@@ -111,42 +117,44 @@ class Fleet:
 
 
 def run(folder: Path, count: int) -> None:
-    """Raises AssertionError, and `Unavailable` without namespaces."""
+    """Run the scenario with `count` servers. Raises `AssertionError`, or `Unavailable` without namespaces."""
     with ExitStack() as stack:
-        fleet, model, costs = Fleet(folder, count, stack), folder / "model", []
-        *sound, broken = fleet.followers
+        fleet, model, upload_ratios = Fleet(folder, count, stack), folder / "model", []
+        *healthy, broken = fleet.servers
         for version in (1, 2, 3):
-            changed_bytes, before_bytes = change(model, version), sent_bytes(fleet.ana.host)
+            changed_bytes, before_bytes = write_version(model, version), sent_bytes(fleet.ana.host)
             if version == 3:
                 broken.home.with_suffix(".user.broken").touch()
             fleet.ana.answer("share", str(model), "--group", "crew", "--replace")
             if version == 2:
-                fleet.kill_a_follower_and_the_leader(before_bytes + changed_bytes // 4)
+                fleet.kill_server_and_leader(before_bytes + changed_bytes // 4)
             exit_code, output = fleet.wait_for_rollout()
-            costs.append((sent_bytes(fleet.ana.host) - before_bytes) / changed_bytes)
+            upload_ratios.append((sent_bytes(fleet.ana.host) - before_bytes) / changed_bytes)
             print(
-                f"version {version}: the sharer sent {costs[-1]:.2f} copies of {changed_bytes} bytes",
+                f"version {version}: the publisher sent {upload_ratios[-1]:.2f} copies of {changed_bytes} bytes",
                 flush=True,
             )
             assert exit_code == (5 if version == 3 else 0), output
-            for each in fleet.followers:
-                assert files_of(Path(f"{each.home}.files/model")) == files_of(model), each.home.name
-                last = version - (version == 3 and each is broken)
-                assert each.home.with_suffix(".user.version").read_text() == f"{last}\n", each.home.name
-        assert broken.home.name in output and not any(each.home.name in output for each in sound), output
-        assert max(costs) <= COPIES_MAX, costs
+            for server in fleet.servers:
+                assert files_of(Path(f"{server.home}.files/model")) == files_of(model), server.home.name
+                last = 2 if version == 3 and server is broken else version
+                assert server.home.with_suffix(".user.version").read_text() == f"{last}\n", server.home.name
+        assert broken.home.name in output and not any(server.home.name in output for server in healthy), (
+            output
+        )
+        assert max(upload_ratios) <= UPLOAD_RATIO_MAX, upload_ratios
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--peers", type=int, default=16, help="followers, at least 2")
+    parser.add_argument("--peers", type=int, default=16, help="number of servers, at least 2")
     count = parser.parse_args().peers
     folder = Path(tempfile.mkdtemp(prefix="fleet-rollout-")).resolve()
-    print(f"{count} followers; a run that fails leaves its homes and logs in {folder}", flush=True)
+    print(f"{count} servers; a run that fails leaves its homes and logs in {folder}", flush=True)
     try:
         run(folder, count)
     except Unavailable as error:
-        print(f"This cannot run here: {error}", file=sys.stderr)
+        print(f"Cannot run on this machine: {error}", file=sys.stderr)
         return 2
     shutil.rmtree(folder)
     return 0

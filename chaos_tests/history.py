@@ -1,10 +1,14 @@
-"""The history of a run: the operations of clients, the faults, and what trackers and peers reported, on one clock.
+"""The history of a chaos run: client operations, faults and observations, which the checkers examine afterwards.
 
-Owned here: the records and their JSONL form. Each record is written when it happens, so that a run that breaks off
-leaves what it saw. Times are nanoseconds of a monotonic clock since the run's start.
+Records are written as JSON Lines while the run proceeds, so that an aborted run leaves a history too. All times are
+nanoseconds on one monotonic clock, counted from the start of the run.
 
-An operation ends as `ok` (acknowledged), `refused` (an answer about the state), `fail` (certainly did not happen) or
-`unknown` (may have happened, or may still happen).
+An operation ends in one of four ways:
+
+- `ok`: acknowledged.
+- `rejected`: denied for a reason that reflects the state, such as a conflict.
+- `fail`: certainly had no effect.
+- `unknown`: may have taken effect, or may still do so.
 """
 
 from __future__ import annotations
@@ -17,17 +21,17 @@ from typing import Any, Literal
 import msgspec
 import orjson
 
-End = Literal["ok", "refused", "fail", "unknown"]
+End = Literal["ok", "rejected", "fail", "unknown"]
 FOREVER_NS = 1 << 62
 
 
 class Operation(msgspec.Struct, kw_only=True):
-    """One call of one client, from call to end. `key` is the thing it is about (a membership, a file)."""
+    """One client call, from invocation to completion."""
 
     id: int
     client: str
     name: str
-    key: str
+    key: str  # The file or membership, such as "file:GROUP:NAME".
     node: str
     input: Any
     call_ns: int
@@ -36,35 +40,38 @@ class Operation(msgspec.Struct, kw_only=True):
     end_ns: int = FOREVER_NS
     output: Any = None
     revision: int | None = None
-    request_id: str = ""
+    request_id: str = ""  # The idempotency key. Only writes have one.
     detail: str = ""
 
     @property
     def open(self) -> bool:
-        """True when it may take effect at any time after its call."""
+        """Whether the operation may take effect at any time after its call."""
         return self.end == "unknown"
 
 
 class Fault(msgspec.Struct, kw_only=True):
+    """One injected fault."""
+
     kind: str
     target: str
     begin_ns: int
     end_ns: int
-    bit: bool = False  # a demonstrable effect was seen
+    bit: bool = False  # An effect was observed.
     detail: str = ""
-    gone_ns: tuple[int, int] = (0, 0)  # from when to when its targets were down, where that is told
-    wrong: str = ""  # what the product did under it and must not do
+    gone_ns: tuple[int, int] = (0, 0)  # The interval in which the targets were down, if the fault records it.
+    wrong: str = ""  # Describes incorrect behaviour that the fault exposed.
 
 
 class Sample(msgspec.Struct, kw_only=True, gc=False):
-    """What a node said of itself: from its status, its log or its digests."""
+    """One observation of a tracker, taken from its status endpoint or its log."""
 
     at_ns: int
     node: str
     role: str
     term: int
     revision: int = 0
-    remembered: str = ""  # the latest request: a refusal is remembered too, and does not raise the revision
+    # A hash of the latest idempotency keys. Rejected commands change the state without raising the revision.
+    remembered: str = ""
     digest: str = ""
     leader: str | None = None
 
@@ -78,11 +85,11 @@ class Watched(msgspec.Struct, kw_only=True):
     prefix: str
     revision: int
     events: list[dict[str, Any]]
-    resumed: bool = False  # first message after a re-listing: a gap before it is allowed
+    resumed: bool = False  # The first message after a relist, so a gap before it is allowed.
 
 
 class Transfer(msgspec.Struct, kw_only=True):
-    """The life of one download."""
+    """One download, including its retries."""
 
     peer: str
     group: str
@@ -98,7 +105,7 @@ class Transfer(msgspec.Struct, kw_only=True):
 
 
 class Presence(msgspec.Struct, kw_only=True, gc=False):
-    """A peer in the eyes of the trackers: seen or not in a linearizable reading of a swarm."""
+    """Whether a linearizable read of a swarm, sent at `call_ns` and completed at `at_ns`, listed a peer."""
 
     at_ns: int
     call_ns: int
@@ -107,21 +114,20 @@ class Presence(msgspec.Struct, kw_only=True, gc=False):
 
 
 class Life(msgspec.Struct, kw_only=True, gc=False):
-    """When a peer process could announce: from its start to its silence (kill, pause, cut)."""
+    """An interval in which a peer could announce itself: from its start until it was killed, paused or partitioned."""
 
     peer_id: str
     from_ns: int
     to_ns: int
-    peer: str = ""  # its name in the rig
+    peer: str = ""  # The peer's name in the harness.
 
 
 class Load(msgspec.Struct, kw_only=True, gc=False):
-    """How busy the machine itself was: runnable processes (as the kernel averages them over a minute), and by
-    how much a nap overslept in the rig."""
+    """One sample of the test machine's load."""
 
     at_ns: int
-    runnable: float
-    late_seconds: float
+    runnable: float  # The one-minute load average.
+    late_seconds: float  # How late the harness woke from a short sleep.
 
 
 class History(msgspec.Struct, kw_only=True):
@@ -135,7 +141,7 @@ class History(msgspec.Struct, kw_only=True):
     lives: list[Life] = []
     loads: list[Load] = []
     end_ns: int = 0
-    healed_ns: int = 0
+    healed_ns: int = 0  # When all faults were healed, or 0 if the run never got there.
 
 
 _KINDS: dict[str, tuple[str, type]] = {
@@ -152,7 +158,7 @@ _NAMES = {kind: name for name, (_, kind) in _KINDS.items()}
 
 
 class Recorder:
-    """Writes a history as it happens and keeps it for the checkers."""
+    """Collects a history in memory, and also writes it to `path` if one is given."""
 
     def __init__(self, path: Path | None, seed: int) -> None:
         self.history = History(seed=seed)
@@ -174,6 +180,7 @@ class Recorder:
         deadline_seconds: float,
         request_id: str = "",
     ) -> Operation:
+        """Record the invocation of an operation. `end` records its completion."""
         now = self.now_ns()
         operation = Operation(
             id=self._next_id, client=client, name=name, key=key, node=node, input=value, call_ns=now,
@@ -192,7 +199,7 @@ class Recorder:
         revision: int | None = None,
         detail: str = "",
     ) -> None:
-        """Close an operation. An `unknown` one has an end for its deadline, but stays open in effect."""
+        """Record the completion of an operation. An `unknown` operation gets an end time too, but stays open."""
         operation.end, operation.output, operation.revision, operation.detail = end, output, revision, detail
         operation.end_ns = self.now_ns()
         self._write("operation", operation)
@@ -216,7 +223,7 @@ class Recorder:
 
 
 def read(path: Path) -> History:
-    """Read a JSONL history back. Calls that never ended are `unknown`. Raises `ValueError` on damage."""
+    """Load a history file. Calls that never completed are `unknown`. Raises `ValueError` if the file is corrupt."""
     history = History()
     open_calls: dict[int, Operation] = {}
     for record in _lines(path):
@@ -247,4 +254,4 @@ def _lines(path: Path) -> Iterator[dict[str, Any]]:
             except orjson.JSONDecodeError:
                 if line.endswith(b"\n"):
                     raise
-                return  # a torn last line of a run that died
+                return  # A run that crashed can leave a truncated last line.

@@ -1,4 +1,4 @@
-"""The load of the machine during a run. A late answer can then be told from a busy machine."""
+"""Samples the test machine's load, so that the checkers can tell a slow tracker from an overloaded machine."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import resource
 
 from chaos_tests.history import History, Load, Recorder
 
-NAP_SECONDS = 0.5  # one after the other: whenever the rig stands still, it oversleeps one
+NAP_SECONDS = 0.5  # The sleeps are back to back, so any stall of the harness delays one of them.
 
 
 async def feel(recorder: Recorder) -> None:
-    """Record the load, and how late this process wakes up, until cancelled."""
+    """Record the load average and this event loop's lag, until cancelled."""
     while True:
         before = recorder.now_ns()
         await asyncio.sleep(NAP_SECONDS)
@@ -21,18 +21,17 @@ async def feel(recorder: Recorder) -> None:
 
 
 def told(history: History) -> str:
+    """Summarize the recorded load in one line."""
     late = sorted(load.late_seconds * 1000 for load in history.loads) or [0.0]
     runnable = [load.runnable for load in history.loads] or [0.0]
     return (
-        f"{os.cpu_count()} processors, {min(runnable):.1f} to {max(runnable):.1f} runnable (a minute's average); naps "
-        f"of the rig overslept {late[len(late) // 2]:.0f} ms (median), {late[-1]:.0f} ms (most)"
+        f"{os.cpu_count()} CPUs, load average {min(runnable):.1f} to {max(runnable):.1f}, "
+        f"event loop lag {late[len(late) // 2]:.0f} ms (median), {late[-1]:.0f} ms (max)"
     )
 
 
 def used() -> str:
-    """The processor time used so far by this process and by all processes that it started."""
+    """Summarize the CPU time of this process and its reaped children in one line."""
     own, others = (resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     seconds = [usage.ru_utime + usage.ru_stime for usage in (own, others)]
-    return (
-        f"{seconds[0]:.0f} s by the rig and its clients, {seconds[1]:.0f} s by trackers, peers and commands"
-    )
+    return f"{seconds[0]:.0f} s by the harness and its clients, {seconds[1]:.0f} s by trackers, peers and commands"

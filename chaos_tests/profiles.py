@@ -1,4 +1,4 @@
-"""The profiles of a chaos run: how long it takes, how many trackers, users and peers it has, and which faults come."""
+"""The profiles of a chaos run: its duration, its numbers of trackers, users and peers, and its faults."""
 
 from __future__ import annotations
 
@@ -8,36 +8,38 @@ from dataclasses import dataclass, field
 from chaos_tests.faults import peer_faults, tracker_faults
 
 EVERY_KIND_SECONDS_MIN = 1800.0
-# Long runs compact their logs often, so that faults meet snapshots. Snapshots hold the remembered requests: with more of
-# these a snapshot would be larger than the log, and none would be made while a fault lasts.
+# Long runs compact their logs often, so that faults coincide with snapshots. Snapshots include the idempotency
+# cache. With a larger cache, a snapshot would be larger than the log, and none would be taken during a fault.
 REQUESTS_KEPT = 800
 SMALL_LOG = {"log_bytes_before_snapshot": 48 << 10, "keep_tail_bytes": 16 << 10, "segment_bytes": 32 << 10}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Profile:
-    """The size of a run, and what is done in it."""
+    """The parameters of a run."""
 
-    seconds: float
+    seconds: float  # How long faults are injected.
     nodes: int
     groups: int
-    users_per_group: int  # at most five clients may use one key
+    users_per_group: int  # At most five, to keep the linearizability search tractable.
     peers: int
     files: int
     file_bytes: int
     upload_rate: str
-    kinds: tuple[str, ...]
+    kinds: tuple[str, ...]  # Names of tracker faults.
     operations_per_second_min: float
-    linearizability_seconds: float
+    linearizability_seconds: float  # The time budget of the linearizability checker.
     peer_kinds: tuple[str, ...] = peer_faults.PLAIN
+    # If set, the run also gets faulty peers and repeated downloads.
     raft_settings: Mapping[str, float] = field(default_factory=dict)
-    every_kind: bool = False  # each must bite, in a run that is not shortened; else each that was tried
+    # In a full-length run, every kind must have an effect. Otherwise only the kinds that were tried must.
+    every_kind: bool = False
     fault_pause_seconds: tuple[float, float] = (0.5, 2.0)
-    client_pause_seconds: float = 0.15  # on average, after each operation
+    client_pause_seconds: float = 0.15  # The mean pause after each operation.
 
     @property
     def is_whole(self) -> bool:
-        """Long enough to try every kind several times."""
+        """Whether the run is long enough to require an effect from every kind of fault."""
         return self.every_kind and self.seconds >= EVERY_KIND_SECONDS_MIN
 
 
@@ -50,7 +52,8 @@ CANARY = Profile(
     kinds=("isolate the leader", "isolate the leader, incoming", "halves", "kill all", "kill a majority", "slow links"),
     operations_per_second_min=5, linearizability_seconds=30,
 )  # fmt: skip
-CANARY_OFF = (  # the corrections that the canary runs without
+# The Raft corrections that the canary disables.
+CANARY_OFF = (
     "truncate_only_conflicts,acks_carry_term,wait_for_sync,snapshot_never_commits,stable_repair_hint,read_barrier,"
     "apply_before_answer"
 )
@@ -58,7 +61,7 @@ NIGHTLY = Profile(
     seconds=1800, nodes=3, groups=4, users_per_group=5, peers=6, files=1, file_bytes=48 << 20, upload_rate="512K",
     kinds=tuple(tracker_faults.KINDS), operations_per_second_min=5, linearizability_seconds=300,
     peer_kinds=tuple(peer_faults.KINDS), raft_settings=SMALL_LOG, every_kind=True, fault_pause_seconds=(2.0, 6.0),
-    client_pause_seconds=0.8,  # about 1,000 operations a key
+    client_pause_seconds=0.8,  # About 1,000 operations per key.
 )  # fmt: skip
 NAMESPACES = Profile(
     seconds=150, nodes=5, groups=3, users_per_group=4, peers=4, files=1, file_bytes=24 << 20, upload_rate="1M",

@@ -1,13 +1,14 @@
-"""Measures how soon a right ends after it is withdrawn: from the acknowledgement to the last byte that a peer serves.
+"""Measures revocation latency: the time from an acknowledged revocation to the last byte that a seeder serves.
 
     python -m chaos_tests.revocation [--trials 21] [--others 8] [--seed N] [--out DIR] [--no-blackout]
 
-Three real trackers and a real seeder with a limited upload serve two members who ask for pieces all the time
-(`testkit/peers/piece_requester.py`). One of them loses the right, by a kick, by leaving, or because the file or the
-group is deleted; the other one must notice nothing. Or the seeder's own user is disabled. In every third trial the
-tracker that the seeder follows is killed, paused or cut off at that moment. At last all trackers are killed: nothing may
-be served after the tokens expire. A trial passes when the last byte comes within 1 s, within 2 s from a disabled seeder,
-or within 3 s with a fault.
+A hostile member keeps requesting pieces from a real, rate-limited seeder. Access is revoked by a kick, by leaving,
+by deleting the file or the group, or by disabling the seeder's user. After a kick or a leave, a second member must
+be unaffected. In every third trial, the tracker that the seeder watches is killed, paused or partitioned just
+before.
+
+A trial passes if the last byte arrives within 1 s, within 2 s for a disabled seeder, or within 3 s with a fault. A
+final blackout test kills all trackers, and checks that serving stops when the token expires.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ from cluster.client.errors import TrackerError
 from testkit.peers.piece_requester import Member, PieceRequester
 from testkit.peers.processes import PASSWORD, Peer
 
-WELL_SECONDS = 1.0
-DISABLED_SECONDS = 2.0
-HURT_SECONDS = 3.0
-WATCHED_AFTER_SECONDS = 1.0  # beyond the bar, to see that nothing comes any more
-DELIVERY_MS = 250  # bytes that left in time may be read so much later
+HEALTHY_LIMIT_SECONDS = 1.0
+DISABLED_LIMIT_SECONDS = 2.0
+FAULTY_LIMIT_SECONDS = 3.0
+OBSERVE_SECONDS = 1.0  # Time beyond the limit, to confirm that nothing more arrives.
+DELIVERY_MS = 250  # Bytes sent in time may be read this much later.
 UPLOAD = "6M"
 FILE_BYTES = 48 << 20
 FAULTS = ("killed", "paused", "cut off")
@@ -54,30 +55,31 @@ OTHERS = ("leave", "remove file", "delete group", "disable seeder")
 
 class Trial(Struct, kw_only=True):
     number: int
-    way: str
+    method: str  # How access was revoked.
     fault: str
-    led: bool  # whether the tracker that was hurt led the cluster
-    acknowledged_seconds: float  # how long the withdrawal itself took
-    seconds: float  # from the acknowledgement to the last byte; negative when that came before
-    bar_seconds: float
+    led: bool  # Whether the faulty tracker was the leader.
+    acknowledged_seconds: float  # The latency of the revocation request itself.
+    seconds: float  # From the acknowledgement to the last byte. Negative if the last byte came first.
+    bar_seconds: float  # The limit for `seconds`.
     served_bytes: int
-    cut: int  # transfers ended in the middle
+    cut: int  # Responses that were cut off midway.
     refused: int
-    witness_bytes: int  # of the other member, after it
-    held: bool
+    witness_bytes: int  # Bytes that the second member received after the revocation.
+    held: bool  # The trial passed.
 
 
 class Setup:
-    """The parts of a measurement: the trackers, a seeder, its owner's client, and members."""
+    """The fixture of the trials: the trackers, a seeder whose user owns the group, and the members."""
 
-    def __init__(self, cluster: TrackerCluster, seeder: Peer, source: Path, chance: random.Random) -> None:
-        self.cluster, self.seeder, self.source, self.chance = cluster, seeder, source, chance
+    def __init__(self, cluster: TrackerCluster, seeder: Peer, source: Path, rng: random.Random) -> None:
+        self.cluster, self.seeder, self.source, self.rng = cluster, seeder, source, rng
         self.ca = cluster.ca
         self._count = 0
         self._clients: list[TrackerClient] = []
         self._members: list[Member] = []
 
     async def member(self, group: str) -> Member:
+        """Register a new user, and add the user to a group."""
         self._count += 1
         member = Member(
             f"member-{self._count}", self.cluster.folder / "members", self.ca, self.cluster.direct_urls()
@@ -88,20 +90,20 @@ class Setup:
         return member
 
     async def owner(self, *without: str) -> TrackerClient:
-        """A client of the seeder's owner that asks the trackers directly, except the named ones."""
+        """Return a client for the group's owner. It bypasses the proxies, and avoids the nodes in `without`."""
         client = TrackerClient(self.cluster.direct_urls(*without), ca=self.ca)
         self._clients.append(client)
         return client.as_session((await client.login(self.seeder.name, PASSWORD)).session)
 
     async def share(self, group: str) -> tuple[str, int]:
-        """Share the source in the group; returns the manifest id and the number of pieces."""
+        """Share the source file in a group, and return its manifest id and number of pieces."""
         report = await self.seeder.run("share", str(self.source), "--group", group, seconds=180)
         return str(report["manifest_id"]), int(report["pieces"])
 
     def request_pieces(
         self, member: Member, manifest_id: str, pieces: int, connections: int = 1
     ) -> PieceRequester:
-        """Let a member ask the seeder for pieces without end."""
+        """Start requesting pieces from the seeder as this member."""
         return PieceRequester(
             self.seeder.address,
             manifest_id,
@@ -111,29 +113,38 @@ class Setup:
             connections=connections,
         )
 
-    async def followed(self, seconds: float = 20.0) -> str:
-        """The tracker that the seeder follows: its heartbeats pass the proxy."""
+    async def watched_tracker(self, seconds: float = 20.0) -> str:
+        """Return the tracker that the seeder watches, recognized by the heartbeats that pass its proxy."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
-            before = {n: self.cluster.links.users[n].backward.passed_bytes for n in self.cluster.node_ids}
+            before = {
+                node_id: self.cluster.links.users[node_id].backward.passed_bytes
+                for node_id in self.cluster.node_ids
+            }
             await asyncio.sleep(0.7)
-            grown = [n for n in before if self.cluster.links.users[n].backward.passed_bytes > before[n]]
+            grown = [
+                node_id
+                for node_id in before
+                if self.cluster.links.users[node_id].backward.passed_bytes > before[node_id]
+            ]
             if len(grown) == 1:
                 return grown[0]
-        raise TimeoutError("the seeder listens to no tracker")
+        raise TimeoutError("the seeder watches no tracker")
 
-    async def lead_elsewhere(self, number: int) -> str:
-        """Return the tracker that the seeder follows. In most trials, first let another tracker lead: then a removal is
-        acknowledged before the seeder knows of it.
+    async def move_leader_away(self, number: int) -> str:
+        """Return the tracker that the seeder watches, after moving the leadership off it in three of four trials.
+
+        With another leader, a revocation can be acknowledged before the seeder learns of it.
         """
-        followed = await self.followed()
-        if number % 4 and await self.cluster.leader() == followed:
-            to = self.chance.choice([n for n in self.cluster.node_ids if n != followed])
+        watched_tracker = await self.watched_tracker()
+        if number % 4 and await self.cluster.leader() == watched_tracker:
+            to = self.rng.choice([node_id for node_id in self.cluster.node_ids if node_id != watched_tracker])
             await operator.transfer_leadership(self.cluster, to)
-            await asyncio.sleep(0.5)  # until the new leader is recorded
-        return followed
+            await asyncio.sleep(0.5)  # Wait until the new leader is recorded.
+        return watched_tracker
 
     async def hurt(self, node_id: str, fault: str) -> None:
+        """Inject one of `FAULTS` into a tracker."""
         if fault == "killed":
             await self.cluster.kill(node_id)
         elif fault == "paused":
@@ -148,7 +159,7 @@ class Setup:
     async def enable_seeder(self) -> None:
         async with operator.client(self.cluster) as client:
             await client.enable_user(self.seeder.name)
-        await self.seeder.stop()  # a sign-in would move it to another free port
+        await self.seeder.stop()  # Signing in would move a running daemon to another port.
         await self.seeder.run("login", self.seeder.name)
         await self.seeder.start("--limit-upload", UPLOAD)
 
@@ -173,7 +184,7 @@ async def running_setup(
     recorder = Recorder(out / "history.jsonl", seed)
     cluster = TrackerCluster(Path(tempfile.mkdtemp(prefix="trimaran-revocation-")), recorder, 3, seed)
     seeder: Peer | None = None
-    made: Setup | None = None
+    setup: Setup | None = None
     try:
         await cluster.set_up()
         seeder = Peer("ada", cluster.folder / "peers" / "ada", list(cluster.urls.values()), cluster.ca)
@@ -184,11 +195,11 @@ async def running_setup(
         with source.open("wb") as file:
             for _ in range(file_bytes >> 20):
                 file.write(os.urandom(1 << 20))
-        made = Setup(cluster, seeder, source, random.Random(seed))
-        yield made
+        setup = Setup(cluster, seeder, source, random.Random(seed))
+        yield setup
     finally:
-        if made:
-            await made.close()
+        if setup:
+            await setup.close()
         if seeder:
             seeder.kill()
         await cluster.tear_down()
@@ -198,123 +209,132 @@ async def running_setup(
         shutil.rmtree(cluster.folder, ignore_errors=True)
 
 
-async def trial(setup: Setup, number: int, way: str, fault: str) -> Trial:
-    """Measure one withdrawal."""
+async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
+    """Revoke access by the given method, with an optional tracker fault, and measure when serving stops."""
     group, name = GROUP, SOURCE
-    if way == "delete group":
+    if method == "delete group":
         group = f"group-{number}"
         await (await setup.owner()).create_group(group)
     manifest_id, pieces = await setup.share(group)
-    thief = await setup.member(group)
-    # Kicking and leaving must not touch others; what removes the file or the group takes everyone's right.
-    alone = way in ("kick", "leave")
-    other = await setup.member(group) if alone else None
-    hit = await setup.lead_elsewhere(number) if fault else ""
-    led = bool(hit) and await setup.cluster.leader() == hit
-    owner = await setup.owner(*filter(None, [hit]))
-    leaver = thief.trackers
-    if way == "leave" and hit:
-        leaver = TrackerClient(setup.cluster.direct_urls(hit), ca=setup.ca)
-        setup._clients.append(leaver)
-        leaver = leaver.as_session((await leaver.login(thief.user, PASSWORD)).session)
-    asker = setup.request_pieces(thief, manifest_id, pieces, connections=3)
-    witness = setup.request_pieces(other, manifest_id, pieces) if other else None
+    target = await setup.member(group)
+    # A kick or a leave must not affect other members. The other methods revoke everyone's access.
+    affects_only_target = method in ("kick", "leave")
+    other = await setup.member(group) if affects_only_target else None
+    faulty_node = await setup.move_leader_away(number) if fault else ""
+    led = bool(faulty_node) and await setup.cluster.leader() == faulty_node
+    owner = await setup.owner(*filter(None, [faulty_node]))
+    leaving_client = target.trackers
+    if method == "leave" and faulty_node:
+        leaving_client = TrackerClient(setup.cluster.direct_urls(faulty_node), ca=setup.ca)
+        setup._clients.append(leaving_client)
+        leaving_client = leaving_client.as_session(
+            (await leaving_client.login(target.user, PASSWORD)).session
+        )
+    requester = setup.request_pieces(target, manifest_id, pieces, connections=3)
+    bystander = setup.request_pieces(other, manifest_id, pieces) if other else None
     try:
         until = time.monotonic() + 15
-        while asker.bytes < 2 << 20 or (witness and not witness.bytes):
+        while requester.bytes < 2 << 20 or (bystander and not bystander.bytes):
             if time.monotonic() > until:
-                raise TimeoutError(f"trial {number}: nothing is served: {asker.answers}")
+                raise TimeoutError(f"trial {number}: nothing is served: {requester.answers}")
             await asyncio.sleep(0.01)
         if fault:
-            await setup.hurt(hit, fault)
-            await asyncio.sleep(setup.chance.uniform(0.0, 0.15))
-        before, asked = asker.bytes, time.monotonic()
-        if way == "kick":
-            await owner.kick_member(group, thief.user)
-        elif way == "leave":
-            await leaver.leave_group(group)
-        elif way == "remove file":
+            await setup.hurt(faulty_node, fault)
+            await asyncio.sleep(setup.rng.uniform(0.0, 0.15))
+        before, requested_at = requester.bytes, time.monotonic()
+        if method == "kick":
+            await owner.kick_member(group, target.user)
+        elif method == "leave":
+            await leaving_client.leave_group(group)
+        elif method == "remove file":
             await owner.remove_file(group, name)
-        elif way == "disable seeder":
-            async with operator.client(setup.cluster, hit) as client:
+        elif method == "disable seeder":
+            async with operator.client(setup.cluster, faulty_node) as client:
                 await client.disable_user(setup.seeder.name)
         else:
             await owner.delete_group(group)
         acknowledged = time.monotonic()
-        refused_before = asker.refused
-        witness_before = witness.bytes if witness else 0
-        bar = HURT_SECONDS if fault else DISABLED_SECONDS if way == "disable seeder" else WELL_SECONDS
-        await asyncio.sleep(bar + WATCHED_AFTER_SECONDS)
-        seconds = asker.last_byte_at - acknowledged
-        seen = witness.bytes - witness_before if witness else 0
-        kept = witness is None or (seen > 0 and not witness.refused and not witness.cut)
-        refused = asker.refused - refused_before
+        refused_before = requester.refused
+        bystander_bytes_before = bystander.bytes if bystander else 0
+        if fault:
+            limit_seconds = FAULTY_LIMIT_SECONDS
+        elif method == "disable seeder":
+            limit_seconds = DISABLED_LIMIT_SECONDS
+        else:
+            limit_seconds = HEALTHY_LIMIT_SECONDS
+        await asyncio.sleep(limit_seconds + OBSERVE_SECONDS)
+        seconds = requester.last_byte_at - acknowledged
+        bystander_bytes = bystander.bytes - bystander_bytes_before if bystander else 0
+        is_bystander_unaffected = bystander is None or (
+            bystander_bytes > 0 and not bystander.refused and not bystander.cut
+        )
+        refused = requester.refused - refused_before
         return Trial(
-            number=number, way=way, fault=fault, led=led, acknowledged_seconds=round(acknowledged - asked, 3),
-            seconds=round(seconds, 3), bar_seconds=bar,
-            served_bytes=asker.bytes - before, cut=asker.cut, refused=refused, witness_bytes=seen,
-            held=seconds < bar and refused > 0 and kept,
+            number=number, method=method, fault=fault, led=led, acknowledged_seconds=round(acknowledged - requested_at, 3),
+            seconds=round(seconds, 3), bar_seconds=limit_seconds,
+            served_bytes=requester.bytes - before, cut=requester.cut, refused=refused, witness_bytes=bystander_bytes,
+            held=seconds < limit_seconds and refused > 0 and is_bystander_unaffected,
         )  # fmt: skip
     finally:
-        await asker.stop()
-        if witness:
-            await witness.stop()
-        await thief.close()
+        await requester.stop()
+        if bystander:
+            await bystander.stop()
+        await target.close()
         if fault:
             await setup.heal()
-        if way == "disable seeder":
+        if method == "disable seeder":
             await setup.enable_seeder()
 
 
 def plan(trials: int, others: int) -> list[tuple[str, str]]:
-    """The (way, fault) of each trial; every third one has a fault."""
-    ways = ["kick"] * trials + [OTHERS[k % len(OTHERS)] for k in range(others)]
-    hurt = iter(FAULTS * (len(ways) // len(FAULTS) + 1))
-    return [(way, next(hurt) if number % 3 == 1 else "") for number, way in enumerate(ways)]
+    """Return the (method, fault) of each trial. Every third trial has a fault."""
+    methods = ["kick"] * trials + [OTHERS[index % len(OTHERS)] for index in range(others)]
+    faults = iter(FAULTS * (len(methods) // len(FAULTS) + 1))
+    return [(method, next(faults) if number % 3 == 1 else "") for number, method in enumerate(methods)]
 
 
-async def withdraw(trials: list[tuple[str, str]], seed: int, out: Path) -> list[Trial]:
+async def run_trials(trials: list[tuple[str, str]], seed: int, out: Path) -> list[Trial]:
     done: list[Trial] = []
     async with running_setup(seed, out) as setup:
-        for number, (way, fault) in enumerate(trials):
-            done.append(await trial(setup, number, way, fault))
+        for number, (method, fault) in enumerate(trials):
+            done.append(await trial(setup, number, method, fault))
             last = done[-1]
             mark = "" if last.held else "   <-- MISSED"
             print(
-                f"{number:3}  {way:14}  {fault or '-':8} {'led' if last.led else '':4}"
-                f"acknowledged in {last.acknowledged_seconds:6.3f} s, last byte {last.seconds:+7.3f} s  bar {last.bar_seconds:.0f} s"
-                f"  cut {last.cut}  refused {last.refused}{mark}",
+                f"{number:3}  {method:14}  {fault or '-':8} {'led' if last.led else '':4}"
+                f"acknowledged in {last.acknowledged_seconds:6.3f} s, last byte {last.seconds:+7.3f} s  limit {last.bar_seconds:.0f} s"
+                f"  cut {last.cut}  rejected {last.refused}{mark}",
                 flush=True,
             )
     return done
 
 
 async def blackout(token_seconds: float, seed: int, out: Path) -> dict[str, Any]:
-    """Kill all trackers while a member asks for pieces; returns how long after the token's end pieces were served."""
+    """Kill all trackers during a download, and measure when serving stops relative to the token's expiry."""
     environment = {"TRIMARAN_SERVICE_TOKEN_SECONDS": str(token_seconds)}
     with _environment(environment):
         async with running_setup(seed, out) as setup:
             manifest_id, pieces = await setup.share(GROUP)
             member = await setup.member(GROUP)
-            asker = setup.request_pieces(member, manifest_id, pieces, connections=3)
+            requester = setup.request_pieces(member, manifest_id, pieces, connections=3)
             try:
                 until = time.monotonic() + 10
-                while asker.bytes < 1 << 20 and time.monotonic() < until:
+                while requester.bytes < 1 << 20 and time.monotonic() < until:
                     await asyncio.sleep(0.01)
                 await member.renew(GROUP)
                 for node_id in setup.cluster.node_ids:
                     await setup.cluster.kill(node_id)
-                begun, dark = time.time_ns() // 1_000_000, asker.bytes
-                left = (member.expires_at_ms - begun) / 1000
-                await asyncio.sleep(max(0.0, left) + 3.0)
-                late_ms = asker.last_byte_wall_ms - member.expires_at_ms
+                now_ms, bytes_before = time.time_ns() // 1_000_000, requester.bytes
+                remaining_seconds = (member.expires_at_ms - now_ms) / 1000
+                await asyncio.sleep(max(0.0, remaining_seconds) + 3.0)
+                late_ms = requester.last_byte_wall_ms - member.expires_at_ms
                 return {
-                    "token_seconds": token_seconds, "served_dark_bytes": asker.bytes - dark, "late_ms": late_ms,
-                    "refused": asker.refused,
-                    "held": asker.bytes > dark and -2000 < late_ms < DELIVERY_MS and asker.refused > 0,
+                    "token_seconds": token_seconds, "served_dark_bytes": requester.bytes - bytes_before, "late_ms": late_ms,
+                    "rejected": requester.refused,
+                    "held": requester.bytes > bytes_before and -2000 < late_ms < DELIVERY_MS and requester.refused > 0,
                 }  # fmt: skip
             finally:
-                await asker.stop()
+                await requester.stop()
 
 
 @contextlib.contextmanager
@@ -333,16 +353,16 @@ def _environment(values: dict[str, str]) -> Any:
 
 
 def summary(trials: list[Trial]) -> list[dict[str, Any]]:
-    """One row for each way of withdrawing and each fault."""
+    """Return one row of statistics for each combination of method and fault."""
     rows = []
-    for way, fault in sorted({(t.way, t.fault) for t in trials}):
-        these = [t for t in trials if (t.way, t.fault) == (way, fault)]
-        seconds = [t.seconds for t in these]
+    for method, fault in sorted({(result.method, result.fault) for result in trials}):
+        matching = [result for result in trials if (result.method, result.fault) == (method, fault)]
+        seconds = [result.seconds for result in matching]
         rows.append(
             {
-                "way": way, "tracker": fault or "well", "trials": len(these),
+                "method": method, "tracker": fault or "healthy", "trials": len(matching),
                 "median_seconds": round(statistics.median(seconds), 3), "worst_seconds": max(seconds),
-                "bar_seconds": these[0].bar_seconds, "held": sum(t.held for t in these),
+                "bar_seconds": matching[0].bar_seconds, "held": sum(result.held for result in matching),
             }
         )  # fmt: skip
     return rows
@@ -352,42 +372,49 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m chaos_tests.revocation", description=__doc__.splitlines()[0]
     )
-    parser.add_argument("--trials", type=int, default=21, help="kicks")
+    parser.add_argument("--trials", type=int, default=21, help="number of trials that kick a member")
     parser.add_argument(
         "--others",
         type=int,
         default=8,
-        help="leaving, removing the file, deleting the group, disabling the seeder",
+        help="number of trials of other revocations: leaving, removing the file, deleting the group, disabling the seeder",
     )
-    parser.add_argument("--token-seconds", type=float, default=8.0, help="of the blackout")
+    parser.add_argument(
+        "--token-seconds", type=float, default=8.0, help="token lifetime in the blackout test"
+    )
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--out", type=Path, default=Path("chaos-report/revocation"))
-    parser.add_argument("--keep", default="", help="keep the summary under this name in benchmarks/results")
+    parser.add_argument("--keep", default="", help="save the summary under this name in benchmarks/results")
     parser.add_argument("--no-blackout", action="store_true")
     options = parser.parse_args()
     shutdown.prepare()
     try:
         done = shutdown.run(
-            withdraw(plan(options.trials, options.others), options.seed, options.out / "withdrawn")
+            run_trials(plan(options.trials, options.others), options.seed, options.out / "withdrawn")
         )
-        dark = None
+        blackout_result = None
         if not options.no_blackout:
-            dark = shutdown.run(blackout(options.token_seconds, options.seed, options.out / "blackout"))
+            blackout_result = shutdown.run(
+                blackout(options.token_seconds, options.seed, options.out / "blackout")
+            )
     except (TrackerError, RuntimeError, TimeoutError) as error:
-        print(f"the run broke off: {error}", file=sys.stderr)
+        print(f"the run aborted: {error}", file=sys.stderr)
         return 1
     rows = summary(done)
-    note = f"seconds from the acknowledgement to the last byte served; blackout: {dark}"
+    note = f"seconds from the acknowledgement to the last byte served; blackout: {blackout_result}"
     if options.keep:
         results.keep(options.keep, rows, note)
     else:
         print(results.table(rows))
     print(note)
-    told = {"seed": options.seed, "trials": to_builtins(done), "blackout": dark}
+    report = {"seed": options.seed, "trials": to_builtins(done), "blackout": blackout_result}
     path = options.out / "results.json"
-    path.write_bytes(orjson.dumps(told, option=orjson.OPT_INDENT_2))
+    path.write_bytes(orjson.dumps(report, option=orjson.OPT_INDENT_2))
     print(f"results: {path}")
-    return int(not all(t.held for t in done) or (dark is not None and not dark["held"]))
+    return int(
+        not all(result.held for result in done)
+        or (blackout_result is not None and not blackout_result["held"])
+    )
 
 
 if __name__ == "__main__":

@@ -1,11 +1,13 @@
-"""Run the whole system under faults, and check its history.
+"""Run the whole system under injected faults, and check the recorded history, in the style of Jepsen.
 
     python -m chaos_tests.run smoke|nightly|long [--seed N] [--seconds N] [--nodes N] [--out DIR]
-    python -m chaos_tests.run namespaces [--seed N]   (root: trackers in network namespaces, packets lost by nftables)
+    python -m chaos_tests.run namespaces [--seed N]
     python -m chaos_tests.run canary [--seed N]
 
-Exit 0 when every check held, 1 when one was violated or could not tell. `canary` runs a cluster with the Raft
-corrections switched off, and exits 0 only when the checkers say no: it shows that they can.
+The exit code is 0 if every check held, and 1 if any was violated or inconclusive.
+
+`namespaces` needs root, and drops packets with nftables. `canary` tests the checkers themselves: it disables
+several Raft corrections, and exits with 0 only if a checker reports a violation.
 """
 
 from __future__ import annotations
@@ -44,9 +46,10 @@ MODELS: dict[str, tuple[linearizability.State, linearizability.Step]] = {
     "membership": ("none", linearizability.membership_model),
 }
 ABSENT = {kind: initial for kind, (initial, _) in MODELS.items()}
-PLAYERS_REST_SECONDS = 3.0
+WATCH_DRAIN_SECONDS = 3.0
 LEASE_SECONDS = 30.0
-LEASE_SLACK_SECONDS = 25.0  # the renewal interval, the leader's own timing from its election, and a pause
+# Covers the renewal interval, a new leader restarting its lease timers, and a pause.
+LEASE_SLACK_SECONDS = 25.0
 
 
 async def run(
@@ -56,8 +59,9 @@ async def run(
     corrections_off: str = "",
     make_cluster: Callable[..., TrackerCluster] = TrackerCluster,
 ) -> tuple[History, list[Verdict], list[str]]:
-    """Run the cluster, its users and its peers under faults, and check the history. Returns the history, the verdicts,
-    and the faults that this machine cannot provide.
+    """Run the cluster, users and peers under faults, and check the history.
+
+    Returns the history, the verdicts, and descriptions of the faults that are unavailable on this machine.
     """
     out.mkdir(parents=True, exist_ok=True)
     recorder = Recorder(out / "history.jsonl", seed)
@@ -73,11 +77,11 @@ async def run(
     swarm: Swarm | None = None
     workload: Workload | None = None
     tasks: list[asyncio.Task[object]] = []
-    players: list[asyncio.Task[None]] = []
+    clients: list[asyncio.Task[None]] = []
     stop_reading = asyncio.Event()
     reader: Api | None = None
-    broken: list[Exception] = []
-    whole = False
+    errors: list[Exception] = []
+    is_complete = False
     try:
         await cluster.set_up()
         workload = Workload(recorder, cluster.api, cluster.node_ids, seed)
@@ -87,15 +91,18 @@ async def run(
                 cluster.folder / "peers", recorder, cluster.urls, cluster.ca, seed, profile.upload_rate
             )
             await swarm.set_up(
-                profile.peers, profile.files, profile.file_bytes, hurt=bool(profile.raft_settings)
+                profile.peers,
+                profile.files,
+                profile.file_bytes,
+                with_faulty_peers=bool(profile.raft_settings),
             )
             reader = cluster.api()
             await reader.login(cluster.node_ids[0], "swarm-0", PASSWORD)
             tasks.append(asyncio.create_task(swarm.observe(reader, cluster.node_ids, stop_reading)))
         for number, group in enumerate(workload.groups):
-            for k, user in enumerate(workload.cast[group]):
-                own_seed, pause = seed * 1000 + number * 10 + k, profile.client_pause_seconds
-                players.append(asyncio.create_task(workload.run_client(group, user, own_seed, pause)))
+            for index, user in enumerate(workload.cast[group]):
+                client_seed, pause = seed * 1000 + number * 10 + index, profile.client_pause_seconds
+                clients.append(asyncio.create_task(workload.run_client(group, user, client_seed, pause)))
             for watcher in range(2):
                 tasks.append(asyncio.create_task(workload.watch(group, watcher)))
         print(f"set up in {recorder.now_ns() / 1e9:.1f} s; faults for {profile.seconds:.0f} s", flush=True)
@@ -105,54 +112,57 @@ async def run(
         cluster.heal()
         await asyncio.gather(*(cluster.start(node) for node in cluster.node_ids))
         recorder.history.healed_ns = recorder.now_ns()
-        await asyncio.sleep(3.0)  # the users go on for a moment after the faults, then rest
-        await _rest(workload, players)
+        await asyncio.sleep(3.0)  # Let the clients run briefly on the healed cluster.
+        await _stop_clients(workload, clients)
         await _settle(cluster, recorder, downloads)
         if swarm:
             swarm.tell_lies(begin)
-        whole = True
-    except Exception as error:  # there is a report on every run: what was seen until then is checked as well
+        is_complete = True
+    # An aborted run still gets its partial history checked.
+    except Exception as error:
         traceback.print_exc()
-        broken.append(error)
-        if workload and players:
+        errors.append(error)
+        if workload and clients:
             cluster.heal()
-            await _rest(workload, players)
+            await _stop_clients(workload, clients)
     finally:
         stop_reading.set()
         if workload:
             workload.stopping.set()
             workload.hang_up.set()
         await asyncio.sleep(0.5)
-        broken += await shutdown.end([*tasks, *players])
+        errors += await shutdown.end([*tasks, *clients])
         if swarm:
             await swarm.tear_down()
         if workload:
             await workload.close()
         if reader:
             await reader.close()
-        broken += await cluster.tear_down()
+        errors += await cluster.tear_down()
         history = recorder.close()
-        if not whole:
-            _keep(cluster, out)
+        if not is_complete:
+            _save_artifacts(cluster, out)
         if sys.exc_info()[0] is not None:
             _clean(cluster, swarm)
-    verdicts = [_ran(history, broken)]
-    verdicts += check(history, profile, set(cluster.node_ids), _expected(profile, cluster, swarm, history))
+    verdicts = [_check_completed(history, errors)]
+    verdicts += check(
+        history, profile, set(cluster.node_ids), _required_fault_kinds(profile, cluster, swarm, history)
+    )
     verdicts.append(product.check_logs(cluster.folder))
     if any(verdict.result != "held" for verdict in verdicts):
-        _keep(cluster, out)
+        _save_artifacts(cluster, out)
     _clean(cluster, swarm)
-    return history, verdicts, not_to_be_had(profile, cluster, swarm)
+    return history, verdicts, unavailable_faults(profile, cluster, swarm)
 
 
-async def _rest(workload: Workload, players: list[asyncio.Task[None]]) -> None:
-    """Let the users end, and the watchers receive the last writes, which would otherwise seem lost."""
+async def _stop_clients(workload: Workload, clients: list[asyncio.Task[None]]) -> None:
+    """Stop the clients, and let the watchers receive the last writes, which would otherwise appear lost."""
     workload.stopping.set()
-    await asyncio.wait(players, timeout=2 * users.OPERATION_SECONDS + 1)
-    await asyncio.sleep(PLAYERS_REST_SECONDS)
+    await asyncio.wait(clients, timeout=2 * users.OPERATION_SECONDS + 1)
+    await asyncio.sleep(WATCH_DRAIN_SECONDS)
 
 
-def _keep(cluster: TrackerCluster, out: Path) -> None:
+def _save_artifacts(cluster: TrackerCluster, out: Path) -> None:
     """Copy logs and data folders next to the history."""
     cluster.keep_logs(out)
     cluster.keep_data(out / "data")
@@ -165,29 +175,38 @@ def _clean(cluster: TrackerCluster, swarm: Swarm | None) -> None:
     shutil.rmtree(cluster.folder, ignore_errors=True)
 
 
-def _ran(history: History, broken: list[Exception]) -> Verdict:
-    """The verdict about the run itself."""
-    name = "the run went to its end"
-    if broken:
+def _check_completed(history: History, errors: list[Exception]) -> Verdict:
+    """Check that the harness itself raised no exception."""
+    name = "the run completed"
+    if errors:
         return violated(
-            name, len(broken), "; ".join(f"{type(e).__name__}: {e}" for e in broken), history.end_ns
+            name,
+            len(errors),
+            "; ".join(f"{type(error).__name__}: {error}" for error in errors),
+            history.end_ns,
         )
     return held(name, 1)
 
 
-def _expected(profile: Profile, cluster: TrackerCluster, swarm: Swarm | None, history: History) -> set[str]:
-    """The kinds of fault that must have had an effect."""
+def _required_fault_kinds(
+    profile: Profile, cluster: TrackerCluster, swarm: Swarm | None, history: History
+) -> set[str]:
+    """Return the kinds of fault that must have had an effect."""
     if not profile.is_whole:
-        return {each.kind for each in history.faults}
+        return {injected.kind for injected in history.faults}
     kinds = {name for name in profile.kinds if tracker_faults.KINDS[name].needs(cluster) is None}
     if swarm:
         kinds |= {*peer_faults.usable(swarm, profile.peer_kinds), LIES}
     return kinds
 
 
-def not_to_be_had(profile: Profile, cluster: TrackerCluster, swarm: Swarm | None) -> list[str]:
-    """The faults that this machine, or this kind of cluster, cannot provide, with the reasons."""
-    needs = [f"{name}: {why}" for name in profile.kinds if (why := tracker_faults.KINDS[name].needs(cluster))]
+def unavailable_faults(profile: Profile, cluster: TrackerCluster, swarm: Swarm | None) -> list[str]:
+    """Describe the faults that this machine or this type of cluster cannot provide, with the reasons."""
+    needs = []
+    for name in profile.kinds:
+        reason = tracker_faults.KINDS[name].needs(cluster)
+        if reason:
+            needs.append(f"{name}: {reason}")
     of_peers = [f"a peer's {swarm.small_disks.missing}"] if swarm and swarm.small_disks.missing else []
     return sorted({*needs, *cluster.missing, *of_peers})
 
@@ -195,16 +214,16 @@ def not_to_be_had(profile: Profile, cluster: TrackerCluster, swarm: Swarm | None
 async def _under_faults(
     profile: Profile, seed: int, cluster: TrackerCluster, swarm: Swarm | None, recorder: Recorder
 ) -> list[asyncio.Task[object]]:
-    """Inject faults one after another until the time is up; returns the running downloads."""
-    chance = random.Random(seed)
+    """Inject tracker and peer faults until the profile's time is up. Return the download tasks."""
+    rng = random.Random(seed)
     until = recorder.now_ns() + int(profile.seconds * 1e9)
     downloads: list[asyncio.Task[object]] = []
-    hurting: asyncio.Task[None] | None = None
+    peer_fault_task: asyncio.Task[None] | None = None
     if swarm:
         cluster.downloads_go_on = swarm.has_running_download
         kinds = peer_faults.usable(swarm, profile.peer_kinds)
-        hurting = asyncio.create_task(peer_faults.hurt(swarm, kinds, until, cluster.peers_rest))
-        # The smoke run downloads once; a long one again and again.
+        peer_fault_task = asyncio.create_task(peer_faults.hurt(swarm, kinds, until, cluster.peers_rest))
+        # Short runs do one round of downloads, and long runs repeat them.
         rounds_until = until if profile.raft_settings else 0
         downloads.append(asyncio.create_task(swarm.rounds(profile.file_bytes, rounds_until)))
     usable = [name for name in profile.kinds if tracker_faults.KINDS[name].needs(cluster) is None]
@@ -213,28 +232,28 @@ async def _under_faults(
     while repeatable and recorder.now_ns() <= until:
         pause, name = schedule.next()
         await asyncio.sleep(pause)
-        if hurting and hurting.done():
-            hurting.result()  # without it the run is worth nothing: better now than at its end
+        if peer_fault_task and peer_fault_task.done():
+            peer_fault_task.result()  # Fail early if the peer fault loop has crashed.
         for ended in await cluster.restart_ended():
             print(f"{recorder.now_ns() / 1e9:7.1f} s  {ended.wrong}", flush=True)
-        schedule.done(name, await _inject(cluster, name, chance))
+        schedule.done(name, await _inject(cluster, name, rng))
     if tracker_faults.UPGRADE in usable:
-        await _inject(cluster, tracker_faults.UPGRADE, chance)
-    if hurting:
-        await asyncio.wait_for(hurting, 600)  # the last one ends as it must
+        await _inject(cluster, tracker_faults.UPGRADE, rng)
+    if peer_fault_task:
+        await asyncio.wait_for(peer_fault_task, 600)  # Let the last peer fault finish and heal.
     return downloads
 
 
-async def _inject(cluster: TrackerCluster, name: str, chance: random.Random) -> bool:
-    """Run one fault of the trackers. Return whether it had an effect."""
+async def _inject(cluster: TrackerCluster, name: str, rng: random.Random) -> bool:
+    """Inject one tracker fault, and return whether it had an effect."""
     print(f"{cluster.recorder.now_ns() / 1e9:7.1f} s  {name}", flush=True)
-    done = await fault.run(cluster, tracker_faults.KINDS[name], chance)
-    print(f"           {done.target} {done.detail}{'' if done.bit else '  (did not bite)'}", flush=True)
+    done = await fault.run(cluster, tracker_faults.KINDS[name], rng)
+    print(f"           {done.target} {done.detail}{'' if done.bit else '  (no effect)'}", flush=True)
     return done.bit
 
 
 async def _settle(cluster: TrackerCluster, recorder: Recorder, downloads: list[asyncio.Task[object]]) -> None:
-    """Wait until the trackers agree and the downloads have ended."""
+    """Wait until the trackers have converged and the downloads have finished."""
     nodes = set(cluster.node_ids)
     until = time.monotonic() + 20
     while time.monotonic() < until:
@@ -273,27 +292,30 @@ def check(history: History, profile: Profile, nodes: set[str], kinds: set[str]) 
     ]
     verdicts += watches.check(history.watched, log)
     verdicts += linearizability.check_keys(
-        [o for o in operations if o.name != "access"], MODELS, profile.linearizability_seconds
+        [operation for operation in operations if operation.name != "access"],
+        MODELS,
+        profile.linearizability_seconds,
     )
     verdicts.append(product.check_honesty(history, profile.operations_per_second_min, kinds))
     return verdicts
 
 
-def figures(history: History, verdicts: list[Verdict]) -> dict[str, str]:
+def summarize(history: History, verdicts: list[Verdict]) -> dict[str, str]:
+    """Return the rows of the report that a run prints."""
     ends = Counter(operation.end for operation in history.operations)
-    kinds = Counter(each.kind for each in history.faults if each.bit)
-    whole = [transfer for transfer in history.transfers if transfer.got_sha256]
+    kinds = Counter(injected.kind for injected in history.faults if injected.bit)
+    completed = [transfer for transfer in history.transfers if transfer.got_sha256]
     return {
         "seed": str(history.seed),
         "seconds": f"{history.end_ns / 1e9:.0f}",
         "operations": f"{len(history.operations):,} ({', '.join(f'{n:,} {end}' for end, n in sorted(ends.items()))})",
         "watch messages": f"{len(history.watched):,}",
-        "faults that bit": ", ".join(f"{n} {kind}" for kind, n in sorted(kinds.items())) or "none",
-        "downloads": f"{len(whole)} of {len(history.transfers)}, {sum(t.size_bytes for t in whole):,} bytes",
+        "effective faults": ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "none",
+        "downloads": f"{len(completed)} of {len(history.transfers)}, {sum(transfer.size_bytes for transfer in completed):,} bytes",
         "machine": machine_load.told(history),
-        "processor": machine_load.used(),
+        "CPU time": machine_load.used(),
         "violations": str(sum(verdict.result == "violated" for verdict in verdicts)),
-        "could not tell": str(sum(verdict.result == "unknown" for verdict in verdicts)),
+        "inconclusive": str(sum(verdict.result == "unknown" for verdict in verdicts)),
     }
 
 
@@ -304,7 +326,11 @@ def main() -> int:
     parser.add_argument("--seconds", type=float)
     parser.add_argument("--nodes", type=int)
     parser.add_argument(
-        "--fault", action="append", choices=tracker_faults.KINDS, metavar="NAME", help="only these"
+        "--fault",
+        action="append",
+        choices=tracker_faults.KINDS,
+        metavar="NAME",
+        help="inject only these tracker faults",
     )
     parser.add_argument("--out", type=Path, default=Path("chaos-report"))
     options = parser.parse_args()
@@ -328,8 +354,8 @@ def main() -> int:
             return 0
     else:
         history, verdicts, missing = shutdown.run(run(profile, seed, out, CANARY_OFF if canary else ""))
-    told = figures(history, verdicts) | {"not to be had here": "; ".join(missing) or "nothing"}
-    for name, value in told.items():
+    summary = summarize(history, verdicts) | {"unavailable": "; ".join(missing) or "nothing"}
+    for name, value in summary.items():
         print(f"{name:>16}: {value}")
     bad = [verdict for verdict in verdicts if verdict.result != "held"]
     for verdict in bad:
@@ -339,13 +365,13 @@ def main() -> int:
                 print(f"    {operation}", file=sys.stderr)
     print(f"history: {out / 'history.jsonl'}")
     if bad:
-        print(f"again:  {replay}", file=sys.stderr)
+        print(f"replay: {replay}", file=sys.stderr)
     if canary:
         caught = any(verdict.result == "violated" for verdict in bad)
         print(
-            "the checkers said no, as they must"
+            "the checkers detected the injected bugs"
             if caught
-            else "THE CANARY LIVES: the suite has lost its teeth"
+            else "FAILED: the checkers missed the injected bugs"
         )
         return 0 if caught else 1
     return 1 if bad else 0

@@ -1,4 +1,4 @@
-"""Small file systems that a fault can fill. They need root."""
+"""Small tmpfs mounts for disk-full faults. Mounting needs root."""
 
 from __future__ import annotations
 
@@ -9,28 +9,29 @@ from pathlib import Path
 
 
 class SmallDisks:
-    """The small file systems of a run, each mounted on a folder."""
+    """The tmpfs mounts of one run."""
 
     def __init__(self, size_bytes: int) -> None:
         self._size_bytes = size_bytes
         self._folders: list[Path] = []
-        self.missing = ""  # why none could be mounted
+        self.missing = ""  # The reason why mounting failed, if it did.
 
     @property
     def are_mounted(self) -> bool:
         return bool(self._folders)
 
     def mount(self, folder: Path) -> None:
+        """Create a directory and try to mount a tmpfs on it. A failure sets `missing` instead of raising."""
         folder.mkdir(parents=True, exist_ok=True)
         if os.geteuid() != 0:
             self.missing = "full disks: a small file system needs root"
             return
-        done = subprocess.run(
+        result = subprocess.run(
             ["mount", "-t", "tmpfs", "-o", f"size={self._size_bytes}", "tmpfs", str(folder)],
             capture_output=True, text=True, check=False,
         )  # fmt: skip
-        if done.returncode:
-            self.missing = f"full disks: {done.stderr.strip()}"
+        if result.returncode:
+            self.missing = f"full disks: {result.stderr.strip()}"
         else:
             self._folders.append(folder)
 
@@ -40,7 +41,7 @@ class SmallDisks:
 
 
 def fill(path: Path) -> None:
-    """Let a file grow until its file system is full."""
+    """Append to a file until its file system is full."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         for size in (1 << 20, 512):

@@ -1,5 +1,7 @@
-"""Checks of agreement between trackers: one leader for each term, equal digests at equal revisions, and a leader and
-equal states soon after the faults.
+"""Checks that the trackers agree: one leader per term, equal states at equal revisions, and convergence after
+faults.
+
+The first two are Election Safety and State Machine Safety from figure 3 of the Raft paper.
 """
 
 from __future__ import annotations
@@ -11,18 +13,21 @@ LEADER_WITHIN_SECONDS = 5.0
 EQUAL_WITHIN_SECONDS = 15.0
 
 
-LED = ("leader", "led")  # by its own word, and by an entry that it sent as the leader of that term
-NEW_CLUSTER = "began a new cluster"  # in place of a role; a new cluster counts its own terms
+# A node reports "leader" in its status. "led" is recorded when it sends entries as the leader of a term.
+LEADER_ROLES = ("leader", "led")
+# A pseudo-role that marks a recovery or restore, after which terms start over.
+NEW_CLUSTER = "began a new cluster"
 
 
 def check_leaders(samples: list[Sample]) -> Verdict:
+    """Check that no term has two leaders."""
     name = "one leader per term"
     leaders: dict[int, Sample] = {}
     checked = 0
     for sample in samples:
         if sample.role == NEW_CLUSTER:
             leaders.clear()
-        if sample.role not in LED:
+        if sample.role not in LEADER_ROLES:
             continue
         checked += 1
         known = leaders.setdefault(sample.term, sample)
@@ -37,6 +42,7 @@ def check_leaders(samples: list[Sample]) -> Verdict:
 
 
 def check_digests(samples: list[Sample]) -> Verdict:
+    """Check that nodes at the same log position have the same state digest."""
     name = "equal digests at equal revisions"
     digests: dict[tuple[int, str], Sample] = {}
     compared = 0
@@ -44,7 +50,8 @@ def check_digests(samples: list[Sample]) -> Verdict:
         if not sample.digest:
             continue
         known = digests.setdefault((sample.revision, sample.remembered), sample)
-        compared += known is not sample
+        if known is not sample:
+            compared += 1
         if known.digest != sample.digest:
             return violated(
                 name, compared,
@@ -55,16 +62,17 @@ def check_digests(samples: list[Sample]) -> Verdict:
 
 
 def check_liveness(history: History, nodes: set[str]) -> Verdict:
-    """Check that after `healed_ns` there is a leader within 5 s, and that all trackers have one digest and revision
-    within 15 s.
-    """
+    """Check that the cluster elects a leader and converges within the time limits after all faults are healed."""
     name = "liveness after the faults"
     if not history.healed_ns:
         return Verdict(
             name=name, result="unknown", checked=0, message="the run never reached the healed phase"
         )
-    after = sorted((s for s in history.samples if s.at_ns >= history.healed_ns), key=lambda s: s.at_ns)
-    leader_at = next((s.at_ns for s in after if s.role == "leader"), None)
+    after = sorted(
+        (sample for sample in history.samples if sample.at_ns >= history.healed_ns),
+        key=lambda sample: sample.at_ns,
+    )
+    leader_at = next((sample.at_ns for sample in after if sample.role == "leader"), None)
     if leader_at is None or leader_at > history.healed_ns + LEADER_WITHIN_SECONDS * 1e9:
         return violated(
             name, len(after), f"no leader within {LEADER_WITHIN_SECONDS:.0f} s", history.healed_ns
@@ -76,8 +84,8 @@ def check_liveness(history: History, nodes: set[str]) -> Verdict:
         if set(latest) >= nodes and len(set(latest.values())) == 1:
             if sample.at_ns > history.healed_ns + EQUAL_WITHIN_SECONDS * 1e9:
                 break
-            return held(name, len(after), f"leader after {(leader_at - history.healed_ns) / 1e9:.2f} s, equal after "
+            return held(name, len(after), f"leader after {(leader_at - history.healed_ns) / 1e9:.2f} s, converged after "
                         f"{(sample.at_ns - history.healed_ns) / 1e9:.2f} s")  # fmt: skip
     return violated(
-        name, len(after), f"not equal within {EQUAL_WITHIN_SECONDS:.0f} s: {latest}", history.healed_ns
+        name, len(after), f"did not converge within {EQUAL_WITHIN_SECONDS:.0f} s: {latest}", history.healed_ns
     )

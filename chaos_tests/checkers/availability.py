@@ -1,5 +1,7 @@
-"""Checks of what works while trackers are down. With a minority down, writes go on. With a majority down, no write is
-acknowledged, and downloads go on.
+"""Checks availability while trackers are down.
+
+With a minority down, writes must succeed. With a majority down, no write may be acknowledged, but running downloads
+must continue.
 """
 
 from __future__ import annotations
@@ -9,24 +11,29 @@ from collections.abc import Collection
 from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.history import History, Operation
 
-AGAIN_WITHIN_SECONDS = 5.0  # a leader is found by then, so writes are acknowledged from then on
-PROGRESS_LAG_SECONDS = 4.0  # how long the rig's reading of a download may be behind
-RECOVERED_SECONDS = 5.0  # a download goes on again by then after something was done to a peer
+FAILOVER_SECONDS = 5.0  # A new leader must have been elected after this long.
+PROGRESS_LAG_SECONDS = 4.0  # How far the recorded progress of a download may lag.
+RECOVERED_SECONDS = 5.0  # Downloads resume within this time after a peer fault.
 
 
 def check_minority_gone(history: History, kind: str) -> Verdict:
-    """Check that writes sent `AGAIN_WITHIN_SECONDS` after the fault began are acknowledged."""
-    name = "writes go on with a minority gone"
+    """Check that some write succeeds while a minority is down, once `FAILOVER_SECONDS` have passed."""
+    name = "writes succeed with a minority down"
     checked = 0
     for fault in history.faults:
         if fault.kind != kind or not fault.bit:
             continue
-        begin, end = fault.gone_ns[0] + int(AGAIN_WITHIN_SECONDS * 1e9), fault.gone_ns[1]
-        done = [o for o in _writes(history.operations) if o.call_ns >= begin and o.end_ns <= end]
-        checked += len(done)
-        if done and not any(o.end == "ok" for o in done):
+        begin, end = fault.gone_ns[0] + int(FAILOVER_SECONDS * 1e9), fault.gone_ns[1]
+        writes = [
+            write for write in _writes(history.operations) if write.call_ns >= begin and write.end_ns <= end
+        ]
+        checked += len(writes)
+        if writes and not any(write.end == "ok" for write in writes):
             return violated(
-                name, checked, f"none of {len(done)} writes was acknowledged with {fault.target} gone", begin
+                name,
+                checked,
+                f"none of {len(writes)} writes was acknowledged with {fault.target} down",
+                begin,
             )
     return held(name, checked)
 
@@ -34,45 +41,50 @@ def check_minority_gone(history: History, kind: str) -> Verdict:
 def check_majority_gone(
     history: History, kind: str, peers_faults: Collection[str] = (), must_see_downloads: bool = False
 ) -> Verdict:
-    """Check that no write is acknowledged, that living trackers refuse writes before the client gives up, and that
-    downloads go on.
+    """Check that while a majority is down, no write succeeds, live trackers respond with 5xx, and downloads
+    continue.
 
-    Downloads are judged only when no fault hits a peer at the same time (`peers_faults`). The result is `unknown` if
-    that never was the case.
+    Downloads are judged only during outages that overlap no fault of the kinds in `peers_faults`. With
+    `must_see_downloads`, the verdict is `unknown` if no outage could be judged.
     """
-    name = "honest without a majority"
+    name = "writes fail and downloads continue with a majority down"
     checked = judged = 0
     for fault in history.faults:
         if fault.kind != kind or not fault.bit:
             continue
         begin, end = fault.gone_ns
-        inside = [o for o in _writes(history.operations) if o.call_ns >= begin and o.end_ns <= end]
-        checked += len(inside)
-        for operation in inside:
+        writes = [
+            write for write in _writes(history.operations) if write.call_ns >= begin and write.end_ns <= end
+        ]
+        checked += len(writes)
+        for operation in writes:
             if operation.end == "ok":
                 return violated(
-                    name, checked, f"operation {operation.id} was acknowledged with {fault.target} gone",
+                    name, checked, f"operation {operation.id} was acknowledged with {fault.target} down",
                     operation.call_ns, [operation.id],
                 )  # fmt: skip
-        living = [o for o in inside if o.node not in fault.target.split()]
-        if living and not any(o.detail.startswith("5") for o in living):
+        sent_to_live_nodes = [write for write in writes if write.node not in fault.target.split()]
+        if sent_to_live_nodes and not any(write.detail.startswith("5") for write in sent_to_live_nodes):
             return violated(
                 name,
                 checked,
-                f"no living node answered any of {len(living)} writes with {fault.target} gone",
+                f"no live node responded to any of {len(sent_to_live_nodes)} writes with {fault.target} down",
                 begin,
             )
-        moved = None if _peers_hurt(history, peers_faults, begin, end) else _moved_bytes(history, begin, end)
+        moved = None
+        if not _overlaps_peer_fault(history, peers_faults, begin, end):
+            moved = _downloaded_bytes(history, begin, end)
         if moved == 0:
-            return violated(name, checked, f"no download went on with {fault.target} gone", begin)
-        judged += moved is not None
+            return violated(name, checked, f"no download made progress with {fault.target} down", begin)
+        if moved is not None:
+            judged += 1
     if must_see_downloads and not judged:
-        message = "no download was under way with all peers well while a majority was gone"
+        message = "no download was running, free of peer faults, while a majority was down"
         return Verdict(name=name, result="unknown", checked=checked, message=message)
-    return held(name, checked, f"downloads went on {judged} times of {judged}")
+    return held(name, checked, f"downloads continued during {judged} outages")
 
 
-def _peers_hurt(history: History, kinds: Collection[str], begin_ns: int, end_ns: int) -> bool:
+def _overlaps_peer_fault(history: History, kinds: Collection[str], begin_ns: int, end_ns: int) -> bool:
     recovered_ns = int(RECOVERED_SECONDS * 1e9)
     return any(
         fault.kind in kinds and fault.begin_ns < end_ns and fault.end_ns + recovered_ns > begin_ns
@@ -84,8 +96,8 @@ def _writes(operations: list[Operation]) -> list[Operation]:
     return [operation for operation in operations if operation.request_id]
 
 
-def _moved_bytes(history: History, begin_ns: int, end_ns: int) -> int | None:
-    """The bytes that all downloads gained in a span; None when no download ran for all of it."""
+def _downloaded_bytes(history: History, begin_ns: int, end_ns: int) -> int | None:
+    """Return the bytes downloaded during an interval, or None if no download spanned the whole interval."""
     gained: list[int] = []
     late = end_ns + int(PROGRESS_LAG_SECONDS * 1e9)
     for transfer in history.transfers:

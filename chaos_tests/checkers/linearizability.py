@@ -1,9 +1,11 @@
-"""Linearizability of one key's history: Wing and Gong's search with Lowe's memo ("Testing for
-linearizability", 2017), partitioned by key (Horn and Kroening, P-compositionality).
+"""A linearizability checker in the style of Porcupine and Knossos, with models for files and memberships.
 
-The search takes operations in an order that respects real time, one at a time, through a sequential
-model; a state already reached with the same set of operations taken is not visited again. Meant for at
-most 5 clients and about 1,000 operations a key; when the budget ends first, the verdict is `unknown`.
+It implements Wing and Gong's backtracking search with Lowe's memoization ("Testing for linearizability", 2017), and
+checks each key separately (Horn and Kroening's P-compositionality). The search applies operations to a sequential
+model in an order that respects real time, and never revisits a pair of applied operations and state.
+
+A *closed* operation has a known outcome. An *open* operation may take effect at any time after its call, or never.
+The search is meant for up to 5 clients and about 1,000 operations per key, and returns `unknown` if it times out.
 """
 
 from __future__ import annotations
@@ -17,24 +19,28 @@ from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.history import FOREVER_NS, Operation
 
 State = Hashable
-# The state after the operation, or None when its output contradicts the state.
+# A model: returns the state after the operation, or None if the operation's outcome is impossible in this state.
 Step = Callable[[State, Operation], State | None]
 
 NAME = "linearizability"
 
 
 def check(operations: Sequence[Operation], initial: State, step: Step, budget_seconds: float) -> Verdict:
-    """Check one key. `fail` operations are left out: they certainly did not happen."""
+    """Check the history of one key. Operations that ended as `fail` certainly had no effect, and are ignored."""
     relevant = [operation for operation in operations if operation.end != "fail"]
-    closed = sorted((o for o in relevant if not o.open), key=lambda o: o.call_ns)
-    pending = sorted((o for o in relevant if o.open), key=lambda o: o.call_ns)
+    closed = sorted(
+        (operation for operation in relevant if not operation.open), key=lambda operation: operation.call_ns
+    )
+    pending = sorted(
+        (operation for operation in relevant if operation.open), key=lambda operation: operation.call_ns
+    )
     ordered = closed + pending
     search = _Search(ordered, len(closed), step, time.monotonic() + budget_seconds)
     finished = search.run(initial)
     if finished is None:
         return Verdict(
             name=NAME, result="unknown", checked=len(closed),
-            message=f"out of time after {budget_seconds:.0f} s; the longest good prefix has {search.best_count} operations",
+            message=f"timed out after {budget_seconds:.0f} s; the longest valid prefix has {search.best_count} operations",
         )  # fmt: skip
     if finished:
         return held(NAME, len(closed))
@@ -50,24 +56,26 @@ def check(operations: Sequence[Operation], initial: State, step: Step, budget_se
 
 @dataclass(frozen=True, slots=True)
 class _Taken:
-    """Which operations have been taken: all closed ones before `base`, of those from there on the bits of `rest`, and
-    of the open ones those of `open`. Small however long the history is."""
+    """The set of operations that the search has applied, in a form whose size does not grow with the history."""
 
-    base: int = 0
-    rest: int = 0
-    open: int = 0
+    base: int = 0  # All closed operations below this index are applied.
+    rest: int = 0  # Bit i: closed operation `base + i` is applied.
+    open: int = 0  # Bit i: open operation i is applied.
 
     def with_closed(self, index: int) -> _Taken:
         rest = self.rest | 1 << (index - self.base)
-        whole = (~rest & (rest + 1)).bit_length() - 1
-        return _Taken(self.base + whole, rest >> whole, self.open)
+        trailing_ones = (~rest & (rest + 1)).bit_length() - 1
+        return _Taken(self.base + trailing_ones, rest >> trailing_ones, self.open)
 
     def with_open(self, number: int) -> _Taken:
         return _Taken(self.base, self.rest, self.open | 1 << number)
 
 
 class _Search:
-    """`ordered`: the closed operations by their call, then the open ones."""
+    """A depth-first search for a linearization.
+
+    `ordered` has the closed operations by call time, then the open ones.
+    """
 
     def __init__(self, ordered: list[Operation], closed_count: int, step: Step, stop_at: float) -> None:
         self.ordered, self.closed_count, self.step, self.stop_at = ordered, closed_count, step, stop_at
@@ -79,47 +87,48 @@ class _Search:
         return len(self.best_order)
 
     def run(self, initial: State) -> bool | None:
+        """Return whether a linearization exists, or None if the time runs out."""
         begin = _Taken()
         seen: set[tuple[_Taken, State]] = {(begin, initial)}
-        # Each frame: (what is taken, state, iterator over the operations that may come next).
+        # Each frame holds the applied operations, the model's state, and the remaining candidates for the next
+        # step.
         stack = [(begin, initial, self._candidates(begin))]
         order: list[int] = []
-        rounds = 0
+        iterations = 0
         while stack:
-            rounds += 1
-            if not rounds & 1023 and time.monotonic() > self.stop_at:
-                self._note(order)
+            iterations += 1
+            if iterations % 1024 == 0 and time.monotonic() > self.stop_at:
+                self._update_best_order(order)
                 return None
             taken, state, candidates = stack[-1]
             if taken.base == self.closed_count:
                 return True
             for index in candidates:
-                after = self.step(state, self.ordered[index])
-                if after is None:
+                next_state = self.step(state, self.ordered[index])
+                if next_state is None:
                     continue
                 number = index - self.closed_count
-                then = taken.with_closed(index) if number < 0 else taken.with_open(number)
-                if (then, after) in seen:
+                next_taken = taken.with_closed(index) if number < 0 else taken.with_open(number)
+                if (next_taken, next_state) in seen:
                     continue
-                seen.add((then, after))
-                stack.append((then, after, self._candidates(then)))
+                seen.add((next_taken, next_state))
+                stack.append((next_taken, next_state, self._candidates(next_taken)))
                 order.append(index)
                 break
             else:
-                self._note(order)
+                self._update_best_order(order)
                 stack.pop()
                 if order:
                     order.pop()
         return False
 
-    def _note(self, order: list[int]) -> None:
-        """Before going back: the longest good prefix so far."""
+    def _update_best_order(self, order: list[int]) -> None:
+        """Remember the longest valid prefix, for the error message."""
         if len(order) > len(self.best_order):
             self.best_order = order.copy()
 
     def _candidates(self, taken: _Taken) -> Iterator[int]:
-        """Operations not taken that were called before every untaken closed one ended: a next one must
-        not come after the end of another that has yet to be taken."""
+        """Return the indexes of the remaining operations that were called before any remaining one ended."""
         first_end = FOREVER_NS
         found: list[int] = []
         for index in range(taken.base, self.closed_count):
@@ -127,7 +136,7 @@ class _Search:
                 continue
             operation = self.ordered[index]
             if operation.call_ns > first_end:
-                break  # called after an untaken one ended, and so are all later ones
+                break  # Operations are sorted by call time, so no later one qualifies.
             first_end = min(first_end, operation.end_ns)
             found.append(index)
         result = [i for i in found if self.ordered[i].call_ns <= first_end]
@@ -139,15 +148,16 @@ class _Search:
         return iter(result)
 
     def stuck_on(self) -> Operation:
+        """Return the earliest-ending operation that the longest valid prefix could not include."""
         taken = set(self.best_order)
-        left = [self.ordered[i] for i in range(self.closed_count) if i not in taken]
-        return min(left, key=lambda operation: operation.end_ns)
+        remaining = [self.ordered[i] for i in range(self.closed_count) if i not in taken]
+        return min(remaining, key=lambda operation: operation.end_ns)
 
 
 def check_keys(
     operations: Sequence[Operation], models: dict[str, tuple[State, Step]], budget_seconds: float
 ) -> list[Verdict]:
-    """Check every key by the model of its kind: the part of the key before the first colon."""
+    """Check every key against its model, which is selected by the part of the key before the first colon."""
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         kind = operation.key.partition(":")[0]
@@ -163,29 +173,30 @@ def check_keys(
     return verdicts
 
 
-# --- the sequential models -----------------------------------------------------------------------
-# A refusal is an observation too: it must be explained by the state as much as a success.
+# --- sequential models ---------------------------------------------------------------------------
+# A rejection is an observation too: the state must explain it, just as it must explain a success.
 
 ABSENT = ""
 
 
 def file_model(state: State, operation: Operation) -> State | None:
-    """One shared file's manifest. State: manifest id, or ABSENT.
+    """The model of one shared file. The state is its manifest id, or `ABSENT`.
 
-    publish(input id): ok where absent or the same; refused "conflict" where another is there.
-    replace(input id): always ok. remove: ok where present; refused "not_found" where absent.
-    read: output is the id, or ABSENT.
+    - `publish` succeeds if the file is absent or has the same id, and is otherwise rejected with "conflict".
+    - `replace` always succeeds.
+    - `remove` succeeds if the file exists, and is otherwise rejected with "not_found".
+    - `read` outputs the state.
     """
     name, end, output = operation.name, operation.end, operation.output
     value: State = operation.input
     if name == "read":
         return state if end != "ok" or output == state else None
-    if end == "refused":
+    if end == "rejected":
         if name == "publish" and output == "conflict":
             return state if state not in (ABSENT, value) else None
         if name == "remove" and output == "not_found":
             return state if state == ABSENT else None
-        return state  # refused for a reason this key does not hold (rights): it says nothing here
+        return state  # Other rejections, such as a missing permission, say nothing about this key.
     if name == "publish":
         if state in (ABSENT, value):
             return value
@@ -194,16 +205,14 @@ def file_model(state: State, operation: Operation) -> State | None:
         return value
     if name == "remove":
         return ABSENT if state != ABSENT or end == "unknown" else None
-    raise ValueError(f"the file model knows no operation {name!r}")
+    raise ValueError(f"the file model has no operation {name!r}")
 
 
 def membership_model(state: State, operation: Operation) -> State | None:
-    """One person in one group. State: "none", "requested" or "member".
+    """The model of one user's membership in one group. The state is "none", "requested" or "member".
 
-    request: ok where none or requested (asking twice is not two requests), refused "conflict" for a
-    member. accept: ok where requested; refused "not_found" where none, "conflict" where member. leave,
-    kick: ok where member; refused "not_found" or "denied" otherwise. withdraw: ok where requested.
-    read: output is the state; "member" or not ("none" stands for both others).
+    A write succeeds exactly in the states that `changes` allows for it. Repeating a join request succeeds. A `read`
+    distinguishes only between "member" and the other two states.
     """
     name, end, output = operation.name, operation.end, operation.output
     if name == "read":
@@ -218,10 +227,10 @@ def membership_model(state: State, operation: Operation) -> State | None:
         "withdraw": ({"requested"}, "none"),
     }
     if name not in changes:
-        raise ValueError(f"the membership model knows no operation {name!r}")
+        raise ValueError(f"the membership model has no operation {name!r}")
     allowed, after = changes[name]
     if end == "ok":
         return after if state in allowed else None
-    if end == "refused":
+    if end == "rejected":
         return None if state in allowed else state
     return after if state in allowed else state

@@ -1,14 +1,13 @@
-"""Checks of reads and writes by revision, in one pass over the history.
+"""Checks reads and writes against their revision numbers, which is much cheaper than a linearizability search.
 
-The log is collected from the watch streams: the events of each revision. Every answer carries its revision, so these
-must hold:
+The log (the events of each revision) is reconstructed from the watch streams. Every response carries a revision, so
+the following must hold:
 
-    * An acknowledged write is in the log at its revision, and no other write has that revision.
-    * A write that ended before another began has the lower revision. A read has no lower revision than any operation
-      that ended before the read began.
-    * A read at revision r returns the state after the log's first r revisions.
-    * A request id has one revision, however often it was sent.
-    * A write is in the log at most once, whatever its client was told.
+- An acknowledged write is in the log at its revision, and no other write has that revision.
+- No operation has a lower revision than an operation that ended before it began.
+- A read at revision r returns the state after the first r revisions of the log.
+- A request id has one revision, however often the request was sent.
+- A write is in the log at most once, whatever response its client received.
 """
 
 from __future__ import annotations
@@ -22,29 +21,29 @@ from typing import Any
 from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.history import History, Operation, Watched
 
-Log = dict[int, list[dict[str, Any]]]
+Log = dict[int, list[dict[str, Any]]]  # Events by revision.
 READS = frozenset({"read"})
 
 
 def log_of(history: History) -> tuple[Log, list[Verdict]]:
-    """Merge all watch streams into one log; two streams that differ on a revision are a violation.
+    """Merge all watch streams into one log, and check that they agree.
 
-    Streams are filtered by rights and prefix, so only events of the same path are compared.
+    Streams are filtered by permission and prefix, so only events with the same revision and path are compared.
     """
     by_path: dict[tuple[int, str], tuple[str, Any]] = {}
     log: Log = defaultdict(list)
-    for message in sorted(history.watched, key=lambda m: m.at_ns):
+    for message in sorted(history.watched, key=lambda message: message.at_ns):
         for event in message.events:
-            place = (message.revision, event["path"])
+            key = (message.revision, event["path"])
             content = (event["type"], event["value"])
-            if place not in by_path:
-                by_path[place] = content
+            if key not in by_path:
+                by_path[key] = content
                 log[message.revision].append(event)
-            elif by_path[place] != content:
+            elif by_path[key] != content:
                 return dict(log), [
                     violated(
                         "log agreement", len(by_path),
-                        f"revision {message.revision} {event['path']}: {by_path[place]} and {content} (from {message.node})",
+                        f"revision {message.revision} {event['path']}: {by_path[key]} and {content} (from {message.node})",
                         message.at_ns,
                     )
                 ]  # fmt: skip
@@ -52,24 +51,24 @@ def log_of(history: History) -> tuple[Log, list[Verdict]]:
 
 
 def check_order(operations: list[Operation]) -> Verdict:
-    """Real-time order of revisions."""
+    """Check that no operation has a lower revision than an operation that ended before it began."""
     name = "real-time order"
-    done = [o for o in operations if o.end == "ok" and o.revision is not None]
-    revision_of = {o.id: o.revision or 0 for o in done}
-    ended: list[tuple[int, int]] = []  # (end_ns, id), a heap
-    highest, by = -1, -1
-    for operation in sorted(done, key=lambda o: o.call_ns):
+    done = [operation for operation in operations if operation.end == "ok" and operation.revision is not None]
+    revision_of = {operation.id: operation.revision or 0 for operation in done}
+    ended: list[tuple[int, int]] = []  # A min-heap of (end_ns, id).
+    highest, highest_id = -1, -1
+    for operation in sorted(done, key=lambda operation: operation.call_ns):
         while ended and ended[0][0] < operation.call_ns:
-            _, other = heapq.heappop(ended)
-            if revision_of[other] > highest:
-                highest, by = revision_of[other], other
+            _, ended_id = heapq.heappop(ended)
+            if revision_of[ended_id] > highest:
+                highest, highest_id = revision_of[ended_id], ended_id
         heapq.heappush(ended, (operation.end_ns, operation.id))
         if revision_of[operation.id] < highest:
             return violated(
                 name, len(done),
-                f"operation {operation.id} ({operation.name} {operation.key} on {operation.node}) answered as of revision "
-                f"{operation.revision}, after operation {by} had ended at revision {highest}",
-                operation.call_ns, [by, operation.id],
+                f"operation {operation.id} ({operation.name} {operation.key} on {operation.node}) returned revision "
+                f"{operation.revision}, after operation {highest_id} had ended at revision {highest}",
+                operation.call_ns, [highest_id, operation.id],
             )  # fmt: skip
     return held(name, len(done))
 
@@ -77,24 +76,24 @@ def check_order(operations: list[Operation]) -> Verdict:
 def check_request_ids(operations: list[Operation]) -> Verdict:
     """Check that each request id has one revision, and each revision one request id."""
     name = "request ids applied once"
-    first: dict[str, Operation] = {}
-    holder: dict[int, Operation] = {}
+    by_request_id: dict[str, Operation] = {}
+    by_revision: dict[int, Operation] = {}
     checked = 0
     for operation in operations:
         if operation.end != "ok" or not operation.request_id or operation.revision is None:
             continue
         checked += 1
-        known = first.setdefault(operation.request_id, operation)
+        known = by_request_id.setdefault(operation.request_id, operation)
         if known.revision != operation.revision:
             return violated(
                 name, checked,
                 f"request {operation.request_id} was answered at revisions {known.revision} and {operation.revision}",
                 operation.call_ns, [known.id, operation.id],
             )  # fmt: skip
-    for operation in first.values():
+    for operation in by_request_id.values():
         if operation.output == "unchanged":
-            continue  # it changed nothing, so its revision is another's
-        other = holder.setdefault(operation.revision or 0, operation)
+            continue  # A no-op write reports the revision of an earlier write.
+        other = by_revision.setdefault(operation.revision or 0, operation)
         if other is not operation:
             return violated(
                 name, checked,
@@ -104,21 +103,21 @@ def check_request_ids(operations: list[Operation]) -> Verdict:
     return held(name, checked)
 
 
-# What an acknowledged write must have left in the log at its revision, given the operation: (path, type).
+# Returns the (path, event type) that an acknowledged write must have left in the log, or None if that is unknown.
 Trace = Callable[[Operation], tuple[str, str] | None]
 
 
 def check_applied_once(operations: list[Operation], log: Log) -> Verdict:
-    """Check that each published manifest id appears at one revision at most, also when the client got no answer."""
+    """Check that each manifest id is published at most once, even if the client got no response."""
     name = "writes applied at most once"
-    at: dict[str, list[int]] = defaultdict(list)
+    revisions_by_manifest: dict[str, list[int]] = defaultdict(list)
     for revision in sorted(log):
         for event in log[revision]:
             if event["type"] in ("file.published", "file.replaced"):
-                at[event["value"]["manifest_id"]].append(revision)
-    sent = [o for o in operations if o.name in ("publish", "replace")]
+                revisions_by_manifest[event["value"]["manifest_id"]].append(revision)
+    sent = [operation for operation in operations if operation.name in ("publish", "replace")]
     for operation in sent:
-        if len(revisions := at.get(operation.input, [])) > 1:
+        if len(revisions := revisions_by_manifest.get(operation.input, [])) > 1:
             return violated(
                 name, len(sent),
                 f"operation {operation.id} ({operation.name} {operation.key}, {operation.end}) took effect at revisions "
@@ -129,7 +128,7 @@ def check_applied_once(operations: list[Operation], log: Log) -> Verdict:
 
 
 class Unseen:
-    """The revisions that nobody told the rig of: every watcher of a prefix had to list anew there (410)."""
+    """The revisions missing from the reconstructed log, because all watchers of a prefix had to relist (HTTP 410)."""
 
     def __init__(self, watched: Sequence[Watched]) -> None:
         last: dict[str, int] = {}
@@ -139,25 +138,25 @@ class Unseen:
             if message.resumed:
                 own.append((last.get(message.watcher, 0), message.revision))
             last[message.watcher] = message.revision
-        self._spans = {prefix: _common(list(watchers.values())) for prefix, watchers in gaps.items()}
+        self._spans = {prefix: _intersect_gaps(list(watchers.values())) for prefix, watchers in gaps.items()}
 
     def between(self, path: str, low: int, high: int) -> bool:
-        """Whether any revision after `low` and up to `high` was not told of, for what this path is about."""
+        """Return whether any revision in (`low`, `high`] is missing for this path."""
         return any(
-            max(a, low) < min(b - 1, high)
+            max(gap_start, low) < min(gap_end - 1, high)
             for prefix, spans in self._spans.items()
             if path.startswith(f"{prefix}/")
-            for a, b in spans
+            for gap_start, gap_end in spans
         )
 
-    def __contains__(self, place: tuple[str, int]) -> bool:
-        """(path, revision)."""
-        path, revision = place
+    def __contains__(self, key: tuple[str, int]) -> bool:
+        """Return whether the (path, revision) is missing."""
+        path, revision = key
         return self.between(path, revision - 1, revision)
 
 
-def _common(watchers: list[list[tuple[int, int]]]) -> list[tuple[int, int]]:
-    """What lies in a gap of each: pairs of revisions, neither of which is missing."""
+def _intersect_gaps(watchers: list[list[tuple[int, int]]]) -> list[tuple[int, int]]:
+    """Return the gaps that all watchers share. A gap is a pair of revisions that excludes both ends."""
     common, *others = watchers
     for gaps in others:
         pairs = [(max(a, c), min(b, d)) for a, b in common for c, d in gaps]
@@ -168,7 +167,7 @@ def _common(watchers: list[list[tuple[int, int]]]) -> list[tuple[int, int]]:
 def check_acknowledged(
     operations: list[Operation], log: Log, trace: Trace, watched: Sequence[Watched] = ()
 ) -> Verdict:
-    """No acknowledged write is missing from the log, where the log was seen (`watched`)."""
+    """Check that every acknowledged write is in the log, except in gaps that no watcher saw."""
     name = "acknowledged writes kept"
     checked = 0
     unseen = Unseen(watched)
@@ -176,7 +175,9 @@ def check_acknowledged(
         if operation.end != "ok" or operation.name in READS or operation.output == "unchanged":
             continue
         expected = trace(operation)
-        if expected is None or operation.revision is None or (expected[0], operation.revision) in unseen:
+        if expected is None or operation.revision is None:
+            continue
+        if (expected[0], operation.revision) in unseen:
             continue
         checked += 1
         found = {(event["path"], event["type"]) for event in log.get(operation.revision, [])}
@@ -190,7 +191,7 @@ def check_acknowledged(
     return held(name, checked)
 
 
-# The value a key has after an event about it; None when the event does not concern it.
+# Returns the key that an event changes and its new value, or None if the event changes no checked key.
 Fold = Callable[[dict[str, Any]], tuple[str, Any] | None]
 
 
@@ -202,10 +203,16 @@ def check_reads(
     path_of: Callable[[str], str],
     watched: Sequence[Watched] = (),
 ) -> Verdict:
-    """Every read shows the log folded up to its revision, where the log was seen (`watched`). `absent`: the value
-    at the beginning, by the kind of key; `path_of`: what the log calls a key."""
+    """Check that every read returns the state of the log at its revision, except across gaps that no watcher saw.
+
+    `absent` maps each kind of key to its initial value. `path_of` maps a key to its path in the log.
+    """
     name = "reads match the log"
-    reads = [o for o in operations if o.name in READS and o.end == "ok" and o.revision is not None]
+    reads = [
+        operation
+        for operation in operations
+        if operation.name in READS and operation.end == "ok" and operation.revision is not None
+    ]
     changes: dict[str, tuple[list[int], list[Any]]] = defaultdict(lambda: ([], []))
     for revision in sorted(log):
         for event in log[revision]:

@@ -1,4 +1,4 @@
-"""The verdict of a checker: held, violated, or unknown. A checker that runs out of time returns `unknown`."""
+"""The result type of all checkers. A verdict is `held`, `violated`, or `unknown` if the check was inconclusive."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from msgspec import Struct
 class Verdict(Struct, kw_only=True):
     name: str
     result: Literal["held", "violated", "unknown"]
-    checked: int  # how much evidence there was; a check of nothing says so
+    checked: int  # The number of items examined. 0 reveals a vacuous check.
     message: str = ""
     first_bad_ns: int | None = None
-    operations: list[int] = []  # ids of the operations that show it
+    operations: list[int] = []  # Ids of the operations that demonstrate the violation.
 
 
 def held(name: str, checked: int, message: str = "") -> Verdict:

@@ -1,4 +1,4 @@
-"""Checks of the watch streams: messages come in order, once, and without gaps, on whichever tracker a stream goes on."""
+"""Checks that watch streams deliver events in order, exactly once and without gaps, even across tracker failovers."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from chaos_tests.history import Watched
 
 
 def check(messages: list[Watched], log: Log) -> list[Verdict]:
-    """Check that each watcher received rising revisions, and every event of the log under its prefix between its first
-    and last message. Gaps that a tracker announced with 410 are allowed (`resumed`).
+    """Check that each watcher saw increasing revisions, and all events under its prefix between its first and last
+    one.
+
+    A gap is allowed if the tracker announced it with HTTP 410, which `Watched.resumed` records.
     """
     by_watcher: dict[str, list[Watched]] = defaultdict(list)
     for message in messages:
@@ -25,30 +27,30 @@ def check(messages: list[Watched], log: Log) -> list[Verdict]:
 def _check_stream(watcher: str, stream: list[Watched], log: Log) -> Verdict:
     name = f"watch {watcher}"
     last = 0
-    got: set[int] = set()
+    received: set[int] = set()
     gaps: list[tuple[int, int]] = []
     for message in stream:
         if message.revision <= last:
-            what = "again" if message.revision in got else "out of order"
+            what = "twice" if message.revision in received else "out of order"
             return violated(
-                name, len(stream), f"revision {message.revision} came {what}, after {last}", message.at_ns
+                name, len(stream), f"revision {message.revision} arrived {what}, after {last}", message.at_ns
             )
         if message.resumed:
             gaps.append((last, message.revision))
-        got.add(message.revision)
+        received.add(message.revision)
         last = message.revision
     if not stream:
         return held(name, 0)
     prefix, first = stream[0].prefix, stream[0].revision
     for revision in sorted(log):
-        if not first <= revision <= last or revision in got:
+        if not first <= revision <= last or revision in received:
             continue
         if any(low < revision < high for low, high in gaps):
             continue
         missed = [event["path"] for event in log[revision] if _under(event["path"], prefix)]
         if missed:
             return violated(
-                name, len(stream), f"revision {revision} never came: {missed[:3]}", stream[-1].at_ns
+                name, len(stream), f"revision {revision} never arrived: {missed[:3]}", stream[-1].at_ns
             )
     return held(name, len(stream))
 

@@ -1,6 +1,8 @@
-"""The computers of the disasters, as real processes with TLS. Three have a tracker and a keeper each.
+"""The deployment that the disaster test destroys: real trackers, replicas and users as processes, with TLS.
 
-A computer is a folder, which is its disk. The operator's certificate and the snapshots are on none of them.
+A device is a directory that stands for its disk. There are three *slots*, each with one tracker and one replica,
+and a replacement device takes over its predecessor's slot. The operator's certificate and the snapshot are stored
+outside all devices.
 """
 
 from __future__ import annotations
@@ -27,8 +29,8 @@ from testkit.waiting import until
 from trimaran.errors import TrimaranError
 
 GROUP: Final = "crew"
-ADMIN, SHARER, READER = "ana", "ben", "cho"  # the keepers are the admin's
-SECONDS_MAX: Final = 120.0  # for anything that must happen
+ADMIN, SHARER, READER = "ana", "ben", "cho"  # The replicas run under the admin's account.
+SECONDS_MAX: Final = 120.0  # The timeout of every step.
 PASSPHRASE: Final = "of the disasters"
 TRACKER_SETTINGS: Final = {
     "TRIMARAN_SERVICE_SILENCE_SECONDS": "2",
@@ -41,11 +43,14 @@ TRACKER_SETTINGS: Final = {
 
 
 class Computer:
-    """`client` must be called in a thread, and only while the peer runs: else it starts one of its own."""
+    """One device and its daemon.
+
+    `client` blocks, so call it in a thread. Call it only while the daemon runs, or it starts an on-demand daemon.
+    """
 
     def __init__(self, site: Site, name: str, user: str, program: tuple[str, ...] = PROGRAM) -> None:
         self.name, self.disk = name, site.folder / name
-        self.kept = self.disk / "kept"
+        self.kept = self.disk / "kept"  # The replica directory.
         log = site.folder / f"{name}.log"
         self.peer = Peer(user, self.disk / "home", site.urls, site.ca, log=log, program=program)
         self.client = trimaran.connect(self.peer.home)
@@ -59,13 +64,14 @@ class Computer:
         await self.peer.start(environment={VARIABLE: self.name})
 
     async def sign_in_if_needed(self) -> None:
-        """A session ends with a restore if a tracker has signed it that the snapshot does not know."""
+        """Sign in again if a restore has invalidated the session, because the snapshot lacks its signing key."""
         try:
             await asyncio.to_thread(self.client.ls, GROUP)
         except TrimaranError:
             await asyncio.to_thread(self.client.account.login, self.peer.name, PASSWORD)
 
     async def keep(self) -> None:
+        """Add a replica of the group on this device."""
         await asyncio.to_thread(self.client.replicas.add, GROUP, self.kept)
 
     def kill(self) -> None:
@@ -74,6 +80,7 @@ class Computer:
         self.client = trimaran.connect(self.peer.home)
 
     def destroy(self) -> None:
+        """Kill the daemon and delete the disk, keeping only the logs."""
         self.kill()
         for log in self.peer.home.glob("*.log"):
             shutil.copy(log, self.disk.with_suffix(f".{log.name}"))
@@ -81,7 +88,10 @@ class Computer:
 
 
 class Site:
-    """A new computer takes the addresses of the one that it replaces. `keeper_program` runs the keepers' peers."""
+    """All trackers and devices of a run.
+
+    `replica_program` holds the Python arguments that run the replicas' daemons.
+    """
 
     def __init__(self, folder: Path, keeper_program: tuple[str, ...]) -> None:
         self.folder, self._keeper_program = folder, keeper_program
@@ -91,20 +101,23 @@ class Site:
         self._addresses = [
             {"http": f"127.0.0.1:{ports.pop()}", "raft": f"127.0.0.1:{ports.pop()}"} for _ in range(3)
         ]
-        self.urls = [f"https://{each['http']}" for each in self._addresses]
-        self.trackers: dict[int, Tracker] = {}  # by seat
-        self.keepers: dict[int, Computer] = {}  # by seat
+        self.urls = [f"https://{addresses['http']}" for addresses in self._addresses]
+        self.trackers: dict[int, Tracker] = {}  # By slot.
+        self.keepers: dict[int, Computer] = {}  # By slot.
         self._computers: list[Computer] = []
         self._tracker_count = 0
         self._client: TrackerClient | None = None
 
     async def set_up(self) -> None:
-        flags = [self._tracker_flags(seat) for seat in range(3)]
-        configs = [parse_config(self.folder / each["node_id"], flags=each, environment={}) for each in flags]
-        for seat, config in enumerate(create_cluster(configs)):
-            self._start_tracker(seat, config)
+        flags = [self._tracker_flags(slot) for slot in range(3)]
+        configs = [
+            parse_config(self.folder / node_flags["node_id"], flags=node_flags, environment={})
+            for node_flags in flags
+        ]
+        for slot, config in enumerate(create_cluster(configs)):
+            self._start_tracker(slot, config)
         shutil.copy(configs[0].folder.ca, self.ca)
-        self._take_operator(configs[0])
+        self._save_operator_credentials(configs[0])
         await self._until_voting()
         client = self._client = TrackerClient(self.urls, ca=self.ca)
         for user in (ADMIN, SHARER, READER):
@@ -131,62 +144,66 @@ class Site:
         self._computers.append(Computer(self, f"{user}-{len(self._computers) + 1}", user, program))
         return self._computers[-1]
 
-    async def _add_keeper(self, seat: int) -> None:
+    async def _add_keeper(self, slot: int) -> None:
         keeper = await self.computer(ADMIN, self._keeper_program).set_up()
         await keeper.keep()
-        self.keepers[seat] = keeper
+        self.keepers[slot] = keeper
 
-    def destroy(self, seat: int) -> None:
-        """Destroy the tracker, the keeper and the disk of one computer."""
-        self._destroy_tracker(seat)
-        self.keepers.pop(seat).destroy()
+    def destroy(self, slot: int) -> None:
+        """Destroy the tracker, the replica and the disk in one slot."""
+        self._destroy_tracker(slot)
+        self.keepers.pop(slot).destroy()
 
-    async def replace(self, seat: int) -> None:
-        """The dead keeper is not removed from the group: it falls silent."""
+    async def replace(self, slot: int) -> None:
+        """Fill a destroyed slot with a new tracker and replica.
+
+        The dead replica stays in the group and becomes stale.
+        """
         async with self._operator() as operator:
             await until(
-                lambda: _remove_tracker(operator, self.trackers[seat].node_id), SECONDS_MAX, "the removal"
+                lambda: _remove_tracker(operator, self.trackers[slot].node_id), SECONDS_MAX, "the removal"
             )
-        await self._add_tracker(seat)
-        await self._add_keeper(seat)
+        await self._add_tracker(slot)
+        await self._add_keeper(slot)
 
     # --- trackers -------------------------------------------------------------------------------
 
-    def _tracker_flags(self, seat: int) -> dict[str, str]:
+    def _tracker_flags(self, slot: int) -> dict[str, str]:
         self._tracker_count += 1
-        return {"node_id": f"n{self._tracker_count}", **self._addresses[seat]}
+        return {"node_id": f"n{self._tracker_count}", **self._addresses[slot]}
 
-    def _start_tracker(self, seat: int, config: NodeConfig) -> None:
-        self.trackers[seat] = Tracker(config)
-        self.trackers[seat].start(TRACKER_SETTINGS)
+    def _start_tracker(self, slot: int, config: NodeConfig) -> None:
+        self.trackers[slot] = Tracker(config)
+        self.trackers[slot].start(TRACKER_SETTINGS)
 
-    def _destroy_tracker(self, seat: int) -> None:
-        self.trackers[seat].kill()
-        shutil.rmtree(self.trackers[seat].folder)
+    def _destroy_tracker(self, slot: int) -> None:
+        self.trackers[slot].kill()
+        shutil.rmtree(self.trackers[slot].folder)
 
-    def _take_operator(self, first: NodeConfig) -> None:
+    def _save_operator_credentials(self, first: NodeConfig) -> None:
         shutil.copy(first.folder.operator, self._certificate[0])
         shutil.copy(first.folder.operator_key, self._certificate[1])
 
     def _operator(self) -> TrackerClient:
         return TrackerClient(self.urls, ca=self.ca, client_certificate=self._certificate)
 
-    async def _add_tracker(self, seat: int) -> None:
-        flags = self._tracker_flags(seat)
+    async def _add_tracker(self, slot: int) -> None:
+        flags = self._tracker_flags(slot)
         async with self._operator() as operator:
             invite = await new_tracker_invite(operator, flags["node_id"], flags["raft"])
-        self._start_tracker(seat, await init_join(invite, self.folder / flags["node_id"], flags, {}))
+        self._start_tracker(slot, await init_join(invite, self.folder / flags["node_id"], flags, {}))
         await self._until_voting()
 
     async def _until_voting(self) -> None:
-        running = {each.node_id: each.url for each in self.trackers.values() if each.is_alive}
+        running = {tracker.node_id: tracker.url for tracker in self.trackers.values() if tracker.is_alive}
 
         async def do_all_vote() -> bool:
             with suppress(TrackerError):
                 statuses = [await operator.status(at=url) for url in running.values()]
                 return all(
-                    each.ready and {n.id for n in each.nodes if n.role != "learner"} == running.keys()
-                    for each in statuses
+                    status.ready
+                    and {node.id for node in status.nodes if node.role != "learner"} == running.keys()
+                    for status in statuses
                 )
             await asyncio.sleep(0.1)
             return False
@@ -200,25 +217,26 @@ class Site:
             await save_snapshot(operator, self._snapshot, ca=self.ca, ca_key=ca_key, passphrase=PASSPHRASE)
 
     async def restore_snapshot(self) -> None:
-        """Lose the data of all trackers, and begin anew with the snapshot. The peers go on running."""
-        for seat in self.trackers:
-            self._destroy_tracker(seat)
+        """Delete all trackers' data, and start a new cluster from the snapshot. The peers keep running."""
+        for slot in self.trackers:
+            self._destroy_tracker(slot)
         flags = self._tracker_flags(0)
         folder = self.folder / flags["node_id"]
         await restore(self._snapshot, folder, flags, {}, passphrase=PASSPHRASE)
-        self._start_tracker(0, config := parse_config(folder, flags=flags, environment={}))
-        self._take_operator(config)
+        config = parse_config(folder, flags=flags, environment={})
+        self._start_tracker(0, config)
+        self._save_operator_credentials(config)
         await self._until_voting()
-        for seat in (1, 2):
-            await self._add_tracker(seat)
+        for slot in (1, 2):
+            await self._add_tracker(slot)
         for computer in (self.sharer, self.reader, *self.keepers.values()):
             await computer.sign_in_if_needed()
 
 
 async def _remove_tracker(operator: TrackerClient, node_id: str) -> bool:
-    """Remove a dead tracker. The others may still be choosing a leader."""
+    """Try to remove a dead tracker, and return whether it is gone. This fails while the others elect a leader."""
     with suppress(TrackerError):
         await operator.remove_node(node_id)
     with suppress(TrackerError):
-        return all(each.id != node_id or each.role == "removed" for each in (await operator.status()).nodes)
+        return all(node.id != node_id or node.role == "removed" for node in (await operator.status()).nodes)
     return False

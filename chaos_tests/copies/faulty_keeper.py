@@ -1,6 +1,6 @@
-"""The `trimaran` command with a planted fault, to show that the checks of `disasters.py` can fail.
+"""Runs the `trimaran` command with a bug injected into its replicas, to prove that the disaster test can fail.
 
-python -m chaos_tests.copies.faulty_keeper FAULT start --foreground ...
+python -m chaos_tests.replication.faulty_replica FAULT start --foreground ...
 """
 
 from __future__ import annotations

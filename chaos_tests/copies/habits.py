@@ -1,4 +1,4 @@
-"""When the computers of the simulated year are off. The year begins on a Monday, and all times are in ticks."""
+"""Downtime patterns of the devices in the simulated year. The year starts on a Monday, and all times are in ticks."""
 
 from __future__ import annotations
 
@@ -8,53 +8,53 @@ from typing import Final
 
 from msgspec import Struct
 
-TICK_MS: Final = 5 * 60_000  # half the patience of a claim
+TICK_MS: Final = 5 * 60_000  # Half the timeout of a replica assignment.
 HOUR: Final = 3_600_000 // TICK_MS
 DAY: Final = 24 * HOUR
 YEAR: Final = 365 * DAY
 
-Absences = Iterator[tuple[int, int]]  # from when until when; they may overlap
+Absences = Iterator[tuple[int, int]]  # Offline intervals as (start, end). They may overlap.
 Habit = Callable[[random.Random], Absences]
 
 
-def _nights(chance: random.Random, days: range) -> Absences:
-    """From between 17 and 19 o'clock until between 8 and 10."""
+def _nights(rng: random.Random, days: range) -> Absences:
+    """Yield overnight downtime that starts between 17:00 and 19:00, and ends between 08:00 and 10:00."""
     for day in days:
-        evening = day * DAY + 17 * HOUR + chance.randrange(2 * HOUR)
-        yield evening, (day + 1) * DAY + 8 * HOUR + chance.randrange(2 * HOUR)
+        evening = day * DAY + 17 * HOUR + rng.randrange(2 * HOUR)
+        yield evening, (day + 1) * DAY + 8 * HOUR + rng.randrange(2 * HOUR)
 
 
-def server(chance: random.Random) -> Absences:
-    """Off for a night each month."""
-    return _nights(chance, range(chance.randrange(30), 365, 30))
+def server(rng: random.Random) -> Absences:
+    """Offline for one night each month."""
+    return _nights(rng, range(rng.randrange(30), 365, 30))
 
 
-def neglected_server(chance: random.Random) -> Absences:
-    """As a server, and twice a year nobody switches it on for two to four days."""
-    yield from server(chance)
-    for begin in (chance.randrange(YEAR) for _ in range(2)):
-        yield begin, begin + chance.randrange(2 * DAY, 4 * DAY)
+def neglected_server(rng: random.Random) -> Absences:
+    """Like a server, but also offline for two to four days, twice a year."""
+    yield from server(rng)
+    for begin in (rng.randrange(YEAR) for _ in range(2)):
+        yield begin, begin + rng.randrange(2 * DAY, 4 * DAY)
 
 
-def desktop(chance: random.Random) -> Absences:
-    """Off each night."""
-    return _nights(chance, range(365))
+def desktop(rng: random.Random) -> Absences:
+    """Offline every night."""
+    return _nights(rng, range(365))
 
 
-def laptop(chance: random.Random) -> Absences:
-    """Off each night, each weekend, and for three holidays of one or two weeks."""
-    yield from desktop(chance)
+def laptop(rng: random.Random) -> Absences:
+    """Offline every night, every weekend, and for three holidays of one or two weeks."""
+    yield from desktop(rng)
     for saturday in range(5 * DAY, YEAR, 7 * DAY):
         yield saturday, saturday + 2 * DAY
-    for monday in (chance.randrange(52) * 7 * DAY for _ in range(3)):
-        yield monday, monday + chance.choice((7, 14)) * DAY
+    for monday in (rng.randrange(52) * 7 * DAY for _ in range(3)):
+        yield monday, monday + rng.choice((7, 14)) * DAY
 
 
 class Team(Struct, frozen=True):
-    """Twenty computers. Those that are no keepers are laptops."""
+    """A team of twenty devices. Devices without a replica follow the laptop pattern."""
 
-    keepers: int
-    habit: Habit  # of the keepers
+    keepers: int  # The number of devices with a replica.
+    habit: Habit  # The downtime pattern of those devices.
 
 
 COMPUTERS: Final = 20

@@ -1,10 +1,10 @@
-"""An unreliable disk: a folder that loses bytes which were written and not synced, and whose syncs may fail.
+"""Simulates power failures and fsync errors for a directory, by patching this process's write and sync calls.
 
-`campaign.py` lets downloads write to it. The disk remembers what each file contained at its last successful sync. When
-it loses writes, each page that has changed since then either stays or returns to its old content, by chance. Renames are
-never lost.
+The disk remembers each file's content at its last successful sync. In a power failure, each page that has changed
+since then either survives or reverts, at random. Renames are never lost.
 
-A sync fails as on Linux: some pages are not stored, but they can still be read from the cache, and later syncs succeed.
+A failed sync behaves as on Linux: some pages are not written, but stay readable from the page cache, and later
+syncs report success.
 """
 
 from __future__ import annotations
@@ -26,23 +26,24 @@ PAGE_BYTES: Final = 4096
 
 @dataclass
 class _File:
-    descriptor: int  # stays open, so that no other file gets the inode
-    stored: bytes | None = None  # None until its first sync
-    unstored: set[int] = field(
-        default_factory=set
-    )  # the offsets of the pages that a failed sync has given up
+    descriptor: int  # Kept open, so that the inode is not reused.
+    stored: bytes | None = None  # The durable content, or None before the first sync.
+    # Offsets of the pages that a failed sync did not write.
+    unstored: set[int] = field(default_factory=set)
 
     def read(self) -> bytes:
         return os.pread(self.descriptor, os.fstat(self.descriptor).st_size, 0)
 
     def with_stored_pages(self, offsets: set[int]) -> bytes:
+        """Return the current content, with the pages at these offsets reverted to their durable content."""
         content = bytearray(self.read())
         stored = (self.stored or b"")[: len(content)].ljust(len(content), b"\0")
-        for at in offsets:
-            content[at : at + PAGE_BYTES] = stored[at : at + PAGE_BYTES]
+        for offset in offsets:
+            content[offset : offset + PAGE_BYTES] = stored[offset : offset + PAGE_BYTES]
         return bytes(content)
 
     def lose(self, offsets: set[int]) -> None:
+        """Revert the pages at these offsets in the real file, keeping its modification time."""
         if offsets:
             status, content = os.fstat(self.descriptor), self.with_stored_pages(offsets)
             with open(self.descriptor, "r+b", closefd=False) as file:
@@ -53,13 +54,13 @@ class _File:
 
 
 class UnreliableDisk:
-    """The disk at `folder`. While it is `in_use`, this process writes and syncs through it."""
+    """The simulated disk under `folder`. It intercepts writes and syncs only inside `in_use`."""
 
-    def __init__(self, folder: Path, chance: random.Random) -> None:
+    def __init__(self, folder: Path, rng: random.Random) -> None:
         self.folder = folder
         self.fails_next_sync = False
-        self._chance = chance
-        self._files: dict[int, _File] = {}  # by inode
+        self._rng = rng
+        self._files: dict[int, _File] = {}  # By inode.
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
@@ -80,7 +81,7 @@ class UnreliableDisk:
             for file in self._files.values():
                 os.close(file.descriptor)
 
-    def _present(self) -> Iterator[tuple[Path, _File]]:
+    def _scan_files(self) -> Iterator[tuple[Path, _File]]:
         for path in sorted(self.folder.rglob("*")):
             if path.is_file() and not path.is_symlink():
                 if (inode := path.stat().st_ino) not in self._files:
@@ -89,12 +90,12 @@ class UnreliableDisk:
 
     def _file_of(self, descriptor: int) -> _File | None:
         if (inode := os.fstat(descriptor).st_ino) not in self._files:
-            list(self._present())
+            list(self._scan_files())
         return self._files.get(inode)
 
     def _sync(self, descriptor: int) -> None:
         if (file := self._file_of(descriptor)) is None:
-            return  # a folder
+            return  # Directories are not tracked.
         fails, self.fails_next_sync = self.fails_next_sync, False
         if fails:
             file.unstored |= self._some_unsynced_pages(file)
@@ -107,22 +108,26 @@ class UnreliableDisk:
             file.lose(file.unstored)
 
     def _some_unsynced_pages(self, file: _File) -> set[int]:
-        present = file.read()
-        stored = (file.stored or b"").ljust(len(present), b"\0")
-        offsets = range(0, len(present), PAGE_BYTES)
-        changed = (at for at in offsets if present[at : at + PAGE_BYTES] != stored[at : at + PAGE_BYTES])
-        return {at for at in changed if self._chance.random() < 0.5}
+        current = file.read()
+        stored = (file.stored or b"").ljust(len(current), b"\0")
+        offsets = range(0, len(current), PAGE_BYTES)
+        changed = (
+            offset
+            for offset in offsets
+            if current[offset : offset + PAGE_BYTES] != stored[offset : offset + PAGE_BYTES]
+        )
+        return {offset for offset in changed if self._rng.random() < 0.5}
 
     def store(self, path: Path) -> None:
-        """Sync a file for another program, without a fault."""
-        file = dict(self._present())[path]
+        """Mark a file as durable, as if another program had synced it successfully."""
+        file = dict(self._scan_files())[path]
         file.stored, file.unstored = file.read(), set()
 
     def lose_writes(self) -> None:
-        """Fail as in a power failure, or when the disk is pulled out."""
-        for path, file in self._present():
-            if file.stored is None and self._chance.random() < 0.2:
+        """Simulate a power failure: revert random unsynced pages, and delete some files that were never synced."""
+        for path, file in self._scan_files():
+            if file.stored is None and self._rng.random() < 0.2:
                 path.unlink()
             else:
                 file.lose(file.unstored | self._some_unsynced_pages(file))
-                file.stored = file.read()  # what is on the disk now stays there
+                file.stored = file.read()  # What survived is now durable.

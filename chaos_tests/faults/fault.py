@@ -1,7 +1,7 @@
-"""One fault of a run: its kind, its action, and its observed effect.
+"""The types that define a tracker fault, and the function that injects one and records it in the history.
 
-A fault counts only with an observed effect: a process that really died, or a link that really held bytes. A run whose
-faults had no effect fails (`checkers.product.check_honesty`).
+A fault counts only if its effect was observed, such as a process that died or a link that blocked traffic. A run
+fails if one of its fault kinds never had an effect.
 """
 
 from __future__ import annotations
@@ -18,32 +18,35 @@ Act = Callable[[TrackerCluster, random.Random, "Running"], Awaitable[None]]
 
 @dataclass
 class Running:
-    """A running fault: its target, and the effect it has shown."""
+    """What a fault reports about itself while it runs. The fields are copied to the history's `Fault` record."""
 
     target: str = ""
     detail: str = ""
     bit: bool = False
     gone_ns: tuple[int, int] = (0, 0)
-    wrong: str = ""  # what the product did and must not do
+    wrong: str = ""
 
 
 @dataclass(frozen=True)
 class Kind:
+    """A named kind of fault."""
+
     name: str
-    act: Act  # begins, waits, ends; cancelled, it must still end
-    needs: Callable[[TrackerCluster], str | None] = lambda _: None  # why it cannot be had here, or None
+    act: Act  # Injects the fault, waits, and heals it, even if cancelled.
+    # Returns the reason why the fault is unavailable, or None.
+    needs: Callable[[TrackerCluster], str | None] = lambda _: None
 
 
-async def run(cluster: TrackerCluster, kind: Kind, chance: random.Random) -> Fault:
-    """Run one fault from begin to end and record it."""
-    running = Running()
+async def run(cluster: TrackerCluster, kind: Kind, rng: random.Random) -> Fault:
+    """Inject one fault, wait until it has healed, and record it in the history."""
+    effect = Running()
     begin = cluster.recorder.now_ns()
     try:
-        await kind.act(cluster, chance, running)
+        await kind.act(cluster, rng, effect)
     finally:
         fault = Fault(
-            kind=kind.name, target=running.target, begin_ns=begin, end_ns=cluster.recorder.now_ns(), bit=running.bit,
-            detail=running.detail, gone_ns=running.gone_ns, wrong=running.wrong,
+            kind=kind.name, target=effect.target, begin_ns=begin, end_ns=cluster.recorder.now_ns(), bit=effect.bit,
+            detail=effect.detail, gone_ns=effect.gone_ns, wrong=effect.wrong,
         )  # fmt: skip
         cluster.recorder.add(fault)
     return fault

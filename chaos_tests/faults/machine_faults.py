@@ -1,4 +1,4 @@
-"""Faults of the machine under a tracker: its clock, its disk and its file descriptors."""
+"""Faults in a tracker's host: clock skew, a full or corrupt disk, and file descriptor exhaustion."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from chaos_tests.workload.log_writers import growing
 
 
-async def _wall_clock_of(cluster: TrackerCluster, node_id: str) -> float | None:
-    """The seconds by which a tracker's wall clock differs from this process's, from the `Date` of its answer."""
-    date = (await _page(cluster, node_id, "/healthz"))[1]
+async def _clock_offset(cluster: TrackerCluster, node_id: str) -> float | None:
+    """Return a tracker's clock offset in seconds, measured by its `Date` header, or None if it does not respond."""
+    date = (await _get(cluster, node_id, "/healthz"))[1]
     return parsedate_to_datetime(date).timestamp() - time.time() if date else None
 
 
-async def _page(cluster: TrackerCluster, node_id: str, path: str) -> tuple[str, str]:
-    """A page over a new connection, and its `Date`; both are empty when there is no answer."""
+async def _get(cluster: TrackerCluster, node_id: str, path: str) -> tuple[str, str]:
+    """GET a path over a new connection. Return the body and the `Date` header, or empty strings on failure."""
     api = cluster.api()
     try:
         return await api.text(node_id, path)
@@ -34,70 +34,76 @@ async def _page(cluster: TrackerCluster, node_id: str, path: str) -> tuple[str, 
         await api.close()
 
 
-async def _clock_is_off(cluster: TrackerCluster, node: str) -> bool:
-    """Whether the tracker's clock is minutes off."""
-    off = await _wall_clock_of(cluster, node)
-    return off is not None and abs(off) > 200
+async def _is_clock_skewed(cluster: TrackerCluster, node: str) -> bool:
+    offset = await _clock_offset(cluster, node)
+    return offset is not None and abs(offset) > 200
 
 
-async def clock_step(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    node = chance.choice(cluster.node_ids)
-    offset = chance.choice([-300.0, 300.0])
-    running.target, running.detail = node, f"{offset:+.0f} s"
+async def clock_step(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Shift one tracker's wall clock by five minutes."""
+    node = rng.choice(cluster.node_ids)
+    offset = rng.choice([-300.0, 300.0])
+    effect.target, effect.detail = node, f"{offset:+.0f} s"
     try:
         cluster.clocks[node].step(offset)
-        await asyncio.sleep(chance.uniform(2, 5))
-        running.bit = await _clock_is_off(cluster, node)
+        await asyncio.sleep(rng.uniform(2, 5))
+        effect.bit = await _is_clock_skewed(cluster, node)
     finally:
         cluster.clocks[node].step(0)
 
 
-async def clock_strobe(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    node = chance.choice(cluster.node_ids)
-    running.target = node
+async def clock_strobe(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Make one tracker's wall clock jump back and forth rapidly."""
+    node = rng.choice(cluster.node_ids)
+    effect.target = node
     try:
-        for _ in range(chance.randint(10, 30)):
-            cluster.clocks[node].step(chance.choice([-300.0, 0.0, 300.0]))
+        for _ in range(rng.randint(10, 30)):
+            cluster.clocks[node].step(rng.choice([-300.0, 0.0, 300.0]))
             await asyncio.sleep(0.1)
-            running.bit = running.bit or await _clock_is_off(cluster, node)
+            effect.bit = effect.bit or await _is_clock_skewed(cluster, node)
     finally:
         cluster.clocks[node].step(0)
 
 
-async def disk_full(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    node = await cluster.leader() or chance.choice(cluster.node_ids)
-    running.target = node
+async def disk_full(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Fill the leader's disk, and wait until its readiness check reports that."""
+    node = await cluster.leader() or rng.choice(cluster.node_ids)
+    effect.target = node
     try:
         await asyncio.to_thread(fill, cluster.nodes[node].folder / "filler")
         for _ in range(60):
             await asyncio.sleep(0.1)
-            if "disk full" in (await _page(cluster, node, "/readyz"))[0]:
-                running.bit = True
+            if "disk full" in (await _get(cluster, node, "/readyz"))[0]:
+                effect.bit = True
                 break
-        await asyncio.sleep(chance.uniform(0.5, 2))
+        await asyncio.sleep(rng.uniform(0.5, 2))
     finally:
         (cluster.nodes[node].folder / "filler").unlink(missing_ok=True)
 
 
-async def torn_tail(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Kill a tracker and append garbage to its journal, as a torn write leaves it."""
-    node = chance.choice(cluster.node_ids)
-    running.target = node
+async def torn_tail(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Kill a tracker, and append garbage to its journal to simulate a torn write."""
+    node = rng.choice(cluster.node_ids)
+    effect.target = node
     try:
         killed = await cluster.kill(node)
-        running.bit = killed and disk_damage.tear(cluster.nodes[node].folder, chance)
+        effect.bit = killed and disk_damage.tear(cluster.nodes[node].folder, rng)
     finally:
         await cluster.start(node)
 
 
-def damaged(what: str, do: Callable[[Path, random.Random], bool]) -> Act:
-    """Damage the middle of a journal. The tracker must refuse to start, and is replaced."""
+def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) -> Act:
+    """Corrupt the middle of a tracker's journal with `corrupt`.
 
-    async def act(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-        node = chance.choice(cluster.node_ids[1:])  # the first keeps the CA, without which nobody is invited
-        running.target, running.detail = node, "no segment was old enough"
-        done = False
-        for _ in range(3):  # the log may be compacted away just then
+    The tracker must fail to start, and is then replaced.
+    """
+
+    async def act(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+        node = rng.choice(cluster.node_ids[1:])  # The first node holds the CA key, which invites need.
+        effect.target, effect.detail = node, "no segment was old enough"
+        is_corrupted = False
+        # Retry, because compaction may just have removed the segment.
+        for _ in range(3):
             until = cluster.recorder.now_ns() + 10_000_000_000
             async with growing(cluster, cluster.node_ids):
                 while (
@@ -106,16 +112,16 @@ def damaged(what: str, do: Callable[[Path, random.Random], bool]) -> Act:
                 ):
                     await asyncio.sleep(0.1)
             await cluster.kill(node)
-            done = do(cluster.nodes[node].folder, chance)
-            if done:
+            is_corrupted = corrupt(cluster.nodes[node].folder, rng)
+            if is_corrupted:
                 break
             await cluster.start(node)
-        if done:
+        if is_corrupted:
             copy = cluster.copy_damaged(node)
-            wrong = await cluster.start_refused(node)
-            running.bit, running.detail = not wrong, wrong or "refused to start"
-            if wrong:
-                running.wrong = f"{node} did not refuse {what} in its journal: {wrong}"
+            problem = await cluster.start_refused(node)
+            effect.bit, effect.detail = not problem, problem or "refused to start"
+            if problem:
+                effect.wrong = f"{node} did not detect {description} in its journal: {problem}"
             else:
                 shutil.rmtree(copy)
             await operator.replace(cluster, node)
@@ -123,16 +129,16 @@ def damaged(what: str, do: Callable[[Path, random.Random], bool]) -> Act:
     return act
 
 
-async def missing_folder(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Delete a tracker's data. It may not vote with its old identity, so the operator replaces it."""
-    node = chance.choice(cluster.node_ids[1:])  # the first keeps the CA, without which nobody is invited
-    running.target = node
-    running.bit = await cluster.kill(node)
+async def missing_folder(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Delete a tracker's data. The tracker must not vote under its old identity, so the operator replaces it."""
+    node = rng.choice(cluster.node_ids[1:])  # The first node holds the CA key, which invites need.
+    effect.target = node
+    effect.bit = await cluster.kill(node)
     await operator.replace(cluster, node)
 
 
 def _limit_descriptors(cluster: TrackerCluster, node_id: str, spare: int | None) -> None:
-    """Leave the tracker room for `spare` more open files than it has now; None lifts the limit."""
+    """Allow the tracker only `spare` more open files than it has now. None lifts the limit."""
     process = cluster.nodes[node_id].process
     if process is None or not process.is_alive:
         return
@@ -143,7 +149,7 @@ def _limit_descriptors(cluster: TrackerCluster, node_id: str, spare: int | None)
 
 
 async def _hold_connections(cluster: TrackerCluster, node_id: str, count: int) -> list[asyncio.StreamWriter]:
-    """Open idle connections to the tracker, half of them to its Raft port, as many as it accepts."""
+    """Open up to `count` idle connections to a tracker, half to its HTTP port and half to its Raft port."""
     config = cluster.nodes[node_id].config
     held = []
     for address in (config.http_listen, config.raft_listen):
@@ -156,21 +162,19 @@ async def _hold_connections(cluster: TrackerCluster, node_id: str, count: int) -
     return held
 
 
-async def few_descriptors(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Leave a tracker twelve file descriptors and open hundreds of idle connections. The others go on, and the tracker
-    recovers.
-    """
-    node = chance.choice(cluster.node_ids)
-    running.target = node
+async def few_descriptors(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Exhaust a tracker's file descriptors, by leaving it twelve and opening hundreds of idle connections."""
+    node = rng.choice(cluster.node_ids)
+    effect.target = node
     held = []
     try:
         _limit_descriptors(cluster, node, 12)
         held = await _hold_connections(cluster, node, 300)
         until = cluster.recorder.now_ns() + 3_000_000_000
         while cluster.recorder.now_ns() < until:
-            running.bit = running.bit or not (await _page(cluster, node, "/healthz"))[0]
+            effect.bit = effect.bit or not (await _get(cluster, node, "/healthz"))[0]
             await asyncio.sleep(0.2)
-        running.detail = f"{len(held)} idle connections, 12 descriptors"
+        effect.detail = f"{len(held)} idle connections, 12 descriptors"
     finally:
         _limit_descriptors(cluster, node, None)
         for writer in held:

@@ -1,4 +1,4 @@
-"""What an operator does to a cluster under load: an upgrade, new addresses, a recovery, and a restore."""
+"""Operator procedures run as faults under load: rolling upgrade, address change, recovery and restore."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from testkit.trackers.next_version import NEXT_LEVEL, as_next_version
 from testkit.waiting import until
 
 SECONDS_MAX = 60.0
-MIXED_SECONDS = 3.0  # that two builds serve together, after each step of an upgrade
-LAST_WRITES_SECONDS = 2.0  # for the requests that had passed the proxies
+MIXED_SECONDS = 3.0  # How long both releases run together after each upgrade step.
+LAST_WRITES_SECONDS = 2.0  # Lets requests that have passed the proxies finish.
 PASSPHRASE = "of the chaos run"
 
 
-async def upgrade(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+async def upgrade(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
     """Restart one tracker at a time as the synthetic next release, and wait until the cluster version rises."""
     before = await _until_status(cluster, lambda status: status.quorum)
     cluster.program = as_next_version(cluster.program)
-    for node_id in chance.sample(cluster.node_ids, len(cluster.node_ids)):
+    for node_id in rng.sample(cluster.node_ids, len(cluster.node_ids)):
         process = cluster.nodes[node_id].process
         assert process is not None
         await asyncio.to_thread(process.stop)
@@ -39,14 +39,14 @@ async def upgrade(cluster: TrackerCluster, chance: random.Random, running: Runni
         await cluster.until_all_vote()
         await asyncio.sleep(MIXED_SECONDS)
     await _until_status(cluster, lambda status: status.log_level == NEXT_LEVEL)
-    running.target, running.detail = "all", f"from cluster version {before.log_level} to {NEXT_LEVEL}"
-    running.bit = before.log_level < NEXT_LEVEL
+    effect.target, effect.detail = "all", f"from cluster version {before.log_level} to {NEXT_LEVEL}"
+    effect.bit = before.log_level < NEXT_LEVEL
 
 
-async def new_addresses(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Start one tracker, or all, under other Raft addresses than the membership has."""
-    moved = chance.choice([cluster.node_ids, [chance.choice(cluster.node_ids)]])
-    running.target = " ".join(moved)
+async def new_addresses(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Restart one tracker or all trackers with Raft addresses that differ from the cluster membership."""
+    moved = rng.choice([cluster.node_ids, [rng.choice(cluster.node_ids)]])
+    effect.target = " ".join(moved)
     for node_id, port in zip(moved, free_ports(len(moved)), strict=True):
         node, host = cluster.nodes[node_id], cluster.host(node_id)
         await cluster.kill(node_id)
@@ -58,22 +58,22 @@ async def new_addresses(cluster: TrackerCluster, chance: random.Random, running:
     await asyncio.gather(*(cluster.start(node_id) for node_id in moved))
     addresses = {str(node.config.raft) for node in cluster.nodes.values()}
     await _until_status(cluster, lambda status: {node.raft for node in status.nodes} == addresses)
-    running.bit = True
+    effect.bit = True
 
 
-async def recovered(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Lose all disks but the first, and begin a new cluster with that one."""
+async def recovered(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Lose all disks except the first node's, and recover the cluster from that disk."""
     first = cluster.nodes[cluster.node_ids[0]]
-    async with _new_cluster(cluster, running):
+    async with _new_cluster(cluster, effect):
         await _kill_all(cluster)
         await recover(first.folder, {}, {})
 
 
-async def restored(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Save a snapshot, lose all disks, and begin a new cluster with the snapshot."""
+async def restored(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Save a snapshot, lose all disks, and restore the cluster from the snapshot."""
     config = cluster.nodes[cluster.node_ids[0]].config
     file = cluster.folder / "saved.snapshot"
-    async with _new_cluster(cluster, running):
+    async with _new_cluster(cluster, effect):
         async with operator.client(cluster) as client:
             await save_snapshot(
                 client, file, ca=cluster.ca, ca_key=config.folder.ca_key, passphrase=PASSPHRASE
@@ -85,13 +85,14 @@ async def restored(cluster: TrackerCluster, chance: random.Random, running: Runn
 
 
 @asynccontextmanager
-async def _new_cluster(cluster: TrackerCluster, running: Running) -> AsyncIterator[None]:
-    """The `with` block makes a new cluster in the first tracker's folder. Then the other trackers join it.
+async def _new_cluster(cluster: TrackerCluster, effect: Running) -> AsyncIterator[None]:
+    """Wrap a block that creates a new cluster in the first tracker's directory, and then add the other trackers.
 
-    A real disaster loses the last writes. Here the users are cut off first, so the checkers can demand every write.
+    A real disaster loses the latest writes. Here the users are disconnected first, so that the checkers can still
+    require every acknowledged write.
     """
     first, *others = cluster.node_ids
-    running.target = "all"
+    effect.target = "all"
     async with cluster.peers_rest:
         await cluster.until_all_vote()
         for link in cluster.links.users.values():
@@ -111,7 +112,7 @@ async def _new_cluster(cluster: TrackerCluster, running: Running) -> AsyncIterat
             operator.empty_folder(cluster, node_id)
             await operator.invite(cluster, node_id)
         await cluster.until_all_vote()
-    running.bit = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
+    effect.bit = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
 
 
 async def _kill_all(cluster: TrackerCluster) -> None:
@@ -119,15 +120,15 @@ async def _kill_all(cluster: TrackerCluster) -> None:
         await cluster.kill(node_id)
 
 
-async def _until_status(cluster: TrackerCluster, holds: Callable[[StatusAnswer], bool]) -> StatusAnswer:
-    """Return the first tracker's status as soon as a condition holds for it."""
+async def _until_status(cluster: TrackerCluster, condition: Callable[[StatusAnswer], bool]) -> StatusAnswer:
+    """Poll the first tracker until its status satisfies `condition`, and return that status."""
     seen: list[StatusAnswer] = []
 
-    async def ask() -> bool:
+    async def poll() -> bool:
         with suppress(TrackerError):
             seen[:] = [await client.status(at=cluster.direct_url(cluster.node_ids[0]))]
-        return any(map(holds, seen))
+        return any(map(condition, seen))
 
     async with operator.client(cluster) as client:
-        await until(ask, SECONDS_MAX, "the expected status")
+        await until(poll, SECONDS_MAX, "the expected status")
     return seen[0]

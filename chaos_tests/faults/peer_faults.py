@@ -1,6 +1,6 @@
-"""Faults of peers: killed, paused, a full disk, a damaged source, a bad connection, a flash crowd.
+"""Peer faults, and the loop that injects them: kills, pauses, bad links, full disks, corrupt sources and load.
 
-A download that a fault interrupts must still end with the right bytes; the checkers see to that.
+A download that a fault interrupts must still complete intact, which the checkers verify.
 """
 
 from __future__ import annotations
@@ -21,67 +21,69 @@ from testkit.peers.processes import CommandFailed
 from testkit.strangers import Strangers
 
 SMALL_FILE_BYTES = 4 << 20
-CROWD = 6
+CROWD_SIZE = 6
 PAUSE_SECONDS = (2.0, 6.0)
 Act = Callable[[Swarm, random.Random, ChaosPeer, Running], Awaitable[None]]
 
 
-async def killed(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
-    running.bit = peer.is_alive
+async def killed(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+    effect.bit = peer.is_alive
     try:
         swarm.kill(peer)
-        await asyncio.sleep(chance.uniform(0.5, 3))
+        await asyncio.sleep(rng.uniform(0.5, 3))
     finally:
         await swarm.start(peer)
 
 
-async def paused(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
+async def paused(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
     process = peer.process
     if process is None:
         return
     with swarm.out_of_touch(peer):
         try:
-            running.bit = process.pause()
-            await asyncio.sleep(chance.uniform(0.5, 4))
+            effect.bit = process.pause()
+            await asyncio.sleep(rng.uniform(0.5, 4))
         finally:
             process.resume()
 
 
-def bad_line(seconds: float, **what: float) -> Act:
-    """Disturb the peer's link both ways. It counts only if bytes were really held, lost or changed."""
+def bad_line(seconds: float, **faults: float) -> Act:
+    """Set these `Direction` fields on the peer's link, in both directions, for up to `seconds`."""
 
-    async def act(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
-        ways = [peer.link.forward, peer.link.backward]
-        before = sum(way.bitten for way in ways)
+    async def act(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+        directions = [peer.link.forward, peer.link.backward]
+        before = sum(direction.bitten for direction in directions)
         with swarm.out_of_touch(peer):
             try:
-                for way in ways:
-                    way.set(**what)
-                await asyncio.sleep(seconds * chance.uniform(0.5, 1))
-                running.bit = sum(way.bitten for way in ways) > before
+                for direction in directions:
+                    direction.set(**faults)
+                await asyncio.sleep(seconds * rng.uniform(0.5, 1))
+                effect.bit = sum(direction.bitten for direction in directions) > before
             finally:
                 peer.link.heal()
 
     return act
 
 
-async def resets(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
+async def resets(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
     count = 0
     with swarm.out_of_touch(peer):
         for _ in range(4):
             count += peer.link.reset()
-            await asyncio.sleep(chance.uniform(0.1, 0.6))
-    running.bit, running.detail = count > 0, f"{count} connections"
+            await asyncio.sleep(rng.uniform(0.1, 0.6))
+    effect.bit, effect.detail = count > 0, f"{count} connections"
 
 
-async def _fetched(swarm: Swarm, peer: ChaosPeer, name: str, seconds: float = 300) -> None:
-    """Download a file; the checkers see it."""
+async def _download(swarm: Swarm, peer: ChaosPeer, name: str, seconds: float = 300) -> None:
+    """Download a file, and record the transfer for the checkers."""
     await swarm.download(peer, name, seconds)
 
 
-async def disk_full(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
-    """Download to a full disk: the command must say so (exit 9). With room again the download must end well."""
-    seeder = chance.choice([p for p in swarm.peers.values() if p is not peer and not p.lies])
+async def disk_full(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+    """Download to a full disk, which must fail with exit code 9. The download must succeed once space is freed."""
+    seeder = rng.choice(
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+    )
     name = f"full-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     filler = peer.folder / "filler"
@@ -89,147 +91,153 @@ async def disk_full(swarm: Swarm, chance: random.Random, peer: ChaosPeer, runnin
         await asyncio.to_thread(fill, filler)
         await peer.run("get", f"{swarm.group}/{name}", "-o", str(peer.target), seconds=30)
     except CommandFailed as error:
-        running.bit, running.detail = error.code == 9, f"exit {error.code}"
+        effect.bit, effect.detail = error.code == 9, f"exit {error.code}"
     finally:
         filler.unlink(missing_ok=True)
-    await _fetched(swarm, peer, name)
+    await _download(swarm, peer, name)
     await swarm.forget(name)
 
 
-async def source_damaged(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
-    """Damage the only seeder's file without changing its name or times. No wrong piece may be accepted, and a second
-    seeder with the right bytes lets the download finish.
+async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+    """Silently corrupt the only seeder's file.
+
+    No bad piece may be accepted, and a second seeder must fix the download.
     """
-    # Always the same witness of the same seeder: three would put it in quarantine, as they should.
+    # Always pair a seeder with the same downloader. Reports from three different users would get the seeder banned.
     peers = list(swarm.peers.values())
-    before = peers[peers.index(peer) - 1 :] + peers[: peers.index(peer) - 1]
-    seeder, honest, *_ = [p for p in before if p is not peer and not p.lies]
+    rotated = peers[peers.index(peer) - 1 :] + peers[: peers.index(peer) - 1]
+    seeder, honest, *_ = [candidate for candidate in rotated if candidate is not peer and not candidate.lies]
     name = f"rotten-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     path = swarm.files[name].path
-    # No lease is checked in this swarm, because the seeder finds the damage and leaves it.
+    # Skip the lease check for this swarm, because the seeder leaves it when it detects the corruption.
     swarm.files[name] = swarm.files[name]._replace(from_ns=FOREVER_NS)
     good = path.with_suffix(".good")
     good.write_bytes(path.read_bytes())
     times = path.stat()
     with path.open("r+b") as file:
-        for place in range(100, SMALL_FILE_BYTES, 64 << 10):
-            file.seek(place)
+        for offset in range(100, SMALL_FILE_BYTES, 64 << 10):
+            file.seek(offset)
             file.write(b"\\x00ROT")
     os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))
-    fetching = asyncio.create_task(_fetched(swarm, peer, name))
+    fetching = asyncio.create_task(_download(swarm, peer, name))
     await asyncio.sleep(4.0)
     sent, got = (
-        await _done(swarm, seeder, name, "uploaded_bytes"),
-        await _done(swarm, peer, name, "done_bytes"),
+        await _transfer_field(swarm, seeder, name, "uploaded_bytes"),
+        await _transfer_field(swarm, peer, name, "done_bytes"),
     )
-    is_withdrawn = await _done(swarm, seeder, name, "done_bytes") == 0
-    running.bit = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
-    running.detail = f"{sent} bytes sent from the rotten copy, {got} accepted"
-    named = good.parent / "good" / name
-    named.parent.mkdir(exist_ok=True)
-    good.rename(named)
+    is_withdrawn = await _transfer_field(swarm, seeder, name, "done_bytes") == 0
+    effect.bit = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
+    effect.detail = f"{sent} bytes sent from the corrupt file, {got} accepted"
+    intact_copy = good.parent / "good" / name
+    intact_copy.parent.mkdir(exist_ok=True)
+    good.rename(intact_copy)
     try:
-        await swarm.share(honest, named)
+        await swarm.share(honest, intact_copy)
         await fetching
     finally:
         fetching.cancel()
         await swarm.forget(name)
-        named.unlink(missing_ok=True)
+        intact_copy.unlink(missing_ok=True)
 
 
-async def _done(swarm: Swarm, peer: ChaosPeer, name: str, what: str) -> int | None:
-    """A number of a file's row in `ps`; None when there is no answer."""
+async def _transfer_field(swarm: Swarm, peer: ChaosPeer, name: str, field: str) -> int | None:
+    """Return a field of a file's row in `transfer list`: 0 if there is no row, and None if the command fails."""
     with suppress(CommandFailed):
         rows = await peer.run("transfer", "list", seconds=20)
-        return next((int(row[what]) for row in rows if row["name"] == name), 0)
+        return next((int(row[field]) for row in rows if row["name"] == name), 0)
     return None
 
 
-async def flash_crowd(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
+async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
     """Let several new peers of one user download a file at the same time."""
-    seeder = chance.choice([p for p in swarm.peers.values() if p is not peer and not p.lies])
+    seeder = rng.choice(
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+    )
     name = f"crowd-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     crowd = []
-    for number in range(CROWD):
-        one = swarm.new_peer(f"{name.removesuffix('.bin')}-{number}")
-        one.running.set()
-        crowd.append(one)
+    for number in range(CROWD_SIZE):
+        newcomer = swarm.new_peer(f"{name.removesuffix('.bin')}-{number}")
+        newcomer.running.set()
+        crowd.append(newcomer)
     user = f"swarm-{peer.name.partition('-')[2]}"
-    for one in crowd:
+    for newcomer in crowd:
         for _ in range(5):
             with suppress(CommandFailed):
-                await one.run("login", user, seconds=60)
+                await newcomer.run("login", user, seconds=60)
                 break
-    transfers = await asyncio.gather(*(swarm.download(one, name, 300) for one in crowd))
-    running.bit = sum(bool(transfer.got_sha256) for transfer in transfers) == CROWD
-    running.detail = f"{CROWD} at once"
-    for one in crowd:
-        (one.target / name).unlink(missing_ok=True)
+    transfers = await asyncio.gather(*(swarm.download(newcomer, name, 300) for newcomer in crowd))
+    effect.bit = sum(bool(transfer.got_sha256) for transfer in transfers) == CROWD_SIZE
+    effect.detail = f"{CROWD_SIZE} at once"
+    for newcomer in crowd:
+        (newcomer.target / name).unlink(missing_ok=True)
     await swarm.forget(name)
 
 
-async def strangers(swarm: Swarm, chance: random.Random, peer: ChaosPeer, running: Running) -> None:
-    """Strangers from ten addresses hold as many connections to the peer as they can. Members still get its files."""
-    member = chance.choice([p for p in swarm.peers.values() if p is not peer and not p.lies])
+async def slowloris(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+    """Run a Slowloris attack against the peer. A member must still be able to download from the peer."""
+    member = rng.choice(
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+    )
     name = f"besieged-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [peer.name])
-    async with Strangers("127.0.0.1", peer.port) as found:
+    async with Strangers("127.0.0.1", peer.port) as attack:
         await asyncio.sleep(2)
         transfer = await swarm.download(member, name, 300)
-        running.bit = bool(transfer.got_sha256) and found.closed_by_server > 0
-        running.detail = f"{found.opened} connections opened, {found.closed_by_server} closed by the peer"
+        effect.bit = bool(transfer.got_sha256) and attack.closed_by_server > 0
+        effect.detail = f"{attack.opened} connections opened, {attack.closed_by_server} closed by the peer"
     await swarm.forget(name)
 
 
 KINDS: dict[str, Act] = {
     "peer killed": killed,
     "peer paused": paused,
-    "peer on a garbled line": bad_line(6, garble_chance=0.05),
+    "peer on a corrupting link": bad_line(6, garble_chance=0.05),
     "peer half-open": bad_line(12, held=True),
-    "peer on a slow line": bad_line(6, delay_seconds=0.2),
-    "peer on a narrow line": bad_line(6, bytes_per_second=64e3),
+    "peer on a slow link": bad_line(6, delay_seconds=0.2),
+    "peer on a throttled link": bad_line(6, bytes_per_second=64e3),
     "peer's connections reset": resets,
     "peer's disk full": disk_full,
     "peer's source damaged": source_damaged,
     "flash crowd": flash_crowd,
-    "peer besieged by strangers": strangers,
+    "slowloris on a peer": slowloris,
 }
-# In these, the peer gets or sends a file, and a liar in quarantine cannot.
-FETCHING = ("peer's source damaged", "flash crowd", "peer besieged by strangers")
-PLAIN = ("peer killed", "peer paused", "peer's connections reset", "peer besieged by strangers")
+# In these faults the peer transfers a file, which the malicious peer cannot do once it is banned.
+NEED_HONEST_PEER = ("peer's source damaged", "flash crowd", "slowloris on a peer")
+# The subset for short runs.
+PLAIN = ("peer killed", "peer paused", "peer's connections reset", "slowloris on a peer")
 
 
-async def hurt(swarm: Swarm, kinds: list[str], until_ns: int, rest: asyncio.Lock) -> None:
-    """Inject one fault after another until the time is up, every kind once at first. `rest` is held during each."""
-    chance = swarm.random
+async def hurt(swarm: Swarm, kinds: list[str], until_ns: int, lock: asyncio.Lock) -> None:
+    """Inject peer faults one at a time until `until_ns`, holding `lock` during each fault."""
+    rng = swarm.random
     schedule = Schedule(kinds, swarm.seed, PAUSE_SECONDS)
     while swarm.recorder.now_ns() < until_ns:
         pause, kind = schedule.next()
         await asyncio.sleep(pause)
-        small = [peer for peer in swarm.peers.values() if peer.has_small_disk]
+        with_small_disk = [peer for peer in swarm.peers.values() if peer.has_small_disk]
         honest = [peer for peer in swarm.peers.values() if not peer.lies]
-        others = honest if kind in FETCHING else list(swarm.peers.values())
-        peer = small[0] if kind == "peer's disk full" else chance.choice(others)
-        running = Running(target=peer.name)
-        async with rest:
+        candidates = honest if kind in NEED_HONEST_PEER else list(swarm.peers.values())
+        peer = with_small_disk[0] if kind == "peer's disk full" else rng.choice(candidates)
+        effect = Running(target=peer.name)
+        async with lock:
             begin = swarm.recorder.now_ns()
             try:
-                await KINDS[kind](swarm, chance, peer, running)
-            except (
-                CommandFailed
-            ) as error:  # the trackers are being hurt at the same time: it had no chance to bite
-                running.bit, running.detail = False, str(error)[:200]
+                await KINDS[kind](swarm, rng, peer, effect)
+            except CommandFailed as error:
+                # A concurrent tracker fault kept this fault from being set up.
+                effect.bit, effect.detail = False, str(error)[:200]
             finally:
                 fault = Fault(
-                    kind=kind, target=running.target, begin_ns=begin, end_ns=swarm.recorder.now_ns(), bit=running.bit,
-                    detail=running.detail,
+                    kind=kind, target=effect.target, begin_ns=begin, end_ns=swarm.recorder.now_ns(), bit=effect.bit,
+                    detail=effect.detail,
                 )  # fmt: skip
                 swarm.recorder.add(fault)
         schedule.done(kind, fault.bit)
 
 
 def usable(swarm: Swarm, kinds: Iterable[str]) -> list[str]:
-    small = any(peer.has_small_disk for peer in swarm.peers.values())
-    return [kind for kind in kinds if small or kind != "peer's disk full"]
+    """Return the fault kinds that this swarm supports."""
+    has_small_disk = any(peer.has_small_disk for peer in swarm.peers.values())
+    return [kind for kind in kinds if has_small_disk or kind != "peer's disk full"]

@@ -1,4 +1,4 @@
-"""Faults of tracker processes: killed, paused, and ended at a step of their disk work."""
+"""Tracker process faults: kills, pauses, and crashes at chosen disk operations."""
 
 from __future__ import annotations
 
@@ -12,53 +12,56 @@ from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from chaos_tests.workload.log_writers import growing, newest_snapshot, until_newer_snapshots
 
 
-async def _down(
-    cluster: TrackerCluster, chance: random.Random, running: Running, victims: list[str], seconds: float
+async def _kill_for(
+    cluster: TrackerCluster, rng: random.Random, effect: Running, victims: list[str], seconds: float
 ) -> None:
-    running.target, running.detail = " ".join(victims), f"down for {seconds:.1f} s"
+    effect.target, effect.detail = " ".join(victims), f"down for {seconds:.1f} s"
     try:
-        running.bit = all([await cluster.kill(node) for node in victims])
+        effect.bit = all([await cluster.kill(node) for node in victims])
         await asyncio.sleep(seconds)
     finally:
         await asyncio.gather(*(cluster.start(node) for node in victims))
 
 
-async def kill_one(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    await _down(cluster, chance, running, [chance.choice(cluster.node_ids)], chance.uniform(0.2, 3))
+async def kill_one(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    await _kill_for(cluster, rng, effect, [rng.choice(cluster.node_ids)], rng.uniform(0.2, 3))
 
 
-async def kill_leader(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
+async def kill_leader(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
     leader = await cluster.leader()
-    await _down(cluster, chance, running, [leader or chance.choice(cluster.node_ids)], chance.uniform(0.2, 3))
-    running.bit = running.bit and leader is not None
+    await _kill_for(cluster, rng, effect, [leader or rng.choice(cluster.node_ids)], rng.uniform(0.2, 3))
+    effect.bit = effect.bit and leader is not None
 
 
-async def kill_majority(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    victims = chance.sample(cluster.node_ids, len(cluster.node_ids) // 2 + 1)
-    await _down(cluster, chance, running, victims, chance.uniform(0.5, 3))
+async def kill_majority(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    victims = rng.sample(cluster.node_ids, len(cluster.node_ids) // 2 + 1)
+    await _kill_for(cluster, rng, effect, victims, rng.uniform(0.5, 3))
 
 
-async def kill_all(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    await _down(cluster, chance, running, list(cluster.node_ids), chance.uniform(0.2, 1))
+async def kill_all(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    await _kill_for(cluster, rng, effect, list(cluster.node_ids), rng.uniform(0.2, 1))
 
 
-async def restart_storm(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    running.target = " ".join(cluster.node_ids)
+async def restart_storm(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Kill and restart random trackers in quick succession."""
+    effect.target = " ".join(cluster.node_ids)
     count = 0
-    for _ in range(chance.randint(3, 6)):
-        node = chance.choice(cluster.node_ids)
+    for _ in range(rng.randint(3, 6)):
+        node = rng.choice(cluster.node_ids)
         count += await cluster.kill(node)
         await cluster.start(node)
-        await asyncio.sleep(chance.uniform(0.0, 0.8))
-    running.bit, running.detail = count >= 3, f"{count} restarts"
+        await asyncio.sleep(rng.uniform(0.0, 0.8))
+    effect.bit, effect.detail = count >= 3, f"{count} restarts"
 
 
 def pause(seconds: float, leader: bool) -> Act:
-    async def act(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-        node = (await cluster.leader() if leader else None) or chance.choice(cluster.node_ids)
-        running.target, running.detail = node, f"{seconds} s"
+    """Suspend the leader, or a random tracker, with SIGSTOP."""
+
+    async def act(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+        node = (await cluster.leader() if leader else None) or rng.choice(cluster.node_ids)
+        effect.target, effect.detail = node, f"{seconds} s"
         try:
-            running.bit = cluster.pause(node)
+            effect.bit = cluster.pause(node)
             await asyncio.sleep(seconds)
         finally:
             cluster.resume(node)
@@ -66,29 +69,29 @@ def pause(seconds: float, leader: bool) -> Act:
     return act
 
 
-OFTEN = ("append", "append.before", "append.after", "sync.before", "sync.after")  # steps of every batch
+# Every batch passes these steps.
+FREQUENT_STEPS = ("append", "append.before", "append.after", "sync.before", "sync.after")
 
 
 def kill_point(*areas: str, seconds: float = 8.0) -> Act:
-    """Restart a tracker so that it dies at a step of its disk work in these areas, and start it again without a kill
-    point.
-    """
+    """Restart a tracker with a random kill point in these areas, wait for the crash, and restart it normally."""
     names = [name for name in kill_point_names() if name.partition(".")[0] in areas]
 
-    async def act(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-        node = chance.choice(cluster.node_ids)
-        name = chance.choice(names)
+    async def act(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+        node = rng.choice(cluster.node_ids)
+        name = rng.choice(names)
         area, _, step = name.partition(".")
-        often = area == "journal" and step in OFTEN
-        point = f"{name}:{chance.randint(1, 40) if often else 1}"
-        running.target, running.detail = node, point
+        is_frequent = area == "journal" and step in FREQUENT_STEPS
+        point = f"{name}:{rng.randint(1, 40) if is_frequent else 1}"
+        effect.target, effect.detail = node, point
         try:
             await cluster.kill(node)
             if name.startswith("journal.truncate"):
-                disk_damage.tear(cluster.nodes[node].folder, chance)  # or there is nothing to cut off
+                # Give the startup a torn tail to truncate.
+                disk_damage.tear(cluster.nodes[node].folder, rng)
             await cluster.start(node, {VARIABLE: point})
             async with growing(cluster, cluster.node_ids):
-                running.bit = await cluster.dies_within(node, seconds)
+                effect.bit = await cluster.dies_within(node, seconds)
         finally:
             await cluster.kill(node)
             await cluster.start(node)
@@ -96,31 +99,30 @@ def kill_point(*areas: str, seconds: float = 8.0) -> Act:
     return act
 
 
-async def killed_receiving(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Keep a tracker down until the others have compacted the entries that it needs, and kill it at a step of receiving
-    the snapshot.
-    """
-    node = await _follower(cluster, chance)
+async def killed_receiving(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Keep a follower down until it needs a snapshot, and crash it while it receives the snapshot."""
+    node = await _follower(cluster, rng)
     others = [other for other in cluster.node_ids if other != node]
-    point = chance.choice([name for name in kill_point_names() if name.startswith("receive.")])
-    running.target, running.detail = node, point
+    point = rng.choice([name for name in kill_point_names() if name.startswith("receive.")])
+    effect.target, effect.detail = node, point
     try:
         await cluster.kill(node)
-        # Nothing that this node has may reach into what the others keep: two more snapshots of each.
+        # Wait for two more snapshots on each node, so that their logs no longer overlap the victim's log.
         async with growing(cluster, others):
             for _ in range(2):
                 before = {other: newest_snapshot(cluster, other) for other in others}
                 await until_newer_snapshots(cluster, others, before, 15.0)
-            if ".remove." in point:  # what is removed is what an earlier try left behind
+            # A removal needs a partial snapshot from an earlier attempt.
+            if ".remove." in point:
                 await cluster.start(node, {VARIABLE: "receive.sync.after"})
                 await cluster.dies_within(node, 10.0)
             await cluster.start(node, {VARIABLE: point})
-            running.bit = await cluster.dies_within(node, 10.0)
+            effect.bit = await cluster.dies_within(node, 10.0)
     finally:
         await cluster.kill(node)
         await cluster.start(node)
 
 
-async def _follower(cluster: TrackerCluster, chance: random.Random) -> str:
+async def _follower(cluster: TrackerCluster, rng: random.Random) -> str:
     leader = await cluster.leader()
-    return chance.choice([node for node in cluster.node_ids if node != leader])
+    return rng.choice([node for node in cluster.node_ids if node != leader])

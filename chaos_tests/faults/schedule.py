@@ -1,4 +1,4 @@
-"""The order of faults in a run."""
+"""Chooses the order of the faults in a run, and the pauses between them."""
 
 from __future__ import annotations
 
@@ -6,29 +6,31 @@ import random
 
 
 class Schedule:
-    """The next fault and the pause before it. Every kind comes once, in random order. After that, every other fault is
-    one that had no effect yet, and the rest are random. Equal seeds give equal schedules as long as the same faults
-    have an effect.
+    """A seeded fault schedule.
+
+    Every kind comes once, in random order. After that, the schedule alternates between retrying a kind that has had
+    no effect yet and a random kind. A seed gives the same schedule as long as the same faults have an effect.
     """
 
     def __init__(self, kinds: list[str], seed: int, pause_seconds: tuple[float, float]) -> None:
-        self._chance = random.Random(f"faults/{seed}")
+        self._rng = random.Random(f"faults/{seed}")
         self._kinds, self._pause_seconds = kinds, pause_seconds
-        self._order = self._chance.sample(kinds, len(kinds))
+        self._order = self._rng.sample(kinds, len(kinds))
         self._unbitten = list(self._order)
-        self._again = False
+        self._is_retry_turn = False
 
     def next(self) -> tuple[float, str]:
-        """The pause in seconds, and the kind of fault after it."""
-        pause = self._chance.uniform(*self._pause_seconds)
+        """Return the pause in seconds, and the kind of fault to inject after the pause."""
+        pause = self._rng.uniform(*self._pause_seconds)
         if self._order:
             return pause, self._order.pop()
-        self._again = not self._again
-        if self._unbitten and self._again:
+        self._is_retry_turn = not self._is_retry_turn
+        if self._unbitten and self._is_retry_turn:
             return pause, self._unbitten[0]
-        return pause, self._chance.choice(self._kinds)
+        return pause, self._rng.choice(self._kinds)
 
     def done(self, kind: str, bit: bool) -> None:
+        """Record whether a fault had an effect. A kind that never had one moves to the back of the retry queue."""
         if kind in self._unbitten:
             self._unbitten.remove(kind)
             if not bit:

@@ -1,7 +1,7 @@
-"""Strangers without an account, who hold as many connections to a tracker as they can.
+"""A Slowloris attack on a tracker, during which an admin's requests must stay fast.
 
-They have a process of their own, at a low priority: on a real network, they do not use the tracker's processor, and not
-that of the proxies between the trackers. `tracker_faults.py` lists this fault.
+The attacker runs in a separate, low-priority process, because a real attacker would not take CPU time from the
+tracker or the proxies.
 """
 
 from __future__ import annotations
@@ -22,29 +22,29 @@ from testkit.processes import Process
 from testkit.strangers import ADDRESSES
 from testkit.waiting import until
 
-CONNECTIONS_PER_ADDRESS = 120  # all together more than the tracker may open
+CONNECTIONS_PER_ADDRESS = 120  # In total, more than the tracker's descriptor limit.
 SMALL_MACHINE = {"TRIMARAN_RIG_DESCRIPTORS": "1024", "TRIMARAN_RIG_MEMORY_BYTES": str(1 << 30)}
-CROWD_SECONDS = 30.0  # for the connections to arrive
+RAMP_UP_SECONDS = 30.0  # How long the connections may take to build up.
 KICKS = 12
 KICK_SECONDS_MAX = 1.0
 
 
-async def strangers(cluster: TrackerCluster, chance: random.Random, running: Running) -> None:
-    """Fill a small machine with silent, half-open and slow connections. An admin removes members through it meanwhile."""
-    node = chance.choice(cluster.node_ids)
-    running.target = node
+async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    """Attack a tracker that has small resource limits, and time an admin's member removals on that tracker."""
+    node = rng.choice(cluster.node_ids)
+    effect.target = node
     await cluster.kill(node)
     await cluster.start(node, SMALL_MACHINE)
     await cluster.until_all_vote()
     admin, member = (Api({node: cluster.direct_url(node)}, cluster.tls()) for _ in range(2))
     listen = cluster.nodes[node].config.http_listen
-    crowd: Process | None = None
+    attacker: Process | None = None
     try:
-        group = f"strangers-{new_key()}"
+        group = f"slowloris-{new_key()}"
         for api, user in ((admin, f"a{new_key()}"), (member, f"m{new_key()}")):
-            await _done(api, node, "POST", "/v1/users", {"user": user, "password": PASSWORD})
+            await _write_with_retries(api, node, "POST", "/v1/users", {"user": user, "password": PASSWORD})
             assert (await api.login(node, user, PASSWORD)).end == "ok"
-        await _done(admin, node, "POST", "/v1/groups", {"name": group})
+        await _write_with_retries(admin, node, "POST", "/v1/groups", {"name": group})
         command = [
             sys.executable,
             "-m",
@@ -54,42 +54,47 @@ async def strangers(cluster: TrackerCluster, chance: random.Random, running: Run
             str(CONNECTIONS_PER_ADDRESS),
             str(cluster.ca),
         ]
-        crowd = Process(command, cluster.folder / "strangers.log", prefix=("nice", "-n", "19"))
+        attacker = Process(command, cluster.folder / "slowloris.log", prefix=("nice", "-n", "19"))
         process = cluster.nodes[node].process
         assert process is not None
         descriptors = Path(f"/proc/{process.pid}/fd")
-        with suppress(TimeoutError):  # then the fault has had no effect
-            await until(lambda: len(list(descriptors.iterdir())) > ADDRESSES * 10, CROWD_SECONDS)
-            running.bit = True
-        held = len(list(descriptors.iterdir()))
+        # On a timeout, the fault had no effect.
+        with suppress(TimeoutError):
+            await until(lambda: len(list(descriptors.iterdir())) > ADDRESSES * 10, RAMP_UP_SECONDS)
+            effect.bit = True
+        descriptor_count = len(list(descriptors.iterdir()))
         seconds = []
         path = f"/v1/groups/{group}/members/{member.user}"
         for _ in range(KICKS):
-            await _done(member, node, "POST", f"/v1/groups/{group}/join-requests")
-            await _done(admin, node, "PUT", path, {})
-            begun = time.monotonic()
-            await _done(admin, node, "DELETE", path)
-            seconds.append(time.monotonic() - begun)
-        running.detail = f"{held} descriptors in use, slowest of {KICKS} kicks: {max(seconds):.2f} s"
+            await _write_with_retries(member, node, "POST", f"/v1/groups/{group}/join-requests")
+            await _write_with_retries(admin, node, "PUT", path, {})
+            started_at = time.monotonic()
+            await _write_with_retries(admin, node, "DELETE", path)
+            seconds.append(time.monotonic() - started_at)
+        effect.detail = (
+            f"{descriptor_count} descriptors in use, slowest of {KICKS} kicks: {max(seconds):.2f} s"
+        )
         if max(seconds) > KICK_SECONDS_MAX:
-            running.wrong = f"strangers delayed a kick at {node}: {max(seconds):.2f} s"
+            effect.wrong = f"the attack delayed a kick at {node}: {max(seconds):.2f} s"
         if not cluster.nodes[node].is_alive:
-            running.wrong = f"strangers ended {node}"
+            effect.wrong = f"the attack crashed {node}"
     finally:
-        if crowd is not None:
-            crowd.kill()
+        if attacker is not None:
+            attacker.kill()
         await admin.close()
         await member.close()
         await cluster.kill(node)
         await cluster.start(node)
 
 
-async def _done(api: Api, node: str, method: str, path: str, body: dict[str, str] | None = None) -> Reply:
-    """Send a write until it is done, as the product's client does."""
+async def _write_with_retries(
+    api: Api, node: str, method: str, path: str, body: dict[str, str] | None = None
+) -> Reply:
+    """Retry a write with the same idempotency key until it succeeds, as the real client does."""
     key = new_key()
     for _ in range(20):
         reply = await api.call(node, method, path, body=body, request_id=key)
-        if reply.end == "ok" or (reply.end == "refused" and reply.code == "conflict"):
+        if reply.end == "ok" or (reply.end == "rejected" and reply.code == "conflict"):
             return reply
         await asyncio.sleep(0.1)
     raise RuntimeError(f"{method} {path}: {reply.code} {reply.body}")

@@ -1,4 +1,4 @@
-"""The kinds of fault that happen to trackers, by name, and what each needs of this machine."""
+"""The registry of tracker faults by name, with the requirements of each."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ from chaos_tests.faults.process_faults import (
     pause,
     restart_storm,
 )
-from chaos_tests.faults.stranger_faults import strangers
+from chaos_tests.faults.stranger_faults import slowloris
 from chaos_tests.trackers import disk_damage
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 
-MINORITY_GONE = "kill a minority"  # `checkers.availability` checks what must hold during these two
+MINORITY_GONE = "kill a minority"  # The availability checker examines the history during these two faults.
 MAJORITY_GONE = "a majority gone"
-# The upgrade is the last fault of a run, because recovery and restore run in this process, which cannot read the data
-# of the next release.
+# The upgrade must be a run's last fault. Recovery and restore run in this process, which cannot read the next
+# release's data.
 UPGRADE = "upgrade"
 
 
@@ -62,15 +62,15 @@ def _needs_small_disk(cluster: TrackerCluster) -> str | None:
 
 
 def _needs_proxies(cluster: TrackerCluster) -> str | None:
-    return None if cluster.has_proxies else "there is no proxy between the nodes of this rig"
+    return None if cluster.has_proxies else "this cluster has no proxies between its nodes"
 
 
 def _needs_namespaces(cluster: TrackerCluster) -> str | None:
-    return "losing packets needs the rig in namespaces" if cluster.has_proxies else None
+    return "packet loss needs network namespaces" if cluster.has_proxies else None
 
 
 def _needs_snapshots(cluster: TrackerCluster) -> str | None:
-    return None if cluster.makes_snapshots else "the log is not set to be compacted in this run"
+    return None if cluster.makes_snapshots else "this profile does not compact the log"
 
 
 KINDS: dict[str, Kind] = {
@@ -94,9 +94,9 @@ KINDS: dict[str, Kind] = {
         Kind("majorities ring", majorities_ring()),
         Kind("majorities ring, one way", majorities_ring(one_way=True)),
         Kind("slow links", slow_links(delay_seconds=[0.02, 0.08, 0.2]), _needs_proxies),
-        Kind("narrow links", slow_links(bytes_per_second=[5e3, 20e3, 100e3]), _needs_proxies),
-        Kind("garbled links", spoil(garble_chance=0.02), _needs_proxies),
-        Kind("doubled bytes", spoil(duplicate_chance=0.02), _needs_proxies),
+        Kind("throttled links", slow_links(bytes_per_second=[5e3, 20e3, 100e3]), _needs_proxies),
+        Kind("corrupting links", spoil(garble_chance=0.02), _needs_proxies),
+        Kind("duplicated bytes", spoil(duplicate_chance=0.02), _needs_proxies),
         Kind("lossy links", spoil(reset_chance=0.02), _needs_proxies),
         Kind("lost packets", spoil(loss_chance=0.2), _needs_namespaces),
         Kind("connection resets", resets, _needs_proxies),
@@ -105,14 +105,14 @@ KINDS: dict[str, Kind] = {
         Kind("clock strobe", clock_strobe, _needs_clock),
         Kind("disk full", disk_full, _needs_small_disk),
         Kind("torn tail", torn_tail),
-        Kind("flipped bit", damaged("a flipped bit", disk_damage.flip_bit), _needs_snapshots),
+        Kind("corrupt segment", damaged("a flipped bit", disk_damage.flip_bit), _needs_snapshots),
         Kind("missing segment", damaged("a missing segment", disk_damage.lose_segment), _needs_snapshots),
         Kind("missing data folder", missing_folder),
         Kind("killed at the journal", kill_point("journal", "head", "folder")),
         Kind("killed at the snapshot", kill_point("snapshot", seconds=20), _needs_snapshots),
         Kind("killed receiving a snapshot", killed_receiving, _needs_snapshots),
         Kind("out of descriptors", few_descriptors),
-        Kind("strangers", strangers),
+        Kind("slowloris", slowloris),
         Kind(MINORITY_GONE, minority_gone),
         Kind(MAJORITY_GONE, majority_gone),
         Kind("isolate the leader with writes pending, compact", isolated_then_compacted, _needs_snapshots),
@@ -128,5 +128,5 @@ KINDS: dict[str, Kind] = {
 }
 SMOKE = (
     "kill the leader", "pause 2 s", "isolate the leader", "isolate the leader, incoming", "kill all", "slow links",
-    "connection resets", "torn tail", "clock step", "strangers",
+    "connection resets", "torn tail", "clock step", "slowloris",
 )  # fmt: skip

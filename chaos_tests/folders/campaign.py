@@ -1,11 +1,12 @@
-"""Two real peers and their folders, driven by hypothesis: `python -m chaos_tests.folders.campaign`, or `make campaign NAME=folders`.
+"""A Hypothesis stateful test of folder sync between two real peers: `make campaign NAME=folders`.
 
-Ana shares a folder, and Ben follows it. Both edit, rename and delete files. Ben gets second copies. Peers are restarted and
-killed, also in the middle of an update, and Ben's disk fills up (that needs root). Three things must hold:
+Ana shares a folder, and Ben syncs it. Both edit and delete files, Ana renames them, and Ben downloads second
+working copies. Peers are restarted and killed, also during an update, and Ben's disk fills up (this needs root).
+The invariants are:
 
-1. No byte that a person wrote is destroyed: it is in a folder or in a trash, until that person overwrites it.
-2. Each file at Ben's is wholly one that a person wrote.
-3. Ben reaches the newest version, or his peer names the reason.
+- No user data is lost: it stays in a folder or in the trash until its owner overwrites or deletes it.
+- Every file on Ben's disk is complete, and is something that a user wrote.
+- Ben reaches the latest version, or his sync status gives the reason why not.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ T = TypeVar("T")
 PATHS: Final = st.sampled_from(["a", "b", "d", "d/a", "d/e/b", "big"])
 DISK_BYTES: Final = 256 << 20
 WAIT_SECONDS: Final = 120.0
-# Ben's peer looks often, so that a run need not wait for it.
+# Runs the CLI with short rescan intervals, to keep the test fast.
 _QUICK: Final = (
     "from peer import settings as s; "
     "s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=0.5, conflict_recheck_seconds=0.5); "
@@ -53,7 +54,7 @@ _QUICK: Final = (
 
 
 class World:
-    """One tracker and two peers. Each run has a group and folders of its own."""
+    """One tracker and two peers, shared by all examples. Each example uses its own group and folders."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -93,16 +94,20 @@ def contents(folder: Path) -> dict[str, bytes]:
     for inner, folders, names in os.walk(folder):
         folders[:] = [name for name in folders if not name.endswith(".part")]
         for name in names:
-            with suppress(OSError):  # it has just been moved
+            # The file was just moved.
+            with suppress(OSError):
                 found[os.path.relpath(Path(inner, name), folder)] = Path(inner, name).read_bytes()
     return found
 
 
 def are_related(one: str, other: str) -> bool:
+    """Return whether two paths are equal, or one contains the other."""
     return f"{one}/".startswith(f"{other}/") or f"{other}/".startswith(f"{one}/")
 
 
 class Folders(RuleBasedStateMachine):
+    """The Hypothesis state machine. Every write has unique content, so content identifies a write."""
+
     def __init__(self, world: World) -> None:
         super().__init__()
         self.world = world
@@ -111,10 +116,11 @@ class Folders(RuleBasedStateMachine):
         self.source, self.disk = world.folder / self.group / "doc", world.folder / "disk" / self.group
         self.numbers = count()
         self.base = os.urandom(1 << 20)
-        self.written: set[bytes] = set()  # by anybody
-        self.safe: set[bytes] = set()  # must stay at Ben's: what he wrote, and what a settled version had
-        self.bens: set[bytes] = set()
-        self.touched: set[str] = set()  # paths at which Ben has made a change
+        self.written: set[bytes] = set()  # Every content that either user wrote.
+        # Ben's own writes, and the contents of versions that he fully synced.
+        self.must_survive: set[bytes] = set()
+        self.written_by_ben: set[bytes] = set()
+        self.touched: set[str] = set()  # Paths that Ben has changed.
         self.published: dict[str, bytes] = {}
         self.version = 0
         self.is_full = False
@@ -128,14 +134,14 @@ class Folders(RuleBasedStateMachine):
         self.ben_catches_up()
 
     def new_content(self, path: str) -> bytes:
-        """All large files have most of their chunks in common."""
+        """Return unique content. Versions of the file "big" share most of their chunks."""
         text = f"{self.group} {next(self.numbers)}".encode()
         content = self.base[:400_000] + text + self.base[400_000:] if path == "big" else text
         self.written.add(content)
         return content
 
     @property
-    def followed(self) -> Path:
+    def synced_folder(self) -> Path:
         return self.disk / "followed" / self.name
 
     def publish(self) -> None:
@@ -143,10 +149,10 @@ class Folders(RuleBasedStateMachine):
         self.published = contents(self.source)
 
     def clear(self, path: str) -> Path:
-        """Make a path at Ana's free for a file."""
-        for each in (self.source / path).parents:
-            if each.is_file():
-                each.unlink()
+        """Remove whatever blocks a file at this path in Ana's folder, and return the absolute path."""
+        for parent in (self.source / path).parents:
+            if parent.is_file():
+                parent.unlink()
         shutil.rmtree(self.source / path, ignore_errors=True)
         (self.source / path).parent.mkdir(parents=True, exist_ok=True)
         return self.source / path
@@ -167,7 +173,8 @@ class Folders(RuleBasedStateMachine):
     @rule(number=st.integers(0, 9), path=PATHS)
     def ana_moves_a_file(self, number: int, path: str) -> None:
         if movable := sorted(self.published.keys() - {"first"}):
-            (self.source / movable[number % len(movable)]).rename(aside := self.source.parent / "aside")
+            aside = self.source.parent / "aside"
+            (self.source / movable[number % len(movable)]).rename(aside)
             aside.rename(self.clear(path))
             self.publish()
 
@@ -182,28 +189,36 @@ class Folders(RuleBasedStateMachine):
     @precondition(lambda self: not self.is_full)
     @rule(path=PATHS, in_place=st.booleans())
     def ben_writes(self, path: str, in_place: bool) -> None:
-        """The follower may replace the file at any moment, so he learns what he destroys from the file that he has open."""
+        """Overwrite a file. The old content is read from the open descriptor, because sync may replace the path."""
         if not in_place:
             self.ben_deletes(path)
         self.touched.add(path)
         content = self.new_content(path)
-        with suppress(OSError), open(os.open(self.followed / path, os.O_RDWR | os.O_CREAT), "r+b") as file:
-            self.safe.discard(old := file.read())
-            self.bens.discard(old)
+        with (
+            suppress(OSError),
+            open(os.open(self.synced_folder / path, os.O_RDWR | os.O_CREAT), "r+b") as file,
+        ):
+            old = file.read()
+            self.must_survive.discard(old)
+            self.written_by_ben.discard(old)
             file.seek(0)
             file.write(content)
             file.truncate()
-            self.safe.add(content)
-            self.bens.add(content)
+            self.must_survive.add(content)
+            self.written_by_ben.add(content)
 
     @rule(path=PATHS)
     def ben_deletes(self, path: str) -> None:
         self.touched.add(path)
         with suppress(FileNotFoundError, NotADirectoryError):
-            (self.followed / path).rename(aside := self.disk / "aside")
+            aside = self.disk / "aside"
+            (self.synced_folder / path).rename(aside)
             gone = set(contents(aside).values()) if aside.is_dir() else {aside.read_bytes()}
-            self.safe, self.bens = self.safe - gone, self.bens - gone
-            shutil.rmtree(aside) if aside.is_dir() else aside.unlink()
+            self.must_survive, self.written_by_ben = self.must_survive - gone, self.written_by_ben - gone
+            if aside.is_dir():
+                shutil.rmtree(aside)
+            else:
+                aside.unlink()
 
     @precondition(lambda self: not self.is_full)
     @rule(changes_it=st.booleans())
@@ -211,9 +226,10 @@ class Folders(RuleBasedStateMachine):
         copy = Path(self.ben.get(f"{self.group}/{self.name}", self.disk / "second", replace=True).path)
         assert contents(copy) == self.published
         if changes_it:
-            (copy / "first").write_bytes(content := self.new_content("first"))
-            self.safe.add(content)
-            self.bens.add(content)
+            content = self.new_content("first")
+            (copy / "first").write_bytes(content)
+            self.must_survive.add(content)
+            self.written_by_ben.add(content)
 
     # --- faults ---------------------------------------------------------------------------------
 
@@ -230,63 +246,75 @@ class Folders(RuleBasedStateMachine):
     )
     def a_peer_is_killed_during_an_update(self, name: str, paths: list[str], delay: int) -> None:
         self.ana_writes(paths)
-        time.sleep(delay / 100)  # only chooses the moment
+        time.sleep(delay / 100)  # Varies the moment of the kill.
         self.world.peers[name].kill()
         self.all_files_are_whole_and_nothing_is_lost()
         self.world.wait(self.world.peers[name].start())
 
     @precondition(lambda self: self.world.disks.are_mounted)
     @rule()
-    def bens_disk_fills_up_or_gets_room(self) -> None:
+    def toggle_full_disk(self) -> None:
         filler = self.disk.parent / "filler"
-        filler.unlink() if self.is_full else fill(filler)
+        if self.is_full:
+            filler.unlink()
+        else:
+            fill(filler)
         self.is_full = not self.is_full
 
-    # --- what must hold -------------------------------------------------------------------------
+    # --- invariants -------------------------------------------------------------------------------
 
     @rule()
     def ben_catches_up(self) -> None:
         deadline = time.monotonic() + WAIT_SECONDS
-        while why := self.why_behind(report := self.report()):
-            if self.is_full and any(each.why for each in report.held_back):
+        while True:
+            report = self.report()
+            why = self.why_behind(report)
+            if not why:
+                break
+            if self.is_full and any(skipped.why for skipped in report.held_back):
                 return
             assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.transfers.list()}"
             time.sleep(0.05)
-        self.safe |= set(contents(self.followed).values())
+        self.must_survive |= set(contents(self.synced_folder).values())
 
     def report(self) -> FollowReport:
-        return next(each for each in self.ben.sync.list() if each.group == self.group)
+        return next(report for report in self.ben.sync.list() if report.group == self.group)
 
     def why_behind(self, report: FollowReport) -> str:
-        rows = [row for row in self.ben.transfers.list() if row.path == str(self.followed)]
+        """Return the reason why Ben's folder is not up to date, or "" if it is."""
+        rows = [row for row in self.ben.transfers.list() if row.path == str(self.synced_folder)]
         current = self.ana.files.info(f"{self.group}/{self.name}").manifest_id
         if report.here != 1 or [row.manifest_id for row in rows] != [current]:
             return "the version has not arrived"
-        there = contents(self.followed)
-        for path in there.keys() | self.published.keys():
-            is_bens = any(are_related(path.replace(".conflict", ""), each) for each in self.touched)
-            if there.get(path) != self.published.get(path) and not is_bens:
+        on_disk = contents(self.synced_folder)
+        for path in on_disk.keys() | self.published.keys():
+            is_changed_by_ben = any(
+                are_related(path.replace(".conflict", ""), touched) for touched in self.touched
+            )
+            if on_disk.get(path) != self.published.get(path) and not is_changed_by_ben:
                 return f"{path} differs"
         return ""
 
     @invariant()
     def all_files_are_whole_and_nothing_is_lost(self) -> None:
-        # On a full disk, old versions may leave the trash. What Ben wrote may not.
-        self.safe = set(self.bens) if self.is_full else self.safe
+        # A full disk may evict old versions from the trash, but never Ben's own writes.
+        if self.is_full:
+            self.must_survive = set(self.written_by_ben)
         found: set[bytes] = set()
-        for _ in range(3):  # a file can move past one walk
-            there = contents(self.disk)
-            found |= set(there.values())
-            if self.safe <= found:
+        # A single scan can miss a file that is being moved.
+        for _ in range(3):
+            on_disk = contents(self.disk)
+            found |= set(on_disk.values())
+            if self.must_survive <= found:
                 break
-        assert not [content[:40] for content in self.safe - found], "lost"
-        assert not [path for path, content in there.items() if content not in self.written], "not whole"
+        assert not [content[:40] for content in self.must_survive - found], "lost"
+        assert not [path for path, content in on_disk.items() if content not in self.written], "incomplete"
         assert contents(self.source) == self.published
 
     def teardown(self) -> None:
         try:
             if self.is_full:
-                self.bens_disk_fills_up_or_gets_room()
+                self.toggle_full_disk()
             self.ben_catches_up()
             self.all_files_are_whole_and_nothing_is_lost()
         finally:
@@ -311,7 +339,7 @@ def running_world(folder: Path) -> Iterator[World]:
 
 
 def run(folder: Path, runs: int, steps: int, *, derandomize: bool = False) -> None:
-    """Raises AssertionError. A run depends on timing, so hypothesis does not try to shorten it."""
+    """Run `runs` examples. Raises `AssertionError`. Shrinking is disabled, because runs depend on timing."""
     chosen = settings(
         max_examples=runs,
         stateful_step_count=steps,
@@ -332,7 +360,7 @@ def main() -> None:
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         run(Path(folder).resolve(), options.runs, options.steps)
-    print(f"{options.runs} runs: nothing was lost, and the follower reached each newest version.")
+    print(f"{options.runs} runs: nothing was lost, and the synced folder always caught up.")
 
 
 if __name__ == "__main__":

@@ -18,15 +18,15 @@ from chaos_tests.hostile.attacks import ATTACKS, Attack, Context, Target, Thrott
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
-PAUSE_SECONDS: Final = 0.05  # between two rounds of one attack
+PAUSE_SECONDS: Final = 0.05  # Between two rounds of one attack.
 REPORT_SECONDS: Final = 0.25
 DEADLINE_SECONDS: Final = 120.0  # A request with an unknown outcome would ruin the preparation of its attack.
 
 
 class Tally(msgspec.Struct):
-    hits: int = 0  # requests that demonstrably reached the code under attack
-    throttled: int = 0  # rounds that a rate limit or a dead tracker cut short
-    denied: int = 0  # rounds that failed because the account or the key has no permission
+    hits: int = 0  # Requests that demonstrably reached the code under attack.
+    throttled: int = 0  # Rounds that a rate limit or a dead tracker cut short.
+    denied: int = 0  # Rounds that failed because the account or key lacks permission.
 
 
 async def repeat(attack: Attack, tally: Tally) -> None:

@@ -1,7 +1,7 @@
-"""Attacks that once stopped, stalled or exhausted trackers or peers.
+"""Regression attacks, each of which once crashed, stalled or exhausted trackers or peers.
 
-They use only the HTTP API and the peer protocol. The attacker has a member's account and a leaked key for the honest
-group. Attacks that need no membership get accounts of their own, so that they do not share one rate limit.
+The attacks use only the HTTP API and the peer protocol. The attacker has a member's account and a leaked key for
+the honest group. Attacks that need no membership get their own accounts, so that they do not share a rate limit.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from state_machine.invites import KeyGrant
 from testkit.peers.processes import PASSWORD
 from testkit.ports import free_ports
 
-CONCURRENCY: Final = 16  # calls of one batch at the same time
+CONCURRENCY: Final = 16  # Concurrent calls per batch.
 VERSIONS: Final = limits.HISTORY_PER_FILE_AND_MEMBER_MAX
 _TRANSIENT_CODES: Final = ("rate-limited", "overloaded", "cluster-unavailable", "outcome-unknown")
 
@@ -47,16 +47,16 @@ T = TypeVar("T")
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """All that the attacker knows."""
+    """Everything that the attacker knows."""
 
     trackers: list[str]
     ca: str
     group: str
     member_session: str
-    key_secret: str  # of a key that may write
+    key_secret: str  # The key has write permission.
     seeder: Seeder
-    flood_files: int  # the size of `FileListFlood`
-    rename_devices: int  # the size of `LargeRenames`
+    flood_files: int  # The size of `FileListFlood`.
+    rename_devices: int  # The size of `LargeRenames`.
 
 
 class ThrottledError(Exception):
@@ -66,7 +66,7 @@ class ThrottledError(Exception):
 @dataclass
 class Context:
     target: Target
-    client: TrackerClient  # without a session
+    client: TrackerClient  # Not signed in.
     http: aiohttp.ClientSession
 
     @property
@@ -78,19 +78,21 @@ class Context:
         return self.client.as_session(self.target.member_session)
 
     async def new_account(self, name: str) -> TrackerClient:
-        await insist(self.client.register, name, PASSWORD)
-        return self.client.as_session((await insist(self.client.login, name, PASSWORD)).session)
+        await retry_throttled(self.client.register, name, PASSWORD)
+        return self.client.as_session((await retry_throttled(self.client.login, name, PASSWORD)).session)
 
     async def new_key_device(self) -> Device:
-        return await insist(Device().sign_in_with_key, self.client, self.target.group, self.target.key_secret)
+        return await retry_throttled(
+            Device().sign_in_with_key, self.client, self.target.group, self.target.key_secret
+        )
 
 
 def is_transient(error: TrackerError) -> bool:
     return error.code in _TRANSIENT_CODES
 
 
-async def insist(call: Callable[P, Awaitable[T]], *arguments: P.args, **options: P.kwargs) -> T:
-    """Repeat a call for as long as it is rate-limited."""
+async def retry_throttled(call: Callable[P, Awaitable[T]], *arguments: P.args, **options: P.kwargs) -> T:
+    """Retry a call while it fails with a transient error that certainly had no effect."""
     while True:
         try:
             return await call(*arguments, **options)
@@ -101,7 +103,7 @@ async def insist(call: Callable[P, Awaitable[T]], *arguments: P.args, **options:
 
 
 async def concurrently(calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
-    """Run all calls to their end, `CONCURRENCY` at a time. Return their results, or raise the first error."""
+    """Run all calls to completion, `CONCURRENCY` at a time. Return their results, or raise the first error."""
     slots = asyncio.Semaphore(CONCURRENCY)
 
     async def run(call: Callable[[], Awaitable[T]]) -> T:
@@ -128,17 +130,18 @@ async def rename_back_and_forth(client: TrackerClient, group: str, name: str) ->
 
 async def publish_history(owner: TrackerClient, group: str) -> list[tuple[str, str]]:
     """Create a group with many versions of the file `f`. Return (name, manifest id) for each, the oldest first."""
-    await insist(owner.create_group, group)
+    await retry_throttled(owner.create_group, group)
     await concurrently(
-        partial(insist, owner.publish_file, invented_version(group, "f")) for _ in range(VERSIONS)
+        partial(retry_throttled, owner.publish_file, invented_version(group, "f")) for _ in range(VERSIONS)
     )
-    versions = (await insist(owner.list_versions, group, "f")).versions
+    versions = (await retry_throttled(owner.list_versions, group, "f")).versions
     assert len(versions) == VERSIONS
     return [("f", version.manifest_id) for version in versions]
 
 
 class Attack(ABC):
-    needs_permission: ClassVar[bool] = True  # in the honest group, so revocation stops the attack
+    # Whether the attack needs access to the honest group, so that revocation stops it.
+    needs_permission: ClassVar[bool] = True
 
     def __init__(self, context: Context) -> None:
         self.context, self.group = context, context.target.group
@@ -159,7 +162,7 @@ class LateRejection(Attack):
     async def prepare(self) -> None:
         device = await Device().register(await self.context.new_account("late"))
         grant = t.DeviceGrantBody(peer_id=device.peer_id)
-        await insist(device.client.create_invite, grant, hash_of_secret("secret"), 3600)
+        await retry_throttled(device.client.create_invite, grant, hash_of_secret("secret"), 3600)
         self.body = t.NewComputerBody(
             user="late",
             secret="secret",
@@ -193,17 +196,17 @@ class DeleteGroupWithBan(Attack):
     async def strike(self) -> int:
         group = f"doomed-{secrets.token_hex(4)}"
         (_, owner), *others = self.reporters.items()
-        await insist(owner.create_group, group)
+        await retry_throttled(owner.create_group, group)
         for name, reporter in others:
-            await insist(reporter.request_join, group)
-            await insist(owner.accept_request, group, name)
+            await retry_throttled(reporter.request_join, group)
+            await retry_throttled(owner.accept_request, group, name)
         await concurrently(
-            partial(insist, owner.publish_file, invented_version(group, f"f{number}"))
+            partial(retry_throttled, owner.publish_file, invented_version(group, f"f{number}"))
             for number in range(self.FILES)
         )
         version = invented_version(group, "a")
-        await insist(owner.publish_file, version)
-        await insist(owner.create_invite, KeyGrant(group, "seeders"), hash_of_secret(group))
+        await retry_throttled(owner.publish_file, version)
+        await retry_throttled(owner.create_invite, KeyGrant(group, "seeders"), hash_of_secret(group))
 
         async def add_seeder() -> Device:
             seeder = await Device().sign_in_with_key(self.context.client, group, group)
@@ -212,13 +215,15 @@ class DeleteGroupWithBan(Attack):
 
         banned, *_ = await concurrently([add_seeder] * self.SEEDERS)
         for reporter in self.reporters.values():
-            await insist(reporter.report_peer, group, "a", version.manifest_id, banned.peer_id, "bad_piece")
+            await retry_throttled(
+                reporter.report_peer, group, "a", version.manifest_id, banned.peer_id, "bad_piece"
+            )
         assert [peer.peer_id for peer in (await owner.list_quarantine(group)).peers] == [banned.peer_id]
-        await insist(owner.rename_file, group, "a", "b")  # This makes every node count the swarm.
-        await insist(owner.delete_group, group)
+        await retry_throttled(owner.rename_file, group, "a", "b")  # This makes every node count the swarm.
+        await retry_throttled(owner.delete_group, group)
         while True:  # The name becomes available when the sweep has finished.
             try:
-                await insist(owner.create_group, group)
+                await retry_throttled(owner.create_group, group)
                 return 1
             except ApiProblem as error:
                 if error.problem.reason != Error.GROUP_BEING_DELETED:
@@ -234,20 +239,22 @@ class RepeatedReleases(Attack):
     async def prepare(self) -> None:
         owner = await self.context.new_account("releases")
         versions = await publish_history(owner, "releases")
-        await insist(partial(owner.update_group_settings, "releases", replication_factor=1))
+        await retry_throttled(partial(owner.update_group_settings, "releases", replication_factor=1))
         claim = (("f", VERSIONS),)
 
         async def add_replica(held: list[tuple[str, str]]) -> Device:
-            device = await insist(Device().register, owner)
-            await insist(owner.put_keeper, "releases", device.peer_id)
-            await insist(device.announce, "releases", held, kept=True)
-            assert (await insist(owner.change_claims, "releases", device.peer_id, claim)).claimed == ["f"]
+            device = await retry_throttled(Device().register, owner)
+            await retry_throttled(owner.put_keeper, "releases", device.peer_id)
+            await retry_throttled(device.announce, "releases", held, kept=True)
+            assert (
+                await retry_throttled(owner.change_claims, "releases", device.peer_id, claim)
+            ).claimed == ["f"]
             return device
 
-        # Only the first replica has the last but one version, so the check fails as late as possible.
-        holdings = [versions, versions[:-2] + versions[-1:]]
-        holdings += [versions[-1:]] * (limits.KEEPERS_PER_GROUP_MAX - 2)
-        replicas = await concurrently(partial(add_replica, held) for held in holdings)
+        # Only the first replica has the second-to-last version, so the check fails as late as possible.
+        versions_by_replica = [versions, versions[:-2] + versions[-1:]]
+        versions_by_replica += [versions[-1:]] * (limits.KEEPERS_PER_GROUP_MAX - 2)
+        replicas = await concurrently(partial(add_replica, held) for held in versions_by_replica)
         self.replica, self.versions = replicas[0], versions
 
     async def strike(self) -> int:
@@ -260,7 +267,7 @@ class RepeatedReleases(Attack):
 
 
 class LargeRenames(Attack):
-    """Renames a file whose versions have many swarm entries, all of which each rename moves."""
+    """Renames a file whose versions have many swarm entries. Each rename moves all of those entries."""
 
     needs_permission = False
 
@@ -269,9 +276,11 @@ class LargeRenames(Attack):
         versions = await publish_history(self.owner, "renames")
         devices = self.context.target.rename_devices
         for _ in range(devices):
-            device = await insist(Device().register, self.owner)
-            await insist(device.announce, "renames", versions)
-        assert len((await insist(self.owner.list_copies, "renames", "f", version=1)).holders) == devices
+            device = await retry_throttled(Device().register, self.owner)
+            await retry_throttled(device.announce, "renames", versions)
+        assert (
+            len((await retry_throttled(self.owner.list_copies, "renames", "f", version=1)).holders) == devices
+        )
 
     async def strike(self) -> int:
         rename = partial(rename_back_and_forth, self.owner, "renames", "f")
@@ -284,11 +293,11 @@ class AuditLogFlood(Attack):
     async def prepare(self) -> None:
         self.names = [f"noise-{number}" for number in range(CONCURRENCY)]
         for name in self.names:
-            await insist(self.context.member.publish_file, invented_version(self.group, name))
+            await retry_throttled(self.context.member.publish_file, invented_version(self.group, name))
 
     async def strike(self) -> int:
         rename = partial(rename_back_and_forth, self.context.member, self.group)
-        return sum(await concurrently(partial(insist, rename, name) for name in self.names))
+        return sum(await concurrently(partial(retry_throttled, rename, name) for name in self.names))
 
 
 class NestedJson(Attack):
@@ -337,7 +346,7 @@ class FileListFlood(Attack):
             client = (await self.context.new_key_device()).client  # Each device has its own rate limit.
             version = partial(invented_version, message="\N{ROCKET}" * limits.MESSAGE_CHARS_MAX)
             await concurrently(
-                partial(insist, client.publish_file, version(self.group, str(number) + '"' * 245))
+                partial(retry_throttled, client.publish_file, version(self.group, str(number) + '"' * 245))
                 for number in range(part, self.context.target.flood_files, self.DEVICES)
             )
 
@@ -350,22 +359,22 @@ class FileListFlood(Attack):
 
 
 class SilentConnections(Attack):
-    """Fills the seeder's swarm with silent connections of the key's devices. A hit is a rejection as full."""
+    """Fills the seeder's swarm with idle connections from the key's devices. A hit is a "swarm full" rejection."""
 
     async def prepare(self) -> None:
         async def authorize() -> Credentials:
             device = await self.context.new_key_device()
-            return await insist(device.authorize, self.group, self.context.ca)
+            return await retry_throttled(device.authorize, self.group, self.context.ca)
 
         self.devices = await concurrently([authorize] * (CONNECTIONS_PER_SWARM_MAX + 1))
-        self.readers: dict[str, asyncio.Task[None]] = {}  # of the open connections, by peer id
+        self.readers: dict[str, asyncio.Task[None]] = {}  # One per open connection, by peer id.
 
     async def strike(self) -> int:
         idle = [device for device in self.devices if device.peer_id not in self.readers]
         return sum(await concurrently(partial(self._connect, device) for device in idle))
 
     async def _connect(self, device: Credentials) -> bool:
-        """Return whether the swarm is full."""
+        """Open one connection, and return whether the seeder rejected it because the swarm is full."""
         seeder = self.context.target.seeder
         url = seeder.url + messages.swarm_path(seeder.manifest_id, "link")
         try:
@@ -393,16 +402,16 @@ class SilentConnections(Attack):
 class ManifestAttack(Attack):
     """Shares one folder after another, and serves only their manifests. A hit is a manifest that a peer has fetched."""
 
-    prefix: ClassVar[str]  # of the share names
+    prefix: ClassVar[str]  # The prefix of the share names.
 
     @abstractmethod
     def directories(self) -> list[str]:
         """Return the empty directories of the next manifest."""
 
     async def prepare(self) -> None:
-        self.device = await insist(Device().register, self.context.member)
+        self.device = await retry_throttled(Device().register, self.context.member)
         self.names = (f"{self.prefix}-{number}" for number in itertools.count())
-        self.offer: tuple[str, str] | None = None  # name and manifest id
+        self.offer: tuple[str, str] | None = None  # (share name, manifest id).
         self.fetched = asyncio.Event()
         (self.port,) = free_ports(1)
         runner = web.ServerRunner(web.Server(self._serve))
@@ -432,10 +441,10 @@ class ManifestAttack(Attack):
             version = msgspec.structs.replace(
                 invented_version(self.group, name), kind="folder", manifest_id=manifest_id
             )
-            await insist(self.context.member.publish_file, version)
+            await retry_throttled(self.context.member.publish_file, version)
             self.offer = (name, manifest_id)
             self.fetched.clear()
-        await insist(self.device.announce, self.group, [self.offer], port=self.port)
+        await retry_throttled(self.device.announce, self.group, [self.offer], port=self.port)
         try:
             await asyncio.wait_for(self.fetched.wait(), 2)
         except TimeoutError:

@@ -31,10 +31,10 @@ class Seeder:
 
 
 class Device:
-    """Call `register` or `sign_in_with_key` first. `client` then has a session that speaks for this device."""
+    """A fake device. After `register` or `sign_in_with_key`, `client` has a session that acts for the device."""
 
     client: TrackerClient
-    session: str  # only after `sign_in_with_key`
+    session: str  # Set only by `sign_in_with_key`.
     _certificate_pem: str
 
     def __init__(self) -> None:
@@ -107,7 +107,7 @@ class Credentials:
 
 
 def invented_version(group: str, name: str, *, message: str = "") -> PublishVersion:
-    """Return a version that nobody has."""
+    """Return a version with a random manifest id, which no peer can serve."""
     return PublishVersion(
         group,
         name,

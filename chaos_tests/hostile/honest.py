@@ -1,7 +1,7 @@
 """The honest users: three real daemons, and the operations that must keep completing under attack.
 
-Ana is the admin and seeds, Ben downloads, and a server syncs the group. Ana made both the server's access key and the
-leaked one, so the two keys share their maker's quotas.
+Ana is the admin and seeds, Ben downloads, and a server syncs the group. Ana created both the server's access key
+and the leaked key, so both keys count against her quotas.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SERVER_QUOTA_BYTES: Final = 8 << 20
 DATASET_BYTES: Final = 1 << 20
 NOTES_BYTES: Final = 4 << 10
 STUCK_SECONDS: Final = 120.0  # An operation that takes this long counts as never completing.
-PAUSE_SECONDS: Final = 0.25  # between two operations of one kind
+PAUSE_SECONDS: Final = 0.25  # Between two operations of one kind.
 
 
 @dataclass(frozen=True)
@@ -137,7 +137,7 @@ class HonestUsers:
         await asyncio.to_thread(shutil.rmtree, folder)
 
     async def revoke(self) -> None:
-        """Ana revokes a key. The time runs until her peer denies a token of that key."""
+        """Ana revokes a key. The measured time ends when her peer denies a token of that key."""
         name = f"temporary-{next(self._numbers)}"
         _, credentials = await self.create_key(name)
         start = time.monotonic()

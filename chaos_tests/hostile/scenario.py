@@ -1,4 +1,7 @@
-"""The phases of a run, its checks, and its measurements. Nothing here asserts on latency or memory."""
+"""Runs the phases of the hostile-client test, checks the outcome, and reports latency and memory.
+
+Latency and memory are only reported, never asserted.
+"""
 
 from __future__ import annotations
 
@@ -39,15 +42,15 @@ from testkit.trackers.processes import Trackers
 from testkit.waiting import until
 
 OPERATIONS: Final = ("publish", "sync", "download", "revoke")
-STUCK_SECONDS: Final = 600.0  # for one step of a phase
+STUCK_SECONDS: Final = 600.0  # The timeout of one step of a phase.
 
 
 @dataclass(frozen=True)
 class Size:
-    phase_seconds: float  # the minimum length of the baseline and of the attack
+    phase_seconds: float  # The minimum duration of the baseline and attack phases.
     flood_files: int
     rename_devices: int
-    audit_entries: int  # that `AuditLogFlood` must write before the failover
+    audit_entries: int  # How many entries `AuditLogFlood` must write before the failover.
 
 
 FULL: Final = Size(
@@ -60,9 +63,9 @@ class Scenario:
     def __init__(self, folder: Path, size: Size, trackers: Trackers, users: HonestUsers) -> None:
         self._folder, self._size, self._trackers, self._users = folder, size, trackers, users
         self._attacker: Process | None = None
-        self._phases: dict[str, tuple[float, float]] = {}  # start and end, in monotonic seconds
+        self._phases: dict[str, tuple[float, float]] = {}  # (start, end) in monotonic seconds.
         self._tallies = {attack.__name__: Tally() for attack in ATTACKS}
-        self._usage: dict[str, dict[str, Any]] = {}  # by process
+        self._usage: dict[str, dict[str, Any]] = {}  # By process.
 
     async def run(self) -> None:
         await self._trackers.start()
@@ -85,15 +88,15 @@ class Scenario:
         await self._check_agreement()
 
     async def _admit_attacker(self) -> None:
-        """Create the hostile member and the leaked key. Keep a token of each, to see that revocation ends them."""
+        """Create the hostile member and the leaked key. Keep a token of each, to check later that revocation works."""
         client = self._trackers.client()
         await client.register("mal", PASSWORD)
         session = (await client.login("mal", PASSWORD)).session
         await client.as_session(session).request_join(GROUP)
         self._users.ana.members.accept(GROUP, "mal", "member")
-        secret, of_key = await self._users.create_key("leaked", write=True)
-        of_member = await self._users.authorize(await Device().register(client.as_session(session)))
-        self._stolen: tuple[Credentials, Credentials] = (of_key, of_member)
+        secret, key_credentials = await self._users.create_key("leaked", write=True)
+        member_credentials = await self._users.authorize(await Device().register(client.as_session(session)))
+        self._stolen: tuple[Credentials, Credentials] = (key_credentials, member_credentials)
         self._target = Target(
             trackers=self._trackers.urls,
             ca=str(self._trackers.ca),
@@ -118,7 +121,7 @@ class Scenario:
         await asyncio.gather(self._until_all_operations_complete(), asyncio.sleep(self._size.phase_seconds))
 
     async def _attack(self) -> None:
-        """The minimum length counts from when all attacks have reached their targets."""
+        """Start the attacker. The minimum duration counts from when all attacks have reached their targets."""
         path = self._folder / "target.json"
         path.write_bytes(msgspec.json.encode(self._target))
         command = [sys.executable, "-m", "chaos_tests.hostile.attacker", str(path)]
@@ -130,7 +133,7 @@ class Scenario:
 
     async def _failover(self) -> None:
         """Kill the leader. Restart it when each operation has completed without it, and wait until it is ready."""
-        await self._check_processes()  # The leader's counters and peak memory end with it.
+        await self._check_processes()  # The leader's counters and peak memory are lost when it is killed.
         leader = await self._trackers.leader()
         self._trackers.kill(leader)
         await self._until_all_operations_complete()
@@ -138,21 +141,22 @@ class Scenario:
         await self._trackers.until_ready(leader, STUCK_SECONDS)  # It must replay the attacker's commands.
 
     async def _recover(self) -> None:
-        """All attacks must have survived the failover."""
+        """Check that all attacks hit their targets again after the failover."""
         before = self._read_tallies()
         await self._until_attacks("hit again", lambda name, tally: tally.hits > before[name].hits)
 
     async def _evict(self) -> None:
-        users, (of_key, of_member) = self._users, self._stolen
+        """Revoke the leaked key and remove the hostile member, and check that both lose access."""
+        users, (key_credentials, member_credentials) = self._users, self._stolen
         assert not any(tally.denied for tally in self._read_tallies().values()), self._read_tallies()
-        assert await users.is_served(of_key) and await users.is_served(of_member)
+        assert await users.is_served(key_credentials) and await users.is_served(member_credentials)
         start = time.monotonic()
         await asyncio.to_thread(users.ana.keys.revoke, GROUP, "leaked")
-        await users.until_denied(of_key)
+        await users.until_denied(key_credentials)
         users.record("revoke the leaked key", start)
         start = time.monotonic()
         await asyncio.to_thread(users.ana.members.remove, GROUP, "mal")
-        await users.until_denied(of_member)
+        await users.until_denied(member_credentials)
         users.record("kick the member", start)
         stopped = {attack.__name__ for attack in ATTACKS if attack.needs_permission}
         await self._until_attacks("are denied", lambda name, tally: name not in stopped or tally.denied > 0)
@@ -193,7 +197,7 @@ class Scenario:
     # --- checks -----------------------------------------------------------------------------------------
 
     async def _check_manifests(self) -> None:
-        """The server must have rejected both kinds of hostile manifests, and kept its home within the quota."""
+        """Check that the server rejected both kinds of hostile manifest, and kept its home within the quota."""
 
         async def has_skipped_both() -> bool:
             (report,) = await asyncio.to_thread(self._users.server.sync.list)
@@ -205,7 +209,7 @@ class Scenario:
         assert sum(path.stat().st_size for path in manifests) < SERVER_QUOTA_BYTES
 
     async def _check_processes(self) -> None:
-        """All processes must run, and no rule may have raised. Also records their memory and CPU time."""
+        """Check that all processes are alive and that no rule raised an exception. Also record resource usage."""
         for name, program in (self._trackers.nodes | self._users.daemons).items():
             process = program.process
             assert process is not None and process.is_alive, f"{name} has exited; see {program.log}"
@@ -223,7 +227,7 @@ class Scenario:
             assert values["trimaran_apply_errors_total"] == 0, f"a rule raised an exception on {node_id}"
 
     async def _check_agreement(self) -> None:
-        """The trackers must converge on the same rows. Leases may still expire between two snapshots."""
+        """Check that the trackers converge. This polls, because leases may expire between two snapshots."""
 
         async def download(node_id: str) -> dict[str, Any]:
             path = self._folder / f"{node_id}.snapshot"

@@ -1,4 +1,4 @@
-"""One peer of a chaos run: a real peer behind a proxy, which may lie and may have a small disk."""
+"""One peer of a chaos run: a real daemon behind a proxy. It can be malicious, or have a small disk."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from trimaran.reports import Progress
 from trimaran.settings import HomeOptions
 
 PROGRAM = ("-m", "chaos_tests.peers.peer_entry")
-LIE_CHANCE = 0.05  # of each block that a lying peer sends
-SILENT_SECONDS = 60.0  # after which a peer whose download reports no progress prints what its tasks wait for
+CORRUPTION_PROBABILITY = 0.05  # Per block that a malicious peer sends.
+STALL_SECONDS = 60.0  # A download without progress for this long triggers a task dump.
 
 
 class ChaosPeer(Peer):
@@ -28,20 +28,20 @@ class ChaosPeer(Peer):
         self.folder = folder / name
         self.target = self.folder / "got"
         self.target.mkdir(parents=True, exist_ok=True)
-        log = folder / f"{name}.log"  # beside the folder, whose disk may be full
+        log = folder / f"{name}.log"  # Outside the peer's disk, which may be full.
         super().__init__(name, self.folder / "home", trackers, ca, log=log, program=PROGRAM)
         self.port = port
         self.link = NetworkLink(name, ("127.0.0.1", port), seed)
-        self.lies = False
+        self.lies = False  # Sends corrupt blocks.
         self.has_small_disk = False
-        self.running = asyncio.Event()
-        self.life: Life | None = None
+        self.running = asyncio.Event()  # Set while the daemon is up.
+        self.life: Life | None = None  # The current uptime interval, which is not yet in the history.
 
     async def serve(self, upload_rate: str) -> None:
-        """Start the peer behind its link."""
+        """Start the daemon, advertising the address of its proxy."""
         await self.start(
             "--limit-upload", upload_rate, "--listen", f"127.0.0.1:{self.port}", "--advertise", f"https://127.0.0.1:{self.link.port}",
-            environment={"TRIMARAN_RIG_LIE": str(LIE_CHANCE)} if self.lies else {},
+            environment={"TRIMARAN_RIG_LIE": str(CORRUPTION_PROBABILITY)} if self.lies else {},
         )  # fmt: skip
 
     async def get(
@@ -49,8 +49,8 @@ class ChaosPeer(Peer):
     ) -> None:
         """Download a file into `target`. Raises `CommandFailed`.
 
-        A running peer is asked through its control socket, as the command does: a process for each of dozens of downloads
-        would be the heaviest load of a run.
+        A running daemon is called through its control socket, because starting a process for each of dozens of
+        downloads would dominate the load of a run.
         """
         if self.process is None:
             await self.run("get", f"{group}/{name}", "-o", str(self.target), "--replace", seconds=seconds)
@@ -60,21 +60,23 @@ class ChaosPeer(Peer):
         loop = asyncio.get_running_loop()
         has_progress = False
 
-        def follow(progress: Progress) -> None:
+        def relay_progress(progress: Progress) -> None:
             nonlocal has_progress
             has_progress = True
             loop.call_soon_threadsafe(on_progress, progress)
 
-        def print_tasks_if_silent() -> None:
+        def dump_tasks_if_stalled() -> None:
             if not has_progress and self.process is not None:
                 self.process.send(signal.SIGUSR2)
 
-        timer = loop.call_later(SILENT_SECONDS, print_tasks_if_silent)
+        timer = loop.call_later(STALL_SECONDS, dump_tasks_if_stalled)
         try:
             async with asyncio.timeout(seconds):
                 await call_peer(
                     HomeOptions(home=str(self.home)),
-                    lambda peer: peer.get(f"{group}/{name}", self.target, replace=True, on_progress=follow),
+                    lambda peer: peer.get(
+                        f"{group}/{name}", self.target, replace=True, on_progress=relay_progress
+                    ),
                 )
         except TrimaranError as error:
             raise CommandFailed(str(error), int(error.exit_code)) from None

@@ -1,10 +1,9 @@
-"""The program that runs a peer in chaos tests: the `trimaran` command, which can be made to send wrong bytes.
+"""The entry point of peers in chaos tests: the `trimaran` command, optionally patched to send corrupt data.
 
     python -m chaos_tests.peers.peer_entry start --foreground ...
 
-`TRIMARAN_RIG_LIE=0.05` changes that share of the blocks that the peer sends. The receiver must notice by the hashes of
-the pieces. Each wrong block is reported as a line `RIG {"lies": 1}` on standard error. SIGUSR2 prints what each task of
-the peer waits for.
+`TRIMARAN_RIG_LIE=0.05` corrupts that fraction of the blocks that the peer reads, and logs a line to stderr for
+each. Receivers must detect the corruption by hash. SIGUSR2 dumps the stacks of all asyncio tasks.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from peer.storage.index import Place
 from peer.storage.store import Store
 
 
-def lie(chance: float) -> None:
-    plain = Store.read
+def corrupt_reads(probability: float) -> None:
+    original_read = Store.read
 
     def read(
         self: Store,
@@ -32,27 +31,27 @@ def lie(chance: float) -> None:
         *,
         may_lack: bool = False,
     ) -> Sequence[Chunk]:
-        absent = plain(self, places, chunks, buffer, may_lack=may_lack)
-        if random.random() < chance:
+        absent = original_read(self, places, chunks, buffer, may_lack=may_lack)
+        if random.random() < probability:
             buffer[random.randrange(chunks[0].length)] ^= 1
-            sys.stderr.write('RIG {"lies": 1}\n')
+            sys.stderr.write('RIG {"corrupted": 1}\n')
             sys.stderr.flush()
         return absent
 
     Store.read = read  # type: ignore[method-assign]
 
 
-def tell_tasks(*_: object) -> None:
-    """Print what each task waits for, to find out why a download does not go on."""
+def dump_tasks(*_: object) -> None:
+    """Print the stack of every task, to diagnose a stalled download."""
     for task in asyncio.all_tasks():
         task.print_stack(limit=12, file=sys.stderr)
     sys.stderr.flush()
 
 
 def main() -> None:
-    signal.signal(signal.SIGUSR2, tell_tasks)
-    if chance := os.environ.pop("TRIMARAN_RIG_LIE", ""):
-        lie(float(chance))
+    signal.signal(signal.SIGUSR2, dump_tasks)
+    if probability := os.environ.pop("TRIMARAN_RIG_LIE", ""):
+        corrupt_reads(float(probability))
     import trimaran_cli.cli.main
 
     trimaran_cli.cli.main.main()

@@ -1,7 +1,6 @@
-"""The swarm of a chaos run: real peers, the files that they share, and their downloads.
+"""The peers of a chaos run: sets them up, keeps them sharing and downloading files, and records what happens.
 
-Owned here: setting the peers up, starting and killing them with their lives recorded, sharing files, long downloads, and
-readings of who is in the swarm. `peer_faults.py` has the faults.
+The history receives each peer's uptime intervals, each download, and periodic reads of the swarm membership.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ from testkit.ports import free_ports
 from trimaran.reports import Progress
 
 SHARE_SECONDS_MAX = 120.0
-SETTLE_SECONDS = 5.0  # after which the trackers know the seeders of a new file
-ANNOUNCED_AGAIN_SECONDS = 12.0
+SETTLE_SECONDS = 5.0  # By then, the trackers list the seeders of a new file.
+REANNOUNCE_SECONDS = 12.0
 SMALL_DISK_BYTES = 256 << 20
-LIES = "peer sends wrong bytes"
-FAR_TO_GO = 0.6
+LIES = "peer sends corrupt data"
+NEARLY_DONE_FRACTION = 0.6
 PROGRESS_EVERY_NS = 1_000_000_000
 
 
@@ -38,16 +37,19 @@ class SharedFile(NamedTuple):
     sha256: str
     size_bytes: int
     seeders: list[str]
-    from_ns: int  # its seeders are in the trackers' books by then
+    from_ns: int  # From this time on, the trackers must list the seeders.
 
 
 class Swarm:
+    """The peers and files of one run, all in one group."""
+
     def __init__(
         self, folder: Path, recorder: Recorder, urls: dict[str, str], ca: Path, seed: int, rate: str
     ) -> None:
         self.folder, self.recorder, self.urls, self.ca, self.seed = folder, recorder, urls, ca, seed
         self.random = random.Random(f"swarm/{seed}")
-        self.rate = rate  # of each peer's upload, as the command takes it: it makes downloads last
+        # Each peer's upload limit in CLI syntax, so that downloads last long enough to meet faults.
+        self.rate = rate
         self.peers: dict[str, ChaosPeer] = {}
         self.files: dict[str, SharedFile] = {}
         self.group = "swarm"
@@ -55,21 +57,28 @@ class Swarm:
         self._running: list[Transfer] = []
         folder.mkdir(parents=True, exist_ok=True)
 
-    # --- setting up -------------------------------------------------------------------------------
+    # --- set-up -----------------------------------------------------------------------------------
 
     async def set_up(
-        self, peers: int, files: int, size_bytes: int, seeders_per_file: int = 2, *, hurt: bool = False
+        self,
+        peers: int,
+        files: int,
+        size_bytes: int,
+        seeders_per_file: int = 2,
+        *,
+        with_faulty_peers: bool = False,
     ) -> None:
-        """Create the users, their group, the peers and the first files, before any fault. With `hurt`, the last peer
-        has a small disk and the last but one sends wrong bytes.
+        """Create the users, their group, the peers and the first files.
+
+        With `with_faulty_peers`, the last peer has a small disk, and the second-to-last peer sends corrupt data.
         """
         for number, port in enumerate(free_ports(peers)):
-            has_small_disk = hurt and number == peers - 1
+            has_small_disk = with_faulty_peers and number == peers - 1
             if has_small_disk:
                 self.small_disks.mount(self.folder / f"peer-{number}")
             peer = self.new_peer(f"peer-{number}", port)
             self.peers[peer.name] = peer
-            peer.lies = hurt and number == peers - 2
+            peer.lies = with_faulty_peers and number == peers - 2
             peer.has_small_disk = has_small_disk and self.small_disks.are_mounted
             await peer.link.start()
         await asyncio.gather(
@@ -86,14 +95,14 @@ class Swarm:
         await asyncio.gather(*(self.start(peer) for peer in self.peers.values()))
         names = list(self.peers)
         for number in range(files):
-            seeders = [names[(number + k) % peers] for k in range(seeders_per_file)]
+            seeders = [names[(number + offset) % peers] for offset in range(seeders_per_file)]
             await self.share_new(f"source-{number}.bin", size_bytes, seeders)
 
     def new_peer(self, name: str, port: int = 0) -> ChaosPeer:
         return ChaosPeer(name, self.folder, list(self.urls.values()), self.ca, port=port, seed=self.seed)
 
     async def share_new(self, name: str, size_bytes: int, seeders: list[str]) -> None:
-        """Make a file of random bytes and let peers share it. Raises `CommandFailed`."""
+        """Create a file of random bytes, and have these peers share it. Raises `CommandFailed`."""
         path = self.folder / name
         digest = await asyncio.to_thread(_random_file, path, size_bytes)
         for seeder in seeders:
@@ -116,9 +125,7 @@ class Swarm:
         )
 
     async def share(self, peer: ChaosPeer, path: Path, *options: str) -> None:
-        """Share a file, and repeat it after a refusal, as a person would while trackers are down. Raises
-        `CommandFailed`.
-        """
+        """Share a file, retrying while the trackers are unavailable. Raises `CommandFailed` after a timeout."""
         until = asyncio.get_running_loop().time() + SHARE_SECONDS_MAX
         while True:
             try:
@@ -151,13 +158,13 @@ class Swarm:
             peer.running.set()
 
     def kill(self, peer: ChaosPeer) -> None:
-        """End the peer as `kill -9` does, and the commands that talk to it."""
+        """Kill a peer and its running commands with SIGKILL."""
         peer.running.clear()
-        self.silent(peer)
+        self._end_uptime(peer)
         peer.kill()
 
-    def silent(self, peer: ChaosPeer) -> None:
-        """Record that the peer can announce itself no more."""
+    def _end_uptime(self, peer: ChaosPeer) -> None:
+        """Record that the peer can no longer announce itself."""
         if peer.life is not None:
             peer.life.to_ns = self.recorder.now_ns()
             self.recorder.add(peer.life)
@@ -165,26 +172,29 @@ class Swarm:
 
     @contextlib.contextmanager
     def out_of_touch(self, peer: ChaosPeer) -> Iterator[None]:
-        """The others cannot reach the peer while this lasts. They may report it, which hides it until it announces again."""
-        self.silent(peer)
+        """Exempt a peer from the lease check during a fault.
+
+        Others may report it, which hides it until it reannounces.
+        """
+        self._end_uptime(peer)
         try:
             yield
         finally:
             if peer.is_alive:
-                from_ns = self.recorder.now_ns() + int(ANNOUNCED_AGAIN_SECONDS * 1e9)
+                from_ns = self.recorder.now_ns() + int(REANNOUNCE_SECONDS * 1e9)
                 peer.life = Life(peer=peer.name, peer_id=peer.peer_id, from_ns=from_ns, to_ns=FOREVER_NS)
 
     # --- downloading ------------------------------------------------------------------------------
 
     async def download(self, peer: ChaosPeer, name: str, seconds: float) -> Transfer:
-        """Download a file, asking again after every interruption, as a person would."""
+        """Download a file, retrying after every failure for up to `seconds`, and record the transfer."""
         shared = self.files[name]
         transfer = Transfer(
             peer=peer.name, group=self.group, name=name, begin_ns=self.recorder.now_ns(),
             size_bytes=shared.size_bytes, wanted_sha256=shared.sha256, progress=[],
         )  # fmt: skip
 
-        def follow(progress: Progress) -> None:
+        def record_progress(progress: Progress) -> None:
             now = self.recorder.now_ns()
             if not transfer.progress or now > transfer.progress[-1][0] + PROGRESS_EVERY_NS:
                 transfer.progress.append((now, progress.done_bytes))
@@ -192,10 +202,13 @@ class Swarm:
         until = asyncio.get_running_loop().time() + seconds
         self._running.append(transfer)
         try:
-            while not transfer.got_sha256 and (left := until - asyncio.get_running_loop().time()) > 0:
+            while not transfer.got_sha256:
+                remaining_seconds = until - asyncio.get_running_loop().time()
+                if remaining_seconds <= 0:
+                    break
                 try:
-                    await asyncio.wait_for(peer.running.wait(), left)
-                    await peer.get(self.group, name, left, follow)
+                    await asyncio.wait_for(peer.running.wait(), remaining_seconds)
+                    await peer.get(self.group, name, remaining_seconds, record_progress)
                     transfer.exit_code = 0
                     transfer.got_sha256 = await asyncio.to_thread(_sha256, peer.target / name)
                 except (CommandFailed, TimeoutError) as error:
@@ -210,34 +223,37 @@ class Swarm:
     def has_running_download(self) -> bool:
         """Whether a download has begun and is not near its end."""
         return any(
-            transfer.progress and transfer.progress[-1][1] < FAR_TO_GO * transfer.size_bytes
+            transfer.progress and transfer.progress[-1][1] < NEARLY_DONE_FRACTION * transfer.size_bytes
             for transfer in self._running
         )
 
     async def rounds(self, size_bytes: int, until_ns: int) -> None:
-        """Download all files and their next versions. Then share and download new ones until the time is up, so that there
-        always are running downloads. Returns when the last one has ended.
+        """Keep downloads running until `until_ns`. Each round downloads the files, then their next versions.
+
+        Every later round uses a new file. Returns when the last round has finished.
         """
-        own = list(self.files)  # a fault of a peer shares and forgets files of its own meanwhile
-        number = len(own)
+        current = list(self.files)  # A copy, because peer faults add and remove their own files.
+        number = len(current)
         names = list(self.peers)
         while True:
-            await self._download_everywhere(own)
-            for name in own:
+            await self._download_everywhere(current)
+            for name in current:
                 await self.share_next_version(name)
-            await self._download_everywhere(own)
+            await self._download_everywhere(current)
             if self.recorder.now_ns() > until_ns:
                 return
-            for name in own:
+            for name in current:
                 await self.forget(name)
-            own = []
+            current = []
             honest = [name for name in names if not self.peers[name].lies]
-            seeders = [honest[number % len(honest)], *(n for n in names if self.peers[n].lies)][:2]
-            while not own and self.recorder.now_ns() < until_ns:
+            malicious = [name for name in names if self.peers[name].lies]
+            seeders = [honest[number % len(honest)], *malicious][:2]
+            while not current and self.recorder.now_ns() < until_ns:
                 name = f"source-{number}.bin"
-                with contextlib.suppress(CommandFailed):  # sharing anew needs the trackers
+                # Sharing fails while the trackers are down.
+                with contextlib.suppress(CommandFailed):
                     await self.share_new(name, size_bytes, seeders)
-                    own = [name]
+                    current = [name]
             number += 1
 
     async def _download_everywhere(self, names: list[str]) -> None:
@@ -246,40 +262,40 @@ class Swarm:
                 self.download(peer, name, 600)
                 for name in names
                 for peer in self.peers.values()
-                # A lying peer comes into quarantine, where nobody serves it.
+                # The malicious peer gets banned, so no peer would serve it.
                 if peer.name not in self.files[name].seeders and not peer.lies
             )
         )
 
     async def observe(self, api: Api, nodes: list[str], stop: asyncio.Event) -> None:
-        """Record who is in the swarms, by linearizable reads, until `stop`."""
+        """Record the swarm membership with linearizable reads, until `stop` is set."""
         known = {peer.peer_id for peer in self.peers.values()}
         while not stop.is_set():
             for name, shared in list(self.files.items()):
-                call = self.recorder.now_ns()
+                call_ns = self.recorder.now_ns()
                 reply = await api.call(
                     self.random.choice(nodes), "GET", f"/v1/groups/{self.group}/files/{name}/swarm", seconds=4,
                     query="consistency=linearizable",
                 )  # fmt: skip
-                if reply.end == "ok" and call > shared.from_ns and self.files.get(name) is shared:
+                if reply.end == "ok" and call_ns > shared.from_ns and self.files.get(name) is shared:
                     now = self.recorder.now_ns()
                     seen = {row["peer_id"] for row in reply.body["peers"]}
-                    wanted = {self.peers[p].peer_id for p in shared.seeders}
+                    wanted = {self.peers[seeder].peer_id for seeder in shared.seeders}
                     for peer_id in known & (wanted | seen):
                         self.recorder.add(
-                            Presence(at_ns=now, call_ns=call, peer_id=peer_id, seen=peer_id in seen)
+                            Presence(at_ns=now, call_ns=call_ns, peer_id=peer_id, seen=peer_id in seen)
                         )
             await asyncio.sleep(0.5)
 
     def tell_lies(self, begin_ns: int) -> None:
-        """Record the wrong bytes of the lying peer as one fault that lasted for the whole run."""
+        """Record the malicious peer's corrupt blocks as one fault that spans the whole run."""
         for peer in self.peers.values():
             if peer.lies:
-                lies = peer.log.read_text(errors="replace").count('RIG {"lies"')
+                corrupted = peer.log.read_text(errors="replace").count('RIG {"corrupted"')
                 self.recorder.add(
                     Fault(
-                        kind=LIES, target=peer.name, begin_ns=begin_ns, end_ns=self.recorder.now_ns(), bit=lies > 0,
-                        detail=f"{lies} blocks garbled under intact TLS",
+                        kind=LIES, target=peer.name, begin_ns=begin_ns, end_ns=self.recorder.now_ns(), bit=corrupted > 0,
+                        detail=f"{corrupted} blocks corrupted before encryption",
                     )
                 )  # fmt: skip
 
@@ -290,7 +306,7 @@ class Swarm:
 
 
 def _random_file(path: Path, size_bytes: int) -> str:
-    """Fill a new file; returns its SHA-256."""
+    """Write a file of random bytes, and return its SHA-256."""
     digest = hashlib.sha256()
     with path.open("wb") as file:
         for _ in range(size_bytes >> 20):
@@ -300,12 +316,12 @@ def _random_file(path: Path, size_bytes: int) -> str:
     return digest.hexdigest()
 
 
-def _edit(path: Path, chance: random.Random) -> str:
-    """Put other bytes, and a few more, in the place of a quarter of a file; returns its SHA-256."""
+def _edit(path: Path, rng: random.Random) -> str:
+    """Replace a quarter of a file with slightly longer random data, and return the new SHA-256."""
     old = path.read_bytes()
     count = len(old) // 4
-    place = chance.randrange(len(old) - count)
-    path.write_bytes(old[:place] + os.urandom(count + 33) + old[place + count :])
+    offset = rng.randrange(len(old) - count)
+    path.write_bytes(old[:offset] + os.urandom(count + 33) + old[offset + count :])
     return _sha256(path)
 
 

@@ -1,7 +1,7 @@
-"""An HTTP client that sends one request to one tracker, and says exactly what is known of its end.
+"""A tracker client that sends each request exactly once, and classifies the outcome for the history.
 
-Unlike the product's client it does not try another tracker by itself; the workload does that, and records it. The end is
-`ok`, `refused` (an answer about the state), `fail` (certainly nothing happened) or `unknown`.
+Unlike the real client, it never retries or fails over. The workload does that itself, so that it can record the
+attempts. Outcomes are those of `history.End`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from msgspec import Struct
 from chaos_tests.history import End
 from cluster.client.http_exchange import exact_timeout
 
-# Refusals that tell something about the state; all other definite problems mean "not done, for now".
+# These error codes reveal something about the state. All other definite errors are transient failures.
 OBSERVATIONS = frozenset({"conflict", "not_found", "denied", "over_limit", "invalid"})
 
 
@@ -31,7 +31,7 @@ class Reply(Struct, kw_only=True):
 
 
 class Api:
-    """One user's session at a set of nodes, each reached by its own link."""
+    """One user's session. `urls` maps node ids to the addresses at which the user reaches them."""
 
     def __init__(self, urls: dict[str, str], tls: ssl.SSLContext | None) -> None:
         self.urls = urls
@@ -41,8 +41,8 @@ class Api:
             connector=aiohttp.TCPConnector(ssl=tls if tls is not None else False, limit=0),
             auto_decompress=False,
         )
-        # aiohttp repeats PUT and DELETE by itself when a kept connection breaks: the first may have been done,
-        # and a failure of the second to connect would be taken for "it never left".
+        # aiohttp silently retries PUT and DELETE when a keep-alive connection breaks. The first attempt may have
+        # taken effect, yet a connection failure of the retry would be classified as `fail`.
         self._http._retry_connection = False
 
     async def close(self) -> None:
@@ -59,14 +59,14 @@ class Api:
         seconds: float = 5.0,
         query: str = "",
     ) -> Reply:
-        """Send one request. Reads are never `unknown`: they have no effect."""
+        """Send one request. A read is never `unknown`, because it has no effect."""
         headers = {"Content-Type": "application/json"}
         if self.session:
             headers["Authorization"] = f"Bearer {self.session}"
         if request_id:
             headers["Idempotency-Key"] = request_id
         url = f"{self.urls[node]}{path}{'?' + query if query else ''}"
-        lost: End = "fail" if method == "GET" else "unknown"
+        outcome_if_lost: End = "fail" if method == "GET" else "unknown"
         try:
             async with self._http.request(
                 method, url, headers=headers, data=orjson.dumps(body) if body is not None else None,
@@ -75,21 +75,21 @@ class Api:
                 raw = await response.read()
                 status = response.status
         except aiohttp.ClientConnectorError as error:
-            return Reply(end="fail", body={}, code=type(error).__name__)  # it never left
+            return Reply(end="fail", body={}, code=type(error).__name__)  # The request was never sent.
         except (aiohttp.ClientError, TimeoutError, asyncio.IncompleteReadError, ConnectionError) as error:
-            return Reply(end=lost, body={}, code=type(error).__name__)
+            return Reply(end=outcome_if_lost, body={}, code=type(error).__name__)
         try:
-            answer = orjson.loads(raw)
+            document = orjson.loads(raw)
         except orjson.JSONDecodeError:
-            return Reply(end=lost, body={}, code=f"no JSON, status {status}", status=status)
+            return Reply(end=outcome_if_lost, body={}, code=f"no JSON, status {status}", status=status)
         if 200 <= status < 300:
-            return Reply(end="ok", body=answer, revision=answer.get("revision"), status=status)
-        code = answer.get("code", "") or str(answer.get("type", "")).rpartition("/")[2]
+            return Reply(end="ok", body=document, revision=document.get("revision"), status=status)
+        code = document.get("code", "") or str(document.get("type", "")).rpartition("/")[2]
         code = code.replace("-", "_")
-        if answer.get("outcome") != "definite":
-            return Reply(end=lost, body=answer, code=code, status=status)
-        end: End = "refused" if status < 500 and status != 429 else "fail"
-        return Reply(end=end, body=answer, code=code, revision=answer.get("revision"), status=status)
+        if document.get("outcome") != "definite":
+            return Reply(end=outcome_if_lost, body=document, code=code, status=status)
+        end: End = "rejected" if status < 500 and status != 429 else "fail"
+        return Reply(end=end, body=document, code=code, revision=document.get("revision"), status=status)
 
     async def login(self, node: str, user: str, password: str) -> Reply:
         reply = await self.call(node, "POST", "/v1/sessions", body={"user": user, "password": password})
@@ -98,7 +98,7 @@ class Api:
         return reply
 
     async def text(self, node: str, path: str) -> tuple[str, str]:
-        """A plain page and its `Date`; both empty when there is no answer."""
+        """GET a path. Return the body and the `Date` header, or empty strings on failure."""
         timeout = aiohttp.ClientTimeout(total=1)
         try:
             async with self._http.get(f"{self.urls[node]}{path}", timeout=timeout) as response:
@@ -107,7 +107,7 @@ class Api:
             return "", ""
 
     def stream(self, node: str, prefix: str, since: int) -> aiohttp.client._RequestContextManager:
-        """Open a watch."""
+        """Open a watch stream of the events under `prefix` after revision `since`."""
         return self._http.get(
             f"{self.urls[node]}/v1/watch?prefix={quote(prefix, safe='')}&since={since}",
             headers={"Authorization": f"Bearer {self.session}"},

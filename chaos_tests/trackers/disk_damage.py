@@ -1,6 +1,6 @@
-"""Damage to the journal of a tracker that does not run, as disks and power failures leave it.
+"""Corrupts the journal of a stopped tracker, as a failing disk or a power failure would.
 
-Each function returns whether there was anything to damage.
+Each corrupting function returns whether it found anything to corrupt.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def _segments(folder: Path) -> list[Path]:
-    """Of the journal in a node's data folder, the oldest first."""
+    """Return the journal segments in a node's data directory, oldest first."""
     return sorted(folder.rglob("journal-*"), key=lambda path: path.name)
 
 
@@ -19,33 +19,33 @@ def has_middle_segment(folder: Path) -> bool:
     return len(_segments(folder)) > 2
 
 
-def tear(folder: Path, chance: random.Random) -> bool:
-    """Garbage after the journal's end, as a torn write leaves it."""
+def tear(folder: Path, rng: random.Random) -> bool:
+    """Append garbage to the last segment, like a torn write."""
     segments = _segments(folder)
     if not segments:
         return False
     with segments[-1].open("ab") as file:
-        file.write(chance.randbytes(chance.randint(1, 200)))
+        file.write(rng.randbytes(rng.randint(1, 200)))
     return True
 
 
-def lose_segment(folder: Path, chance: random.Random) -> bool:
-    """Not the oldest, whose entries a snapshot may hold as well, nor the last, which may have been begun just then."""
+def lose_segment(folder: Path, rng: random.Random) -> bool:
+    """Delete a middle segment. A snapshot may cover the oldest segment, and the newest may still be empty."""
     segments = _segments(folder)[1:-1]
     if segments:
-        chance.choice(segments).unlink()
+        rng.choice(segments).unlink()
     return bool(segments)
 
 
-def flip_bit(folder: Path, chance: random.Random) -> bool:
-    """Anywhere but in the last segment, whose end may be a torn write for all that a node can tell."""
+def flip_bit(folder: Path, rng: random.Random) -> bool:
+    """Flip one bit in any segment but the last, where a node could not tell corruption from a torn write."""
     segments = _segments(folder)[:-1]
     if not segments:
         return False
-    with chance.choice(segments).open("r+b") as file:
-        place = chance.randrange(file.seek(0, os.SEEK_END))
-        file.seek(place)
+    with rng.choice(segments).open("r+b") as file:
+        offset = rng.randrange(file.seek(0, os.SEEK_END))
+        file.seek(offset)
         byte = file.read(1)[0]
-        file.seek(place)
-        file.write(bytes([byte ^ (1 << chance.randrange(8))]))
+        file.seek(offset)
+        file.write(bytes([byte ^ (1 << rng.randrange(8))]))
     return True

@@ -1,9 +1,8 @@
-"""Kill points: steps of a tracker's disk work at which its process ends, as `kill -9` would end it.
+"""Crash injection (failpoints) for a tracker's disk operations.
 
-`KillingDisk` wraps the disk of a node and has one armed kill point. A kill point is named
-`<area>.<step>.<before|after>`, or `<area>.append`, which leaves half of the data in the file;
-`docs/reference/kill-points.md` has the table. `node_entry.py` arms the one in `TRIMARAN_KILL_POINT`, and the tests of
-the real disk arm each in turn. The product does not know of this module.
+`KillingDisk` wraps a node's disk, and exits the process without cleanup at one armed kill point. A kill point is
+named `<area>.<step>.<before|after>`, or `<area>.append` for a crash after half of the data is written. Chaos tests
+arm a kill point through `TRIMARAN_KILL_POINT`. Production code does not depend on this module.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import os
 from cluster.raft.disk import File, FolderDisk
 
 VARIABLE = "TRIMARAN_KILL_POINT"
-EXIT_STATUS = 137  # as after SIGKILL
+EXIT_STATUS = 137  # The shell's exit status for SIGKILL.
 
 _STEPS = {
     "journal": ("create", "append", "sync", "truncate", "remove"),
@@ -37,6 +36,7 @@ def kill_point_names() -> list[str]:
 
 
 def area_of(file_name: str) -> str:
+    """Return the kill point area to which a file of the Raft directory belongs."""
     if file_name == FOLDER:
         return FOLDER
     if file_name.startswith("journal.head"):
@@ -47,20 +47,20 @@ def area_of(file_name: str) -> str:
 
 
 class KillPoint:
-    """One armed kill point. The process ends the `nth` time that it is reached."""
+    """An armed kill point, which exits the process the `nth` time that it is reached."""
 
     def __init__(self, name: str, nth: int = 1) -> None:
         self._name = name
-        self._left = nth
+        self._remaining = nth
 
     @classmethod
     def parse(cls, text: str) -> KillPoint:
-        """Read `name` or `name:nth`. Raises `ValueError` for a name that does not exist."""
+        """Parse `name` or `name:nth`. Raises `ValueError` for an unknown name or an invalid count."""
         name, _, nth = text.partition(":")
         if name not in kill_point_names():
             raise ValueError(f"there is no kill point {name!r}; see docs/reference/kill-points.md")
         if nth and not nth.isdecimal():
-            raise ValueError(f"{nth!r} is no number of times to reach kill point {name}")
+            raise ValueError(f"invalid count {nth!r} for kill point {name}")
         return cls(name, int(nth or 1))
 
     def reach(self, name: str) -> None:
@@ -68,10 +68,11 @@ class KillPoint:
             self.end()
 
     def is_due(self, name: str) -> bool:
+        """Count one visit of the point `name`, and return whether the process must exit now."""
         if name != self._name:
             return False
-        self._left -= 1
-        return self._left == 0
+        self._remaining -= 1
+        return self._remaining == 0
 
     @staticmethod
     def end() -> None:
@@ -79,7 +80,7 @@ class KillPoint:
 
 
 class KillingFile:
-    """A `File` that may end the process before, after or within a step."""
+    """A `File` wrapper with kill points before and after each operation, and in the middle of an append."""
 
     def __init__(self, file: File, area: str, point: KillPoint) -> None:
         self._file = file
@@ -109,7 +110,7 @@ class KillingFile:
 
 
 class KillingDisk:
-    """A `Disk` that may end the process before or after a step, and whose files may do so too."""
+    """A `Disk` wrapper with kill points before and after each operation. Its writable files are wrapped too."""
 
     def __init__(self, disk: FolderDisk, point: KillPoint) -> None:
         self._disk = disk

@@ -1,4 +1,6 @@
-"""The links of a tracker cluster: a proxy before each connection between trackers, and from users to each tracker."""
+"""The fault-injecting proxies of a cluster: one for each ordered pair of trackers, and one in front of each HTTP
+API.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from testkit.tcp_proxy import Direction, NetworkLink
 
 
 class Way:
-    """All bytes from one tracker to another, whichever of the two opened the connection."""
+    """All traffic from one tracker to another, regardless of which of them opened the connection."""
 
     def __init__(self, directions: Sequence[Direction]) -> None:
         self._directions = directions
@@ -23,12 +25,12 @@ class Way:
 
     @property
     def bitten(self) -> int:
-        """The number of bytes that a fault held, lost or changed."""
+        """How often a fault has affected this traffic."""
         return sum(direction.bitten for direction in self._directions)
 
 
 class NetworkLinks:
-    """The proxies of a cluster. `raft` has one for each ordered pair of trackers, `users` one for each tracker."""
+    """The proxies of a cluster. `raft` is keyed by (dialling node, target node), and `users` by node id."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
@@ -36,7 +38,7 @@ class NetworkLinks:
         self.users: dict[str, NetworkLink] = {}
 
     async def start(self, http: dict[str, tuple[str, int]], raft: dict[str, tuple[str, int]]) -> None:
-        """Start the proxies before these addresses, by node id."""
+        """Start proxies for these HTTP and Raft addresses, which are keyed by node id."""
         for node_id, address in http.items():
             self.users[node_id] = NetworkLink(f"users>{node_id}", address, self._seed)
             for other, other_address in raft.items():
@@ -52,8 +54,12 @@ class NetworkLinks:
         return Way([self.raft[source, target].forward, self.raft[target, source].backward])
 
     def proxies_of(self, node_id: str) -> dict[str, str]:
-        """The address at which this tracker reaches each other one."""
-        return {b: f"127.0.0.1:{link.port}" for (a, b), link in self.raft.items() if a == node_id}
+        """Return the proxy address at which this tracker reaches each other tracker."""
+        return {
+            target: f"127.0.0.1:{link.port}"
+            for (source, target), link in self.raft.items()
+            if source == node_id
+        }
 
     def heal(self) -> None:
         for link in self.all():

@@ -1,14 +1,15 @@
-"""The program that runs a tracker in chaos tests: the product's own `run_node`, with changes that the environment asks
-for.
+"""The entry point of trackers in chaos tests: the real `run_node`, with patches that production code does not have.
 
     python -m chaos_tests.trackers.node_entry --data-dir DIR
 
-`TRIMARAN_RIG_DIAL` has the addresses of the proxies before the other trackers, `TRIMARAN_RIG_CORRECTIONS_OFF` the
-corrections to leave out (`simulation/corrections.py`), `TRIMARAN_RIG_REQUESTS_KEPT` the number of remembered requests,
-`TRIMARAN_RIG_DESCRIPTORS` and `TRIMARAN_RIG_MEMORY_BYTES` the limits of a small machine,
-and `TRIMARAN_KILL_POINT` the step of disk work at which the process ends (`kill_points.py`). The program writes digests
-of the state, and the terms that it leads, as lines `RIG {json}` to standard error. The product has none of these
-switches.
+State digests and leadership terms are logged to stderr as `RIG {json}` lines. Environment variables select the
+other patches:
+
+- `TRIMARAN_RIG_DIAL`: the proxy address of each other tracker, as `NODE=HOST:PORT,...`.
+- `TRIMARAN_RIG_CORRECTIONS_OFF`: the Raft corrections to disable.
+- `TRIMARAN_RIG_REQUESTS_KEPT`: the size of the idempotency cache.
+- `TRIMARAN_RIG_DESCRIPTORS`, `TRIMARAN_RIG_MEMORY_BYTES`: resource limits.
+- `TRIMARAN_KILL_POINT`: the disk operation at which the process crashes.
 """
 
 from __future__ import annotations
@@ -44,72 +45,71 @@ DIGEST_EVERY_REVISIONS = 25
 QUIET_SECONDS = 0.4
 
 
-def dial_through(places: dict[str, str]) -> None:
+def dial_through(addresses: dict[str, str]) -> None:
     """Connect to the other trackers through the proxies."""
-    plain = Transport.dial
+    original = Transport.dial
 
     def dial(self: Transport, node: NodeInfo) -> None:
-        plain(self, replace(node, raft=places.get(node.node_id, node.raft)))
+        original(self, replace(node, raft=addresses.get(node.node_id, node.raft)))
 
     Transport.dial = dial  # type: ignore[method-assign]
 
 
-def tell_leading() -> None:
-    """Print each term in which this tracker sends entries as the leader."""
-    plain = Transport.send
-    told = -1
+def log_leadership() -> None:
+    """Log each term in which this tracker sends entries as the leader."""
+    original = Transport.send
+    last_logged = -1
 
     def send(self: Transport, node_id: str, message: Message) -> bool:
-        nonlocal told
-        if type(message) is AppendEntries and message.term != told:
-            told = message.term
-            sys.stderr.write(f'RIG {{"role": "led", "term": {told}}}\n')
+        nonlocal last_logged
+        if type(message) is AppendEntries and message.term != last_logged:
+            last_logged = message.term
+            sys.stderr.write(f'RIG {{"role": "led", "term": {last_logged}}}\n')
             sys.stderr.flush()
-        return plain(self, node_id, message)
+        return original(self, node_id, message)
 
     Transport.send = send  # type: ignore[method-assign]
 
 
-def put_wrong(names: str) -> None:
-    """Leave out these corrections. Raises `KeyError` for an unknown name."""
-    known = {key.partition("-")[2]: rig for key, rig in WITHOUT.items()}
+def disable_corrections(names: str) -> None:
+    """Disable the corrections in a comma-separated list. Raises `KeyError` for an unknown name."""
+    known = {key.partition("-")[2]: correction for key, correction in WITHOUT.items()}
     for name in names.split(","):
         known[name].put_wrong()
 
 
-def tell_digests() -> None:
-    """Print the digest of the state at the same revisions on every tracker, and whenever nothing has changed for a
-    moment.
-    """
-    plain_apply, plain_start = StateMachine.apply, Service.start
+def log_digests() -> None:
+    """Log the state digest at the same revisions on every tracker, and whenever the state has been idle briefly."""
+    original_apply, original_start = StateMachine.apply, Service.start
 
     def apply(self: StateMachine, commands: Sequence[bytes]) -> list[Any]:
         before = self.revision // DIGEST_EVERY_REVISIONS
-        results = plain_apply(self, commands)
+        results = original_apply(self, commands)
         if self.revision // DIGEST_EVERY_REVISIONS != before:
-            _tell(self)
+            _log_digest(self)
         return results
 
     async def start(self: Service) -> None:
-        await plain_start(self)
-        self._rig = asyncio.create_task(_tell_when_quiet(self.machine))  # type: ignore[attr-defined]
+        await original_start(self)
+        self._rig = asyncio.create_task(_log_digest_when_idle(self.machine))  # type: ignore[attr-defined]
 
     StateMachine.apply = apply  # type: ignore[method-assign]
     Service.start = start  # type: ignore[method-assign]
 
 
-async def _tell_when_quiet(machine: StateMachine) -> None:
-    told = -1
+async def _log_digest_when_idle(machine: StateMachine) -> None:
+    last_logged = -1
     while True:
         before = machine.revision
         await asyncio.sleep(QUIET_SECONDS)
-        if machine.revision == before and before != told:
-            _tell(machine)
-            told = before
+        if machine.revision == before and before != last_logged:
+            _log_digest(machine)
+            last_logged = before
 
 
-def _tell(machine: StateMachine) -> None:
-    # A rejected request is cached without a new revision, so the newest entry of each queue marks the place in the log.
+def _log_digest(machine: StateMachine) -> None:
+    # A rejected request is cached without a new revision, so the newest entry of each queue identifies the log
+    # position.
     newest = {request.queue: request.key for request in machine.state.requests}
     line = {
         "role": "", "term": 0, "revision": machine.revision, "digest": state_digest(machine).hex(),
@@ -119,13 +119,13 @@ def _tell(machine: StateMachine) -> None:
     sys.stderr.flush()
 
 
-def end_at(point: KillPoint) -> None:
-    """End the process at a step of the node's disk work."""
+def arm_kill_point(point: KillPoint) -> None:
+    """Make the process crash at this kill point."""
     vars(cluster.raft.node)["FolderDisk"] = lambda folder: KillingDisk(FolderDisk(folder), point)
 
 
-def remember(requests: int) -> None:
-    """Remember fewer requests, so that snapshots stay small. All trackers must have the same number."""
+def limit_idempotency_cache(requests: int) -> None:
+    """Shrink the idempotency cache to keep snapshots small. All trackers must use the same size."""
     vars(limits)["REQUESTS_KEPT_MAX"] = requests
 
 
@@ -133,20 +133,20 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m chaos_tests.trackers.node_entry")
     parser.add_argument("--data-dir", type=Path, required=True)
     options = parser.parse_args()
-    if places := os.environ.get("TRIMARAN_RIG_DIAL"):
-        dial_through(dict(place.split("=", 1) for place in places.split(",")))
+    if addresses := os.environ.get("TRIMARAN_RIG_DIAL"):
+        dial_through(dict(entry.split("=", 1) for entry in addresses.split(",")))
     if names := os.environ.get("TRIMARAN_RIG_CORRECTIONS_OFF"):
-        put_wrong(names)
+        disable_corrections(names)
     if requests := os.environ.get("TRIMARAN_RIG_REQUESTS_KEPT"):
-        remember(int(requests))
+        limit_idempotency_cache(int(requests))
     if descriptors := os.environ.get("TRIMARAN_RIG_DESCRIPTORS"):
         resource.setrlimit(resource.RLIMIT_NOFILE, (int(descriptors), int(descriptors)))
     if memory := os.environ.get("TRIMARAN_RIG_MEMORY_BYTES"):
         resource.setrlimit(resource.RLIMIT_AS, (int(memory), int(memory)))
     if point := os.environ.get(VARIABLE):
-        end_at(KillPoint.parse(point))
-    tell_digests()
-    tell_leading()
+        arm_kill_point(KillPoint.parse(point))
+    log_digests()
+    log_leadership()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_RIG_")}
     try:
         run_node(load_config(options.data_dir, environment=environment), lambda running: None)

@@ -1,4 +1,4 @@
-"""The operator of a tracker cluster: removes, replaces and adds trackers, and moves the leadership."""
+"""Operator actions on a chaos cluster: adding, removing and replacing trackers, and transferring the leadership."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from cluster.node.init import init_join
 from cluster.service.authority import AuthorityError
 from testkit.invites import new_tracker_invite
 
-SECONDS = 10.0
+REQUEST_SECONDS = 10.0
 JOIN_ATTEMPTS = 10
 REMOVE_ATTEMPTS = 60
 
 
 async def replace(cluster: TrackerCluster, node_id: str) -> None:
-    """Replace a tracker whose data is lost or damaged: remove it, empty its folder, and invite it as a new one.
+    """Replace a tracker: remove it from the cluster, wipe its data, and add it as a new node.
 
-    Returns when the new tracker votes: before that, another fault could leave no majority.
+    Returns only when the new node is a voter, because another fault before then could cost the quorum.
     """
     await cluster.kill(node_id)
     empty_folder(cluster, node_id)
@@ -35,11 +35,14 @@ async def replace(cluster: TrackerCluster, node_id: str) -> None:
 
 def empty_folder(cluster: TrackerCluster, node_id: str) -> None:
     for entry in cluster.nodes[node_id].folder.iterdir():
-        shutil.rmtree(entry) if entry.is_dir() else entry.unlink()
+        if entry.is_dir():
+            shutil.rmtree(entry)
+        else:
+            entry.unlink()
 
 
 def client(cluster: TrackerCluster, *without: str) -> TrackerClient:
-    """The operator's client, which reaches the trackers past their proxies."""
+    """Return an operator client that bypasses the proxies, and avoids the nodes in `without`."""
     first = cluster.nodes[cluster.node_ids[0]].config.folder
     return TrackerClient(
         cluster.direct_urls(*without), ca=cluster.ca, client_certificate=(first.operator, first.operator_key)
@@ -47,7 +50,7 @@ def client(cluster: TrackerCluster, *without: str) -> TrackerClient:
 
 
 async def invite(cluster: TrackerCluster, node_id: str) -> None:
-    """Let a tracker with an empty folder join, and start it."""
+    """Join a tracker with an empty data directory to the cluster, and start it."""
     for attempt in range(1, JOIN_ATTEMPTS + 1):
         try:
             await _join(cluster, node_id)
@@ -62,17 +65,17 @@ async def invite(cluster: TrackerCluster, node_id: str) -> None:
 async def _join(cluster: TrackerCluster, node_id: str) -> None:
     config = cluster.nodes[node_id].config
     async with client(cluster, node_id) as trackers:
-        text = await new_tracker_invite(trackers, node_id, str(config.raft))
+        invite_link = await new_tracker_invite(trackers, node_id, str(config.raft))
     flags = {"http": config.http, "http_listen": str(config.http_listen)}
-    await init_join(text, config.data_dir, flags, {})
+    await init_join(invite_link, config.data_dir, flags, {})
 
 
 async def remove(cluster: TrackerCluster, node_id: str) -> None:
-    """Take a tracker out of the cluster, through any other one."""
+    """Remove a tracker from the cluster, trying the other nodes in turn. Raises `RuntimeError` if all attempts fail."""
     others = [other for other in cluster.node_ids if other != node_id]
     for attempt in range(REMOVE_ATTEMPTS):
         reply = await remove_through(cluster, node_id, others[attempt % len(others)])
-        if reply.end == "ok" or (reply.end == "refused" and reply.code == "not_found"):
+        if reply.end == "ok" or (reply.end == "rejected" and reply.code == "not_found"):
             return
         await asyncio.sleep(0.3)
     raise RuntimeError(f"{node_id} cannot be removed: {reply.status} {reply.code} {reply.body}")
@@ -80,14 +83,14 @@ async def remove(cluster: TrackerCluster, node_id: str) -> None:
 
 async def remove_through(cluster: TrackerCluster, node_id: str, through: str) -> Reply:
     """Ask one tracker to remove another."""
-    return await _ask(cluster, through, "DELETE", f"/v1/cluster/nodes/{node_id}")
+    return await _request(cluster, through, "DELETE", f"/v1/cluster/nodes/{node_id}")
 
 
 async def transfer_leadership(cluster: TrackerCluster, to: str) -> Reply:
-    return await _ask(cluster, to, "POST", "/v1/cluster/leader", {"to": to})
+    return await _request(cluster, to, "POST", "/v1/cluster/leader", {"to": to})
 
 
-async def _ask(
+async def _request(
     cluster: TrackerCluster, node_id: str, method: str, path: str, body: dict[str, Any] | None = None
 ) -> Reply:
     first = cluster.nodes[cluster.node_ids[0]].config.folder
@@ -95,6 +98,6 @@ async def _ask(
     context.load_cert_chain(first.operator, first.operator_key)
     api = Api({node_id: cluster.direct_url(node_id)}, context)
     try:
-        return await api.call(node_id, method, path, body=body, request_id=new_key(), seconds=SECONDS)
+        return await api.call(node_id, method, path, body=body, request_id=new_key(), seconds=REQUEST_SECONDS)
     finally:
         await api.close()

@@ -1,8 +1,8 @@
-"""A tracker cluster in network namespaces on one bridge, where the kernel loses packets by nftables rules.
+"""Runs a tracker cluster in network namespaces on one bridge, and drops packets with nftables rules.
 
-Unlike a proxy, this loses packets under a TCP connection that lives on, with the kernel's retransmission and timeouts.
-It needs root, `ip` and `nft`; `Unavailable` says what is missing. The machine's own network is not touched: `enter` moves
-this process into a namespace, too.
+Unlike a proxy, this drops packets underneath a live TCP connection, so the kernel's retransmissions and timeouts
+apply. It needs root, `ip` and `nft`. The machine's real network is untouched, because `Network.enter` moves this
+process into a namespace too.
 """
 
 from __future__ import annotations
@@ -28,37 +28,37 @@ class Unavailable(Exception):
 
 
 def _run(*words: str) -> str:
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Unavailable(f"{' '.join(words)}: {done.stderr.strip()}")
-    return done.stdout
+    result = subprocess.run(words, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise Unavailable(f"{' '.join(words)}: {result.stderr.strip()}")
+    return result.stdout
 
 
 class Network:
-    """A bridge in a namespace of its own, and one namespace for each tracker; a context manager."""
+    """A context manager that creates one namespace per tracker, and one for the bridge that connects them."""
 
     def __init__(self, node_ids: list[str]) -> None:
-        self._mark = f"tc{os.getpid() % 10_000}"
-        self.bridge = f"{self._mark}br"
+        self._name_prefix = f"tc{os.getpid() % 10_000}"
+        self.bridge = f"{self._name_prefix}br"
         self.hosts = {node_id: f"{NETWORK}.{i}" for i, node_id in enumerate(node_ids, 1)}
-        self.names = {node_id: f"{self._mark}{node_id}" for node_id in node_ids}
-        self._made: list[str] = []
+        self.names = {node_id: f"{self._name_prefix}{node_id}" for node_id in node_ids}
+        self._namespaces: list[str] = []
 
     def __enter__(self) -> Network:
-        """Raises `Unavailable`."""
+        """Create the namespaces. Raises `Unavailable`."""
         if os.geteuid() != 0:
             raise Unavailable("network namespaces need root")
         for tool, package in (("ip", "iproute2"), ("nft", "nftables")):
             if shutil.which(tool) is None:
                 raise Unavailable(f"network namespaces need {tool} (Debian: {package})")
         try:
-            self._make()
+            self._create()
         except Unavailable:
             self.__exit__()
             raise
         return self
 
-    def _make(self) -> None:
+    def _create(self) -> None:
         self._add(self.bridge)
         _run("ip", "-n", self.bridge, "link", "add", "br0", "type", "bridge")
         _run("ip", "-n", self.bridge, "link", "set", "br0", "up")
@@ -80,16 +80,16 @@ class Network:
 
     def _add(self, name: str) -> None:
         _run("ip", "netns", "add", name)
-        self._made.append(name)
+        self._namespaces.append(name)
         _run("ip", "-n", name, "link", "set", "lo", "up")
 
     def __exit__(self, *_: object) -> None:
-        for name in reversed(self._made):
+        for name in reversed(self._namespaces):
             subprocess.run(["ip", "netns", "delete", name], capture_output=True, check=False)
-        self._made.clear()
+        self._namespaces.clear()
 
     def enter(self) -> None:
-        """Move this process, and those that it starts later, to the bridge. Call it before any thread starts."""
+        """Move this process and its future children into the bridge's namespace. Call this before starting threads."""
         with Path(f"/run/netns/{self.bridge}").open() as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise Unavailable(f"setns: {os.strerror(ctypes.get_errno())}")
@@ -100,25 +100,26 @@ class Network:
     def _nft(self, node_id: str, command: str) -> str:
         return _run(*self.prefix(node_id), "nft", "-j", *command.split(" "))
 
-    def lose(self, source: str, target: str, share: float) -> int:
-        """Lose this share of the packets from `source` to `target`; returns how many the rule before this one lost."""
+    def lose(self, source: str, target: str, fraction: float) -> int:
+        """Drop this fraction of the packets from `source` to `target`. Return the drop count of the replaced rule."""
         lost = self.lost(source, target)
         self._nft(target, f"flush chain inet rig {source}")
-        if share >= 1:
+        if fraction >= 1:
             self._nft(target, f"add rule inet rig {source} counter drop")
-        elif share > 0:
-            rule = f"numgen random mod 1000 < {int(share * 1000)} counter drop"
+        elif fraction > 0:
+            rule = f"numgen random mod 1000 < {int(fraction * 1000)} counter drop"
             self._nft(target, f"add rule inet rig {source} {rule}")
         return lost
 
     def lost(self, source: str, target: str) -> int:
-        told: Any = json.loads(self._nft(target, f"list chain inet rig {source}"))
-        rules = [item["rule"] for item in told["nftables"] if "rule" in item]
+        """Return how many packets from `source` to `target` the current rule has dropped."""
+        listing: Any = json.loads(self._nft(target, f"list chain inet rig {source}"))
+        rules = [item["rule"] for item in listing["nftables"] if "rule" in item]
         return sum(part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part)
 
 
 class PacketWay(Way):
-    """All packets from one tracker to another."""
+    """A directed link that supports only partitions (`held`) and packet loss (`loss_chance`)."""
 
     def __init__(self, network: Network, source: str, target: str) -> None:
         super().__init__(())
@@ -127,9 +128,9 @@ class PacketWay(Way):
 
     def set(self, **faults: float) -> None:
         if unknown := set(faults) - {"held", "loss_chance"}:
-            raise ValueError(f"a way by the packet has no fault {sorted(unknown)}")
-        share = 1.0 if faults.get("held") else faults.get("loss_chance", 0.0)
-        self._lost += self._network.lose(self._source, self._target, share)
+            raise ValueError(f"unsupported packet faults: {sorted(unknown)}")
+        fraction = 1.0 if faults.get("held") else faults.get("loss_chance", 0.0)
+        self._lost += self._network.lose(self._source, self._target, fraction)
 
     def heal(self) -> None:
         self.set()
@@ -140,12 +141,12 @@ class PacketWay(Way):
 
 
 class NamespaceCluster(TrackerCluster):
-    """A cluster of trackers, each in a network namespace of its own."""
+    """A tracker cluster in which each node has its own network namespace."""
 
     has_proxies = False
 
-    def __init__(self, network: Network, *words: Any, **named: Any) -> None:
-        super().__init__(*words, **named)
+    def __init__(self, network: Network, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         self._network = network
 
     def host(self, node_id: str) -> str:
@@ -162,7 +163,7 @@ class NamespaceCluster(TrackerCluster):
 
     def heal(self) -> None:
         super().heal()
-        for a in self.node_ids:
-            for b in self.node_ids:
-                if a != b:
-                    self._network.lose(a, b, 0)
+        for source in self.node_ids:
+            for target in self.node_ids:
+                if source != target:
+                    self._network.lose(source, target, 0)

@@ -1,4 +1,4 @@
-"""The status that trackers report of themselves, recorded in the history: roles, terms, digests and elections."""
+"""Records the trackers' roles, terms and state digests in the history, from their status endpoints and logs."""
 
 from __future__ import annotations
 
@@ -12,52 +12,52 @@ from pathlib import Path
 from chaos_tests.history import Recorder, Sample
 from chaos_tests.trackers.api_client import Api
 
-ASK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 
 
 async def ask(recorder: Recorder, api: Api, node_id: str) -> None:
-    """Its role, until cancelled."""
+    """Poll a tracker's status and record its role, until cancelled."""
     try:
         while True:
             reply = await api.call(node_id, "GET", "/v1/status", seconds=1)
             if reply.end == "ok":
-                mine = next((n for n in reply.body["nodes"] if n["id"] == node_id), None)
+                own_entry = next((node for node in reply.body["nodes"] if node["id"] == node_id), None)
                 recorder.add(
                     Sample(
-                        at_ns=recorder.now_ns(), node=node_id, role=mine["role"] if mine else "removed",
+                        at_ns=recorder.now_ns(), node=node_id, role=own_entry["role"] if own_entry else "removed",
                         term=reply.body["term"], revision=reply.body["revision"], leader=reply.body["leader"],
                     )
                 )  # fmt: skip
-            await asyncio.sleep(ASK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
     finally:
         await api.close()
 
 
 async def follow(recorder: Recorder, log: Path, node_id: str) -> None:
-    """Digests and elections, as `node_entry` writes them into the node's log, until cancelled."""
-    place = 0
+    """Tail a tracker's log and record its digests and leadership terms, until cancelled."""
+    offset = 0
     while True:
         await asyncio.sleep(0.2)
         if not log.exists():
             continue
         with log.open("rb") as file:
-            file.seek(place)
+            file.seek(offset)
             for line in file:
                 if not line.endswith(b"\n"):
                     break
-                place += len(line)
+                offset += len(line)
                 if line.startswith(b"RIG "):
-                    told = json.loads(line[4:])
-                    recorder.add(Sample(at_ns=recorder.now_ns(), node=node_id, **told))
+                    fields = json.loads(line[4:])
+                    recorder.add(Sample(at_ns=recorder.now_ns(), node=node_id, **fields))
 
 
 async def leader(recorder: Recorder) -> str | None:
-    """Who leads, by the latest term any living node tells of in the next moments."""
+    """Return the node that recently reported itself as leader in the highest term, or None after three seconds."""
     until = time.monotonic() + 3
     while time.monotonic() < until:
-        leads = [sample for sample in _recent(recorder, 2.5 * ASK_SECONDS) if sample.role == "leader"]
-        if leads:
-            return max(leads, key=lambda sample: sample.term).node
+        leaders = [sample for sample in _recent(recorder, 2.5 * POLL_SECONDS) if sample.role == "leader"]
+        if leaders:
+            return max(leaders, key=lambda sample: sample.term).node
         await asyncio.sleep(0.05)
     return None
 

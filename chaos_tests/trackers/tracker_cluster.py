@@ -1,8 +1,7 @@
-"""A cluster of real trackers for chaos tests: every link goes through a proxy, and every process can be hurt.
+"""A cluster of real tracker processes for chaos tests, with a fault-injecting proxy on every connection.
 
-Owned here: setting the cluster up and taking it down, and starting, killing and pausing its trackers. `links.py` has the
-proxies, `operator.py` what an operator does, `status_recorder.py` what the trackers report of themselves. The trackers run
-under `node_entry.py`, which alone knows that there are proxies: the product has no such setting.
+`TrackerCluster` sets the cluster up and tears it down, and starts, kills and pauses its nodes. The nodes use a
+patched entry point that dials through the proxies, because production code has no such setting.
 """
 
 from __future__ import annotations
@@ -32,7 +31,9 @@ REFUSED_SECONDS_MAX = 15.0
 
 
 class TrackerCluster:
-    has_proxies = True  # between the trackers
+    """The trackers of one run, named n1, n2 and so on. The first node holds the CA key and the operator certificate."""
+
+    has_proxies = True  # Whether the Raft connections go through proxies.
 
     def __init__(
         self,
@@ -53,41 +54,46 @@ class TrackerCluster:
         self.clocks: dict[str, wall_clock.WallClock] = {}
         self.small_disks = SmallDisks(SMALL_DISK_BYTES)
         self.makes_snapshots = "log_bytes_before_snapshot" in (raft_settings or {})
-        self.peers_rest = asyncio.Lock()  # held during a fault of a peer, and while there may be none
-        self.downloads_go_on: Callable[[], bool] = lambda: True  # set by the run when there are peers
+        # Held during each peer fault, and by tracker faults that must not overlap one.
+        self.peers_rest = asyncio.Lock()
+        # Whether a download is running. Set by runs that have peers.
+        self.downloads_go_on: Callable[[], bool] = lambda: True
         self.program: Sequence[str] = PROGRAM  # The upgrade fault replaces it.
         self._missing: list[str] = []
         self._variables = {
-            # Cheap password hashes leave the processor to what is tested.
+            # Cheap password hashes leave the CPU to the code under test.
             "TRIMARAN_SERVICE_HASH_MEMORY_KIB": "256",
             "TRIMARAN_SERVICE_HASH_PASSES": "1",
-            # A few users make all the changes of a run.
+            # Lift the per-user rate limit, because a few users make all the writes.
             "TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND": "1000000",
             "TRIMARAN_RIG_CORRECTIONS_OFF": corrections_off,
             "TRIMARAN_RIG_REQUESTS_KEPT": str(requests_kept or ""),
-            **{f"TRIMARAN_RAFT_SETTINGS_{k.upper()}": str(v) for k, v in (raft_settings or {}).items()},
+            **{
+                f"TRIMARAN_RAFT_SETTINGS_{name.upper()}": str(value)
+                for name, value in (raft_settings or {}).items()
+            },
         }
         self._tasks: set[asyncio.Task[None]] = set()
         self._damaged = 0
         self._tls: ssl.SSLContext | None = None
 
-    # --- where the trackers run; `packet_loss.py` gives each a host of its own ------------------------
+    # --- placement, which `NamespaceCluster` overrides --------------------------------------------
 
     def host(self, node_id: str) -> str:
         return "127.0.0.1"
 
     def prefix(self, node_id: str) -> list[str]:
-        """The command under which the tracker's command runs."""
+        """Return the command prefix that runs a program on this tracker's host."""
         return []
 
     def dialled_addresses(self, node_id: str) -> dict[str, str]:
-        """The Raft addresses at which the tracker reaches the others, where these are not their own."""
+        """Return the addresses that this tracker dials instead of the other trackers' real Raft addresses."""
         return self.links.proxies_of(node_id)
 
     def way(self, source: str, target: str) -> Way:
         return self.links.way(source, target)
 
-    # --- setting up and taking down -------------------------------------------------------------------
+    # --- set-up and teardown ----------------------------------------------------------------------
 
     async def set_up(self) -> None:
         """Create the cluster, start all trackers, and wait until all of them vote."""
@@ -101,7 +107,7 @@ class TrackerCluster:
         settings = [
             {
                 "node_id": node_id,
-                # Trackers tell users the proxies' addresses, so that nobody learns a way around them.
+                # Advertise the proxy's address, so that no client can bypass the proxy.
                 "http": f"127.0.0.1:{self.links.users[node_id].port}",
                 "http_listen": "{}:{}".format(*http[node_id]),
                 "raft": "{}:{}".format(*raft[node_id]),
@@ -115,7 +121,7 @@ class TrackerCluster:
         for node in self.nodes.values():
             if not node.is_alive:
                 raise RuntimeError(
-                    f"{node.node_id} does not start: {node.log.read_text(errors='replace')[-500:]}"
+                    f"{node.node_id} failed to start: {node.log.read_text(errors='replace')[-500:]}"
                 )
         await self.until_all_vote()
         self._record_status()
@@ -130,14 +136,14 @@ class TrackerCluster:
             self.clocks[node_id] = wall_clock.WallClock(shim, self.folder / f"{node_id}.clock")
 
     def _record_status(self) -> None:
-        """Record the trackers' status, asked past the proxies, which a fault may hold."""
+        """Start recording the trackers' status. The requests bypass the proxies, which a fault may block."""
         for node_id, node in self.nodes.items():
             api = Api({node_id: self.direct_url(node_id)}, self.tls())
             self._tasks.add(asyncio.create_task(status_recorder.ask(self.recorder, api, node_id)))
             self._tasks.add(asyncio.create_task(status_recorder.follow(self.recorder, node.log, node_id)))
 
     async def tear_down(self) -> list[Exception]:
-        """End everything but the small disks; returns the exceptions of this class's own tasks."""
+        """Stop everything, but leave the small disks mounted. Return the exceptions of the background tasks."""
         raised = await shutdown.end(self._tasks)
         for node in self.nodes.values():
             node.kill()
@@ -154,7 +160,7 @@ class TrackerCluster:
     # --- trackers ---------------------------------------------------------------------------------------
 
     async def start(self, node_id: str, environment: Mapping[str, str] | None = None) -> None:
-        """Start a tracker; returns when it accepts connections, or has ended (as at a kill point)."""
+        """Start a tracker, and return once it accepts connections or has exited, for example at a kill point."""
         node = self.nodes[node_id]
         if node.is_alive:
             return
@@ -172,7 +178,8 @@ class TrackerCluster:
         async def accepts_or_ended() -> bool:
             return not node.is_alive or await self._accepts(node)
 
-        with contextlib.suppress(TimeoutError):  # under faults; `set_up` notices it
+        # Faults can delay a start. `set_up` does its own checks.
+        with contextlib.suppress(TimeoutError):
             await until(accepts_or_ended, START_SECONDS)
 
     async def _accepts(self, node: Tracker) -> bool:
@@ -185,7 +192,7 @@ class TrackerCluster:
         return True
 
     async def kill(self, node_id: str) -> bool:
-        """End a tracker as `kill -9` does; returns whether it was alive."""
+        """Kill a tracker with SIGKILL, and return whether it was running."""
         return self.nodes[node_id].kill()
 
     def pause(self, node_id: str) -> bool:
@@ -202,21 +209,21 @@ class TrackerCluster:
         return process is not None and await process.ends_within(seconds)
 
     async def dies_within(self, node_id: str, seconds: float) -> bool:
-        """Whether a kill point ends the tracker in time."""
+        """Return whether the tracker crashes at a kill point within `seconds`."""
         process = self.nodes[node_id].process
         return process is not None and await process.ends_within(seconds) and process.exit_code == 137
 
     async def restart_ended(self) -> list[Fault]:
-        """Start the trackers that ended by themselves between two faults, and record that they did."""
+        """Restart the trackers that exited unexpectedly between two faults, and record each exit as a violation."""
         found = []
         for node_id, node in self.nodes.items():
             if node.is_alive or node.process is None:
                 continue
             now = self.recorder.now_ns()
             last = node.log.read_text(errors="replace").strip().rpartition("\n")[2][:300]
-            wrong = f"{node_id} ended by itself with {node.process.exit_code}: {last}"
+            wrong = f"{node_id} exited unexpectedly with {node.process.exit_code}: {last}"
             fault = Fault(
-                kind="a node ended", target=node_id, begin_ns=now, end_ns=now, bit=True, wrong=wrong
+                kind="unexpected exit", target=node_id, begin_ns=now, end_ns=now, bit=True, wrong=wrong
             )
             self.recorder.add(fault)
             found.append(fault)
@@ -224,9 +231,9 @@ class TrackerCluster:
         return found
 
     async def start_refused(self, node_id: str) -> str:
-        """Start a tracker that must refuse; returns what it did instead, or nothing when it refused with a reason."""
+        """Start a tracker that must reject its corrupt data. Return "" if it did, or else what it did instead."""
         await self.start(node_id)
-        await self.ends_within(node_id, REFUSED_SECONDS_MAX)  # it listens before it has read its disk
+        await self.ends_within(node_id, REFUSED_SECONDS_MAX)  # A tracker listens before it has read its disk.
         process = self.nodes[node_id].process
         assert process is not None
         output = process.output().strip()
@@ -234,25 +241,25 @@ class TrackerCluster:
             return f"it serves, and wrote {output[-300:]!r}"
         if process.exit_code == 1 and "must not start" in output:
             return ""
-        return f"it ended with {process.exit_code}, and wrote {output[-300:]!r}"
+        return f"it exited with {process.exit_code}, and wrote {output[-300:]!r}"
 
     def heal(self) -> None:
-        """End all faults of links and clocks, and let paused trackers go on."""
+        """Heal all links, resume paused trackers, and reset the clocks."""
         self.links.heal()
         for node_id in self.node_ids:
             self.resume(node_id)
         for clock in self.clocks.values():
             clock.step(0)
 
-    # --- asking the trackers ----------------------------------------------------------------------------
+    # --- client access ----------------------------------------------------------------------------
 
     @property
     def urls(self) -> dict[str, str]:
-        """The address of each tracker for users, which is its proxy's."""
+        """The client-facing URL of each tracker, which leads through its proxy."""
         return {node_id: node.url for node_id, node in self.nodes.items()}
 
     def direct_url(self, node_id: str) -> str:
-        """The address of a tracker past its proxy."""
+        """Return a tracker's URL that bypasses its proxy."""
         return f"https://{self.nodes[node_id].config.http_listen}"
 
     def direct_urls(self, *without: str) -> list[str]:
@@ -291,7 +298,7 @@ class TrackerCluster:
         finally:
             await api.close()
 
-    # --- what is kept of a run --------------------------------------------------------------------------
+    # --- artifacts of a run -----------------------------------------------------------------------
 
     def keep_logs(self, out: Path) -> None:
         """Copy the logs of trackers, of peers, and of the commands in their homes."""
@@ -300,12 +307,13 @@ class TrackerCluster:
                 shutil.copy(log, out / "-".join(log.relative_to(self.folder).parts))
 
     def keep_data(self, out: Path) -> None:
-        """Copy the trackers' data folders, and the damaged journals that a tracker accepted."""
+        """Copy the trackers' data directories, and any corrupt journals that a tracker failed to reject."""
         for folder in [node.folder for node in self.nodes.values()] + list(self.folder.glob("damaged-*")):
             if folder.exists():
                 shutil.copytree(folder, out / folder.name, dirs_exist_ok=True)
 
     def copy_damaged(self, node_id: str) -> Path:
+        """Save a copy of a node's corrupted Raft directory, and return its path."""
         self._damaged += 1
         copy = self.folder / f"damaged-{node_id}-{self._damaged}"
         shutil.copytree(self.nodes[node_id].config.folder.raft, copy)

@@ -1,4 +1,7 @@
-"""Changes of a running process's wall clock, by a preloaded library (libfaketime breaks `time.sleep` on Python 3.11)."""
+"""Shifts the wall clock of a running process with an LD_PRELOAD shim.
+
+libfaketime is not used, because it breaks `time.sleep` on Python 3.11.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ SOURCE = Path(__file__).parent / "shim" / "wall_clock.c"
 
 
 class Unavailable(Exception):
-    """There is no C compiler. The fault is skipped, and the report says so."""
+    """The shim cannot be compiled. Clock faults are then skipped, and the report says so."""
 
 
 def build(folder: Path) -> Path:
@@ -23,9 +26,9 @@ def build(folder: Path) -> Path:
     target = folder / "wall_clock.so"
     if not target.exists():
         command = [compiler, "-shared", "-fPIC", "-O2", "-o", str(target), str(SOURCE), "-ldl"]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Unavailable(f"the clock shim does not compile: {done.stderr.strip()[:200]}")
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise Unavailable(f"the clock shim does not compile: {result.stderr.strip()[:200]}")
     return target
 
 
@@ -36,11 +39,11 @@ class WallClock:
         file.write_bytes(bytes(mmap.PAGESIZE))
         self._handle = file.open("r+b")
         self._page = mmap.mmap(self._handle.fileno(), mmap.PAGESIZE)
-        # Without the prefix TRIMARAN_, so that background peers inherit it.
+        # The variable has no TRIMARAN_ prefix, so that background daemons inherit it.
         self.environment = {"LD_PRELOAD": str(shim), "RIG_WALL_CLOCK": str(file)}
 
     def step(self, seconds: float) -> None:
-        """Set the difference to the true time."""
+        """Set the clock's offset from the real time."""
         self._page[:8] = struct.pack("<q", int(seconds * 1e9))
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
-"""Writes that let the trackers' logs grow, so that the trackers make snapshots while a fault lasts.
+"""Filler writes that grow the Raft log, so that trackers take snapshots during a fault.
 
-The writes leave nothing behind (a group is made and deleted, again and again), because larger snapshots would come later.
-They are not in the history.
+The writers repeatedly create and delete a group. That keeps the state small, because a larger state delays
+snapshots. These writes are not recorded in the history.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cluster.client.idempotency import new_key
 
 WRITERS = 6
 PASSWORD = "only the log shall grow"
-AGAIN_SECONDS = 0.2
+RETRY_SECONDS = 0.2
 
 
 @asynccontextmanager
@@ -40,27 +40,27 @@ async def _write(cluster: TrackerCluster, nodes: Sequence[str], number: int) -> 
             if not api.session:
                 account = {"user": name, "password": PASSWORD}
                 await api.call(node, "POST", "/v1/users", body=account, request_id=new_key(), seconds=2)
-                done = await api.login(node, name, PASSWORD)
+                reply = await api.login(node, name, PASSWORD)
             else:
                 await api.call(node, "POST", "/v1/groups", body=group, request_id=new_key(), seconds=2)
-                done = await api.call(
+                reply = await api.call(
                     node, "DELETE", f"/v1/groups/{group['name']}", request_id=new_key(), seconds=2
                 )
-            if done.end != "ok":
-                await asyncio.sleep(AGAIN_SECONDS)
+            if reply.end != "ok":
+                await asyncio.sleep(RETRY_SECONDS)
     finally:
         await api.close()
 
 
 def newest_snapshot(cluster: TrackerCluster, node_id: str) -> str:
-    """The file name of the tracker's latest complete snapshot. Names sort by their place in the log."""
+    """Return the file name of a tracker's latest complete snapshot, or "". Names sort by log position."""
     return max((path.name for path in cluster.nodes[node_id].folder.rglob("snapshot-*.snap")), default="")
 
 
 async def until_newer_snapshots(
     cluster: TrackerCluster, nodes: Sequence[str], before: Mapping[str, str], seconds: float
 ) -> int:
-    """Wait until each of the trackers has a newer snapshot than `before`; returns how many have one at the end."""
+    """Wait up to `seconds` until each node has a newer snapshot than in `before`. Return how many do."""
     until = time.monotonic() + seconds
     newer = 0
     while time.monotonic() < until and newer < len(nodes):

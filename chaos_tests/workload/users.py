@@ -1,9 +1,8 @@
-"""The users of a chaos run: they join groups, are accepted and removed, publish, replace and remove files, read, and
-watch.
+"""The client workload of a chaos run: users who change memberships, publish and remove files, read, and watch.
 
-Each client has one running operation. A write whose end is unknown is sent once more to another tracker with the same
-request id, as the product's client does; both are one operation of the history. At most five clients use one key, so
-that the search for a linear order stays short.
+Each client has one operation in flight. A write that fails or has an unknown outcome is retried once on another
+tracker with the same idempotency key, as in the real client. Both attempts form one operation in the history. At
+most five clients use each key, which keeps the linearizability search tractable.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from chaos_tests.trackers.api_client import OBSERVATIONS, Api, Reply
 from cluster.client.idempotency import new_key
 from testkit.peers.processes import PASSWORD
 
-OPERATION_SECONDS = 6.0  # longer than a node's own deadline (5 s), so that its answer is what is seen
+OPERATION_SECONDS = 6.0  # Longer than a tracker's own deadline (5 s), so that its response arrives.
 
 
 class Workload:
@@ -32,36 +31,39 @@ class Workload:
         self.random = random.Random(seed)
         self.apis: dict[str, Api] = {}
         self.groups: list[str] = []
-        self.cast: dict[str, list[str]] = {}  # group -> users; the first is its owner, the second an admin
+        # The users of each group. The first is the owner, and the second an admin.
+        self.cast: dict[str, list[str]] = {}
         self.stopping = asyncio.Event()
-        # By watcher: prefix and revision of its new list, until the next message ends the gap in the history.
+        # The (prefix, revision) at which a watcher relisted. The entry is removed when its next message records the
+        # gap.
         self._open_gaps: dict[str, tuple[str, int]] = {}
-        self.hang_up = asyncio.Event()  # for the watchers, who stay until the last write is told
+        # Stops the watchers, which outlive the clients to see the last writes.
+        self.hang_up = asyncio.Event()
 
     async def set_up(self, groups: int, users_per_group: int) -> None:
-        """Create the users and groups, before any fault. Raises `RuntimeError` when the cluster does not answer."""
+        """Create the users and groups. Raises `RuntimeError` if the cluster does not respond."""
         self.groups = [f"group-{number}" for number in range(groups)]
         self.cast = {
-            group: [f"user-{number}-{k}" for k in range(users_per_group)]
+            group: [f"user-{number}-{index}" for index in range(users_per_group)]
             for number, group in enumerate(self.groups)
         }
         observer = "observer"
-        people = [observer, *(user for users in self.cast.values() for user in users)]
-        await asyncio.gather(*(self._sign_up(user) for user in people))
-        await asyncio.gather(*(self._found(group, observer) for group in self.groups))
+        all_users = [observer, *(user for users in self.cast.values() for user in users)]
+        await asyncio.gather(*(self._sign_up(user) for user in all_users))
+        await asyncio.gather(*(self._create_group(group, observer) for group in self.groups))
 
-    async def _found(self, group: str, observer: str) -> None:
+    async def _create_group(self, group: str, observer: str) -> None:
         owner, admin = self.cast[group][:2]
-        await self._must(owner, "POST", "/v1/groups", {"name": group})
+        await self._write_with_retries(owner, "POST", "/v1/groups", {"name": group})
         for user in (observer, admin):
-            await self._must(user, "POST", f"/v1/groups/{group}/join-requests", None)
-            await self._must(owner, "PUT", f"/v1/groups/{group}/members/{user}", {})
-        await self._must(owner, "PUT", f"/v1/groups/{group}/admins/{admin}", None)
+            await self._write_with_retries(user, "POST", f"/v1/groups/{group}/join-requests", None)
+            await self._write_with_retries(owner, "PUT", f"/v1/groups/{group}/members/{user}", {})
+        await self._write_with_retries(owner, "PUT", f"/v1/groups/{group}/admins/{admin}", None)
 
     async def _sign_up(self, user: str) -> None:
         api = self.make_api()
         self.apis[user] = api
-        await self._must(user, "POST", "/v1/users", {"user": user, "password": PASSWORD})
+        await self._write_with_retries(user, "POST", "/v1/users", {"user": user, "password": PASSWORD})
         for _ in range(50):
             reply = await api.login(self.random.choice(self.nodes), user, PASSWORD)
             if reply.end == "ok":
@@ -69,7 +71,9 @@ class Workload:
             await asyncio.sleep(0.1)
         raise RuntimeError(f"{user} cannot sign in: {reply.code} {reply.body}")
 
-    async def _must(self, user: str, method: str, path: str, body: dict[str, Any] | None) -> Reply:
+    async def _write_with_retries(
+        self, user: str, method: str, path: str, body: dict[str, Any] | None
+    ) -> Reply:
         key = new_key()
         for _ in range(50):
             reply = await self.apis[user].call(
@@ -80,7 +84,7 @@ class Workload:
                 request_id=key,
                 seconds=OPERATION_SECONDS,
             )
-            if reply.end == "ok" or (reply.end == "refused" and reply.code == "conflict"):
+            if reply.end == "ok" or (reply.end == "rejected" and reply.code == "conflict"):
                 return reply
             await asyncio.sleep(0.1)
         raise RuntimeError(f"setting up failed: {method} {path}: {reply.code} {reply.body}")
@@ -99,68 +103,70 @@ class Workload:
     # --- clients ---------------------------------------------------------------------------------
 
     async def run_client(self, group: str, user: str, seed: int, pause_seconds: float) -> None:
-        """Act as one user until `stopping`. The owner and the admin accept, remove, share and read; the others ask to
-        join, leave, and try to read.
+        """Act as one user until `stopping` is set.
+
+        The owner and the admin accept and remove members, and write and read files. The other users request to
+        join, leave, and test their access.
         """
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         others = self.cast[group][2:]
         while not self.stopping.is_set():
             if user not in others:
-                await self._staff_step(group, user, others, chance)
+                await self._admin_step(group, user, others, rng)
             else:
-                await self._member_step(group, user, chance)
-            await asyncio.sleep(pause_seconds * chance.random() * 2)
+                await self._member_step(group, user, rng)
+            await asyncio.sleep(pause_seconds * rng.random() * 2)
 
-    async def _staff_step(self, group: str, user: str, others: list[str], chance: random.Random) -> None:
-        kind = chance.random()
-        other = chance.choice(others)
+    async def _admin_step(self, group: str, user: str, others: list[str], rng: random.Random) -> None:
+        roll = rng.random()
+        other = rng.choice(others)
         membership = f"membership:{group}:{other}"
-        place = f"/v1/groups/{group}/members/{other}"
-        if kind < 0.25:
-            await self.write(user, "accept", membership, "PUT", place, {}, chance=chance)
-        elif kind < 0.40:
-            await self.write(user, "kick", membership, "DELETE", place, None, chance=chance)
-        elif kind < 0.60:
-            await self.read_membership(user, group, other, chance)
+        path = f"/v1/groups/{group}/members/{other}"
+        if roll < 0.25:
+            await self.write(user, "accept", membership, "PUT", path, {}, rng=rng)
+        elif roll < 0.40:
+            await self.write(user, "kick", membership, "DELETE", path, None, rng=rng)
+        elif roll < 0.60:
+            await self.read_membership(user, group, other, rng)
         else:
-            await self._file_step(group, user, chance)
+            await self._file_step(group, user, rng)
 
-    async def _member_step(self, group: str, user: str, chance: random.Random) -> None:
-        kind = chance.random()
+    async def _member_step(self, group: str, user: str, rng: random.Random) -> None:
+        roll = rng.random()
         membership = f"membership:{group}:{user}"
-        if kind < 0.30:
+        if roll < 0.30:
             await self.write(
-                user, "request", membership, "POST", f"/v1/groups/{group}/join-requests", None, chance=chance
+                user, "request", membership, "POST", f"/v1/groups/{group}/join-requests", None, rng=rng
             )
-        elif kind < 0.36:
+        elif roll < 0.36:
             await self.write(
-                user, "leave", membership, "DELETE", f"/v1/groups/{group}/own-membership", None, chance=chance
+                user, "leave", membership, "DELETE", f"/v1/groups/{group}/own-membership", None, rng=rng
             )
-        elif kind < 0.42:
-            place = f"/v1/groups/{group}/own-join-request"
-            await self.write(user, "withdraw", membership, "DELETE", place, None, chance=chance)
+        elif roll < 0.42:
+            path = f"/v1/groups/{group}/own-join-request"
+            await self.write(user, "withdraw", membership, "DELETE", path, None, rng=rng)
         else:
-            await self.access(user, group, chance)
+            await self.access(user, group, rng)
 
-    async def _file_step(self, group: str, user: str, chance: random.Random) -> None:
-        name = f"file-{chance.randrange(3)}"
+    async def _file_step(self, group: str, user: str, rng: random.Random) -> None:
+        name = f"file-{rng.randrange(3)}"
         key = f"file:{group}:{name}"
-        place = f"/v1/groups/{group}/files/{name}"
-        kind = chance.random()
-        if kind < 0.3:
-            manifest = f"{chance.getrandbits(256):064x}"
+        path = f"/v1/groups/{group}/files/{name}"
+        roll = rng.random()
+        if roll < 0.3:
+            manifest = f"{rng.getrandbits(256):064x}"
             await self.write(
-                user, "publish", key, "PUT", place, self._file_body(manifest, False), manifest, chance
+                user, "publish", key, "PUT", path, self._file_body(manifest, False), manifest, rng
             )
-        elif kind < 0.5:
-            manifest = f"{chance.getrandbits(256):064x}"
+        elif roll < 0.5:
+            manifest = f"{rng.getrandbits(256):064x}"
             await self.write(
-                user, "replace", key, "PUT", place, self._file_body(manifest, True), manifest, chance
+                user, "replace", key, "PUT", path, self._file_body(manifest, True), manifest, rng
             )
-        elif kind < 0.65:
-            await self.write(user, "remove", key, "DELETE", place, None, chance=chance)
+        elif roll < 0.65:
+            await self.write(user, "remove", key, "DELETE", path, None, rng=rng)
         else:
-            await self.read_file(user, group, name, chance)
+            await self.read_file(user, group, name, rng)
 
     @staticmethod
     def _file_body(manifest: str, replace: bool) -> dict[str, Any]:
@@ -173,83 +179,83 @@ class Workload:
 
     async def write(
         self, user: str, name: str, key: str, method: str, path: str, body: dict[str, Any] | None,
-        value: Any = "", chance: random.Random | None = None,
+        value: Any = "", rng: random.Random | None = None,
     ) -> Operation:  # fmt: skip
-        """Send a write, and once more to another tracker when its end is unknown or it failed."""
-        chance = chance or self.random
-        identity = new_key()
-        node = chance.choice(self.nodes)
-        operation = self.recorder.call(user, name, key, node, value, 2 * OPERATION_SECONDS, identity)
+        """Send and record a write, with one retry on another tracker if it failed or its outcome is unknown."""
+        rng = rng or self.random
+        request_id = new_key()
+        node = rng.choice(self.nodes)
+        operation = self.recorder.call(user, name, key, node, value, 2 * OPERATION_SECONDS, request_id)
         reply = await self.apis[user].call(
-            node, method, path, body=body, request_id=identity, seconds=OPERATION_SECONDS
+            node, method, path, body=body, request_id=request_id, seconds=OPERATION_SECONDS
         )
-        told = str(reply.status)
+        statuses = str(reply.status)
         if reply.end in ("unknown", "fail"):
             first = reply
-            again = chance.choice([other for other in self.nodes if other != node] or self.nodes)
+            retry_node = rng.choice([other for other in self.nodes if other != node] or self.nodes)
             reply = await self.apis[user].call(
-                again, method, path, body=body, request_id=identity, seconds=OPERATION_SECONDS
+                retry_node, method, path, body=body, request_id=request_id, seconds=OPERATION_SECONDS
             )
-            told += f", {again} {reply.status}"
+            statuses += f", {retry_node} {reply.status}"
             if first.end == "unknown" and reply.end == "fail":
-                reply = first  # the first may still take effect
-        # Asking to join twice changes nothing the second time, so its revision may be another's.
+                reply = first  # The first attempt may still take effect.
+        # A repeated join request is a no-op, so its revision may belong to another write.
         output: Any = "unchanged" if name == "request" and reply.end == "ok" else reply.code
-        if reply.end == "refused" and reply.code not in OBSERVATIONS:
+        if reply.end == "rejected" and reply.code not in OBSERVATIONS:
             reply.end = "unknown" if reply.code == "request_too_old" else "fail"
-        self.recorder.end(operation, reply.end, output, reply.revision, detail=told)
+        self.recorder.end(operation, reply.end, output, reply.revision, detail=statuses)
         return operation
 
     async def _read(
-        self, user: str, name: str, key: str, path: str, chance: random.Random, show: Callable[[Reply], Any]
+        self, user: str, name: str, key: str, path: str, rng: random.Random, output_of: Callable[[Reply], Any]
     ) -> Operation:
-        node = chance.choice(self.nodes)
+        node = rng.choice(self.nodes)
         operation = self.recorder.call(user, name, key, node, "", OPERATION_SECONDS)
         reply = await self.apis[user].call(
             node, "GET", path, seconds=OPERATION_SECONDS, query="consistency=linearizable"
         )
         self.recorder.end(
-            operation, reply.end, show(reply), reply.revision, detail=f"{reply.status} {reply.code}"
+            operation, reply.end, output_of(reply), reply.revision, detail=f"{reply.status} {reply.code}"
         )
         return operation
 
-    async def read_file(self, user: str, group: str, name: str, chance: random.Random) -> Operation:
-        def show(reply: Reply) -> Any:
-            if reply.end == "refused" and reply.code == "not_found":
+    async def read_file(self, user: str, group: str, name: str, rng: random.Random) -> Operation:
+        def output_of(reply: Reply) -> Any:
+            if reply.end == "rejected" and reply.code == "not_found":
                 reply.end = "ok"
                 return ABSENT
             return reply.body["file"]["manifest_id"] if reply.end == "ok" else reply.code
 
         return await self._read(
-            user, "read", f"file:{group}:{name}", f"/v1/groups/{group}/files/{name}", chance, show
+            user, "read", f"file:{group}:{name}", f"/v1/groups/{group}/files/{name}", rng, output_of
         )
 
-    async def read_membership(self, user: str, group: str, other: str, chance: random.Random) -> Operation:
-        def show(reply: Reply) -> Any:
+    async def read_membership(self, user: str, group: str, other: str, rng: random.Random) -> Operation:
+        def output_of(reply: Reply) -> Any:
             if reply.end != "ok":
                 return reply.code
-            return "member" if any(m["user"] == other for m in reply.body["members"]) else "none"
+            return "member" if any(member["user"] == other for member in reply.body["members"]) else "none"
 
         return await self._read(
-            user, "read", f"membership:{group}:{other}", f"/v1/groups/{group}/members", chance, show
+            user, "read", f"membership:{group}:{other}", f"/v1/groups/{group}/members", rng, output_of
         )
 
-    async def access(self, user: str, group: str, chance: random.Random) -> Operation:
-        """Try to list a group's files: `ok` when the user may, `refused` when not."""
+    async def access(self, user: str, group: str, rng: random.Random) -> Operation:
+        """Test a user's access by listing the group's files. The operation ends as `ok` if access is granted."""
         return await self._read(
             user,
             "access",
             f"membership:{group}:{user}",
             f"/v1/groups/{group}/files",
-            chance,
+            rng,
             lambda reply: reply.code,
         )
 
     # --- watching --------------------------------------------------------------------------------
 
     async def watch(self, group: str, number: int) -> None:
-        """Watch one group as the observer. When a stream ends, go on from the last revision on another tracker."""
-        chance = random.Random(number)
+        """Record a group's watch stream. When the stream breaks, resume from the last revision on a random tracker."""
+        rng = random.Random(number)
         watcher = f"{group}/{number}"
         prefix = f"/groups/{group}"
         since, relisted = 0, False
@@ -264,9 +270,8 @@ class Workload:
                             self._open_gaps[watcher] = prefix, since
                     elif response.status == 200:
                         async for line in response.content:
-                            if line.startswith(b"data:") and (message := orjson.loads(line[5:])).get(
-                                "events"
-                            ):
+                            message = orjson.loads(line[5:]) if line.startswith(b"data:") else {}
+                            if message.get("events"):
                                 since = message["revision"]
                                 self.recorder.add(
                                     Watched(
@@ -278,32 +283,32 @@ class Workload:
                                 self._open_gaps.pop(watcher, None)
                             if self.hang_up.is_set():
                                 return
-            except (OSError, TimeoutError, asyncio.IncompleteReadError, ValueError) as error:
-                del error  # a stream that breaks is what happens here; the next node goes on
+            except (OSError, TimeoutError, asyncio.IncompleteReadError, ValueError):
+                pass  # Broken streams are expected under faults.
             except Exception as error:
                 if type(error).__module__.partition(".")[0] != "aiohttp":
                     raise
-            node = chance.choice(self.nodes)
+            node = rng.choice(self.nodes)
             await asyncio.sleep(0.1)
 
 
 def path_of(key: str) -> str:
-    """The path of a key in the log."""
+    """Return the event path that corresponds to a history key."""
     kind, group, subject = key.split(":", 2)
     return f"/groups/{group}/{'files' if kind == 'file' else 'members'}/{subject}"
 
 
 def trace(operation: Operation) -> tuple[str, str] | None:
-    """The (path, event type) that an acknowledged write must have left in the log."""
-    left = {
+    """Return the (path, event type) that an acknowledged write must have left in the log, or None if unchecked."""
+    event_type = {
         "publish": "file.published", "remove": "file.removed", "accept": "member.added", "kick": "member.removed",
         "leave": "member.removed",
     }.get(operation.name)  # fmt: skip
-    return (path_of(operation.key), left) if left else None
+    return (path_of(operation.key), event_type) if event_type else None
 
 
 def fold(event: dict[str, Any]) -> tuple[str, Any] | None:
-    """The key and its value after an event."""
+    """Return the history key that an event changes and its new value, or None for other events."""
     parts = event["path"].split("/")
     if len(parts) == 5 and parts[3] == "files":
         gone = event["type"] == "file.removed"

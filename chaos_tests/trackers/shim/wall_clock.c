@@ -1,7 +1,7 @@
-/* Shifts the wall clock of one process, live, and nothing else: CLOCK_REALTIME, gettimeofday, time.
+/* An LD_PRELOAD shim that shifts one process's wall clock: CLOCK_REALTIME, gettimeofday and time.
  *
- * Preloaded; the offset in nanoseconds is an int64 in the file named by RIG_WALL_CLOCK, mapped, so that
- * the rig can change it while the process runs. Monotonic clocks and sleeps are left alone.
+ * The offset is an int64 of nanoseconds in the file named by RIG_WALL_CLOCK. The file is memory-mapped, so that
+ * the harness can change the offset while the process runs. Monotonic clocks and sleeps are unaffected.
  * cc -shared -fPIC -O2 -o wall_clock.so wall_clock.c -ldl
  */
 #define _GNU_SOURCE
