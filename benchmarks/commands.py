@@ -1,8 +1,9 @@
-"""How long everyday commands take beside a running peer, against a Python that only starts.
+"""Measures the latency of common CLI commands with a running daemon, relative to Python's own startup time.
 
     python -m benchmarks.commands [--rounds 21]
 
-The commands are those of a wheel in a new venv, because an installed wheel has its bytecode. They run by turns.
+The commands run from a wheel in a new virtual environment, so that their bytecode is precompiled. They are
+interleaved, so that all see the same machine load.
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ def main() -> None:
         environment["TRIMARAN_HOME"] = str(folder / "home")
 
         def seconds_of(*words: str | Path) -> float:
-            begun = time.perf_counter()
+            started_at = time.perf_counter()
             subprocess.run(words, env=environment, cwd=folder, capture_output=True, check=True)
-            return time.perf_counter() - begun
+            return time.perf_counter() - started_at
 
         commands: dict[str, list[str | Path]] = {BASE: [python, "-c", "import asyncio, ssl"]}
         commands |= {

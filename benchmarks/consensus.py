@@ -1,12 +1,13 @@
-"""What the trackers' agreement costs, side by side with etcd on the same machine in the same run.
+"""Compares the write performance and failover time of the trackers with etcd, on the same machine.
 
     python -m benchmarks.consensus [--rounds 3] [--seconds 5] [--clients 1,16,64,256] [--trials 20]
 
-Three nodes each as processes, synced to disk, plain HTTP on both, the same compiled load generator (`wrk`)
-against the leader of each in turn. etcd's writes are `put`s through its HTTP gateway; ours are a new version
-of a shared file: session checked, rights checked, request id remembered. Reported: acknowledged writes a
-second, p50 and p99, CPU seconds of all three nodes per 1,000 writes, peak memory; the time without a successful write
-after `kill -9` of the leader; and a rolling restart under load. `benchmarks.fleet` measures what peers cost.
+Each system runs as three processes with fsync and plain HTTP, and `wrk` sends writes to its leader. An etcd write
+is a `put` through the HTTP gateway. A Trimaran write publishes a file version, which includes authentication,
+authorization and the idempotency cache.
+
+The results are writes per second, p50 and p99 latency, CPU seconds of all nodes per 1,000 writes, peak memory, the
+write outage after the leader is killed, and the effect of a rolling restart under load.
 """
 
 from __future__ import annotations
@@ -34,17 +35,18 @@ Samples = dict[str, list[dict[str, float]]]
 
 
 def main() -> int:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # what was started is stopped then, too
+    # Turn SIGTERM into an exception, so that the clusters are stopped.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.consensus", description=__doc__.splitlines()[0]
     )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--clients", default="1,16,64,256")
-    parser.add_argument("--trials", type=int, default=20, help="kills of the leader")
+    parser.add_argument("--trials", type=int, default=20, help="number of leader kills")
     parser.add_argument("--only", choices=["trimaran", "etcd"])
-    parser.add_argument("--writes-only", action="store_true", help="no rolling restart")
-    parser.add_argument("--no-keep", action="store_true", help="print only")
+    parser.add_argument("--writes-only", action="store_true", help="skip the rolling restart")
+    parser.add_argument("--no-keep", action="store_true", help="do not save the results")
     options = parser.parse_args()
     if not shutil.which("wrk"):
         print("benchmarks.consensus needs the load generator wrk (Debian: wrk)", file=sys.stderr)
@@ -58,7 +60,7 @@ def main() -> int:
             kinds.remove(kind)
     rows: list[dict[str, Any]] = []
 
-    def keep(**row: Any) -> None:
+    def record(**row: Any) -> None:
         rows.append(row)
         print(row, flush=True)
 
@@ -70,12 +72,12 @@ def main() -> int:
                 cluster.folder.mkdir()
                 cluster.start()
             for clients in map(int, options.clients.split(",")):
-                compare_writes(clusters, clients, options.rounds, options.seconds, keep)
+                compare_writes(clusters, clients, options.rounds, options.seconds, record)
             if options.trials:
-                kill_leaders(clusters, options.trials, keep)
+                kill_leaders(clusters, options.trials, record)
             for cluster in clusters:
                 if isinstance(cluster, Trimaran) and not options.writes_only:
-                    keep(cluster=cluster.name, **rolling_restart.measure(cluster))
+                    record(cluster=cluster.name, **rolling_restart.measure(cluster))
         finally:
             for cluster in clusters:
                 cluster.stop()
@@ -88,9 +90,9 @@ def main() -> int:
 
 
 def compare_writes(
-    clusters: list[Cluster], clients: int, rounds: int, seconds: int, keep: Callable[..., None]
+    clusters: list[Cluster], clients: int, rounds: int, seconds: int, record: Callable[..., None]
 ) -> None:
-    """Alternating, so that whatever else the machine does falls on all of them."""
+    """Record the median write performance of each cluster. Runs alternate, so that machine noise affects all alike."""
     samples: Samples = {cluster.name: [] for cluster in clusters}
     loads: list[float] = []
     for _ in range(rounds):
@@ -98,63 +100,63 @@ def compare_writes(
         for cluster in clusters:
             samples[cluster.name].append(write_load(cluster, clients, seconds))
     for cluster in clusters:
-        keep(
+        record(
             cluster=cluster.name, clients=clients, **medians(samples[cluster.name]),
             peak_mib=round(cluster.peak_bytes() / 2**20), load_average=round(statistics.median(loads), 1),
         )  # fmt: skip
 
 
 def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]:
-    """One run of `wrk` against the leader. Each acknowledged write must have been one of its own."""
+    """Run `wrk` against the leader once, and check that every acknowledged write raised the revision."""
     before = cluster.revision()
-    said, cpu = _measured(cluster, cluster.load_script(), clients, seconds)
+    result, cpu = _run_wrk(cluster, cluster.load_script(), clients, seconds)
     changed = cluster.revision() - before
-    assert changed >= said["acknowledged"], f"{said['acknowledged']} acknowledged, {changed} changes"
+    assert changed >= result["acknowledged"], f"{result['acknowledged']} acknowledged, {changed} changes"
     return {
-        "writes_per_second": said["per_second"],
-        "p50_ms": said["p50_ms"],
-        "p99_ms": said["p99_ms"],
-        "cpu_seconds_per_1000": cpu / max(said["acknowledged"], 1) * 1000,
+        "writes_per_second": result["per_second"],
+        "p50_ms": result["p50_ms"],
+        "p99_ms": result["p99_ms"],
+        "cpu_seconds_per_1000": cpu / max(result["acknowledged"], 1) * 1000,
     }
 
 
-def _measured(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple[dict[str, float], float]:
-    """What `wrk` says, and the CPU seconds of all nodes meanwhile."""
+def _run_wrk(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple[dict[str, float], float]:
+    """Return the results of `wrk`, and the CPU seconds that all nodes used during the run."""
     leader = cluster.until_led()
     before = cluster.cpu_seconds()
-    said = load_generator.run(cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name)
-    return said, cluster.cpu_seconds() - before
+    result = load_generator.run(cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name)
+    return result, cluster.cpu_seconds() - before
 
 
-def kill_leaders(clusters: list[Cluster], trials: int, keep: Callable[..., None]) -> None:
+def kill_leaders(clusters: list[Cluster], trials: int, record: Callable[..., None]) -> None:
     gaps: dict[str, list[float]] = {cluster.name: [] for cluster in clusters}
     for trial in range(trials):
         for cluster in clusters:
             gaps[cluster.name].append(kill_leader(cluster, trial))
     for cluster in clusters:
         seconds = gaps[cluster.name]
-        keep(
+        record(
             cluster=cluster.name, trials=trials, no_write_seconds_median=round(statistics.median(seconds), 3),
             no_write_seconds_max=round(max(seconds), 3),
         )  # fmt: skip
 
 
 def kill_leader(cluster: Cluster, trial: int) -> float:
-    """Kill the leader, and write through the others until one is acknowledged; seconds that took."""
+    """Kill the leader, and return the seconds until another node acknowledges a write. Then restart the old leader."""
     leader = cluster.until_led()
     others = [number for number in range(3) if number != leader]
-    assert cluster.write_once(others[0], trial * 1000, 10), "a write before the kill"
-    begun = time.monotonic()
+    assert cluster.write_once(others[0], trial * 1000, 10), "the write before the kill failed"
+    started_at = time.monotonic()
     cluster.nodes[leader].kill()
     attempt = 0
     while True:
         attempt += 1
         if cluster.write_once(others[attempt % 2], trial * 1000 + attempt, 0.5):
             break
-        if time.monotonic() - begun > 30:
+        if time.monotonic() - started_at > 30:
             raise TimeoutError(f"{cluster.name}: no write within 30 s of a kill")
         time.sleep(0.01)
-    gap = time.monotonic() - begun
+    gap = time.monotonic() - started_at
     cluster.restart(leader)
     wait_until(
         lambda: cluster.write_once(leader, 10**6 + trial, 1), 30, f"{cluster.name} node {leader} is back"

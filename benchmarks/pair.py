@@ -1,7 +1,7 @@
-"""A sharer and a receiver for `versions.py` and `reading.py`: real processes of any build, which are driven through the command line.
+"""A publisher and a receiver as real processes, driven through the CLI, for the version and read benchmarks.
 
-Each peer has a network namespace of its own, and the trackers are on the bridge between them. All figures are the
-kernel's, so they depend on nothing that a peer says about itself.
+Each peer has its own network namespace, and the trackers run on the bridge between them. All measurements come from
+the kernel, not from the peers' own statistics.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from testkit.trackers.processes import Trackers
 
 GROUP = "bench"
 WAIT_SECONDS_MAX = 1800
-CALM_SECONDS = 1.0  # peers whose counters grow by less than CALM_BYTES in this time have ended their work
-CALM_BYTES = 50_000
+IDLE_SECONDS = 1.0  # The peers are idle once their counters grow by less than IDLE_BYTES in this time.
+IDLE_BYTES = 50_000
 
 
 class Counters(NamedTuple):
-    """Bytes. `wire` is what passed between the two hosts, both ways, with headers and without the trackers' part."""
+    """Byte counters. `wire` is the traffic between the two hosts in both directions, with headers, without trackers."""
 
     wire: int
     sharer_read: int
@@ -47,8 +47,8 @@ class Pair:
     receiver: Person
     bridge: Host
     tracker: Process
-    peers: list[Process]  # the sharer's, and the receiver's
-    arrivals: Path  # the folder into which the receiver downloads
+    peers: list[Process]  # The publisher's daemon, then the receiver's.
+    arrivals: Path  # The receiver's download directory.
 
     def share(self, source: Path, *options: str) -> None:
         run(self.sharer, "share", str(source), "--group", GROUP, "--allow-secret=*", *options)
@@ -64,36 +64,40 @@ class Pair:
         run(self.receiver, "sync", "add", GROUP, str(self.arrivals))
 
     def counters(self) -> Counters:
-        """Read them once the peers are calm: what they do after a file has arrived is part of its cost."""
+        """Wait until the peers are idle, and return the counters. Work after a transfer counts towards its cost."""
         deadline, before = time.monotonic() + WAIT_SECONDS_MAX, self._counters_now()
         while time.monotonic() < deadline:
-            time.sleep(CALM_SECONDS)
+            time.sleep(IDLE_SECONDS)
             now = self._counters_now()
-            if sum(now.since(before)) < CALM_BYTES:
+            if sum(now.since(before)) < IDLE_BYTES:
                 return now
             before = now
-        raise TimeoutError("the peers do not end their work")
+        raise TimeoutError("the peers did not become idle")
 
     def _counters_now(self) -> Counters:
         sharer, receiver = self.peers
         return Counters(self._wire_bytes(), *_read_and_written(sharer), *_read_and_written(receiver))
 
     def _wire_bytes(self) -> int:
-        """What the bridge passed to the two hosts, less what came from the trackers on it."""
+        """Return the bytes that the bridge delivered to both hosts, minus those that the trackers sent."""
         lines = Path(f"/proc/{self.tracker.pid}/net/dev").read_text().splitlines()[2:]
         sent = {name.strip(): int(row.split()[8]) for name, row in (line.split(":") for line in lines)}
         return sent["v1"] + sent["v2"] - sent["br0"]
 
 
 def _read_and_written(process: Process) -> tuple[int, int]:
-    """The larger of two counts: that of system calls misses mapped files, and that of the disk misses the cache."""
+    """Return the bytes that a process has read and written.
+
+    Each is the larger of two counts, because system call counts miss mapped files, and disk counts miss the page
+    cache.
+    """
     lines = Path(f"/proc/{process.pid}/io").read_text().splitlines()
     counts = {name: int(count) for name, count in (line.split(":") for line in lines)}
     return max(counts["rchar"], counts["read_bytes"]), max(counts["wchar"], counts["write_bytes"])
 
 
 def run(person: Person, *words: str) -> None:
-    """Run a command that must succeed. It may take longer than `Person.run` allows."""
+    """Run a command that must succeed, with a longer timeout than `Person.run`."""
     command = person.start(*words)
     try:
         wait_until(lambda: not command.is_alive, WAIT_SECONDS_MAX, f"trimaran {words[0]}")
@@ -106,15 +110,15 @@ def run(person: Person, *words: str) -> None:
 
 
 def check(source: Path, copy: Path) -> None:
-    """Raise `RuntimeError` unless both folders have the same files with the same bytes."""
-    done = subprocess.run(["diff", "-rq", source, copy], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise RuntimeError(f"the copy is wrong: {(done.stdout + done.stderr)[:2000]}")
+    """Raise `RuntimeError` unless the two files or directories have identical content."""
+    result = subprocess.run(["diff", "-rq", source, copy], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise RuntimeError(f"the download differs from the source: {(result.stdout + result.stderr)[:2000]}")
 
 
 @contextmanager
 def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterator[Pair]:
-    """Three trackers and two peers with TLS. `variables` are settings."""
+    """Run three trackers and two peers with TLS. `variables` are environment variables for all of them."""
     variables = dict(variables or {})
     with ExitStack() as stack:
         hosts, bridge = stack.enter_context(network_namespaces.limited([0, 0]))

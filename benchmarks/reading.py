@@ -1,9 +1,9 @@
-"""What it costs to read a file without downloading it, beside its goal.
+"""Measures the cost of reading a shared file on demand, without downloading it, and compares it with the goals.
 
     python -m benchmarks.reading [--only SCENARIO,...] [--scale S] [--rounds N]
 
-Each measurement has new trackers and peers, so the reader's cache is empty. Options, skips and the exit code are those
-of `versions.py`.
+Each measurement uses new trackers and peers, so the reader's cache is cold. The options and the exit code are the
+same as in the versions benchmark.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from benchmarks.pair import GROUP, WAIT_SECONDS_MAX, Pair, check, started
 from benchmarks.versions import MB, MIB, Figure, Scenarios, Trial, run_scenarios, write_random
 from testkit.network_namespaces import Unavailable
 
-COLUMNS, CHOSEN = 20, 7
+COLUMNS, CHOSEN_COLUMN = 20, 7
 READ_COLUMN = """
 import sys, pandas
 remote, local = (pandas.read_parquet(path, columns=[sys.argv[1]]) for path in sys.argv[2:])
@@ -33,15 +33,15 @@ sys.exit(None if remote.equals(local) else "the column is wrong")
 
 
 @contextmanager
-def shared_anew(trial: Trial) -> Iterator[Pair]:
+def fresh_share(trial: Trial) -> Iterator[Pair]:
     with tempfile.TemporaryDirectory(dir=trial.folder) as folder, started(Path(folder)) as pair:
         pair.share(trial.source)
-        os.sync()  # what the run before left is not this one's work
+        os.sync()  # Flush the previous run's writes, so that they are not measured.
         yield pair
 
 
-def at_receiver(pair: Pair, *command: str) -> bytes:
-    """Run a program that must succeed, and return its output."""
+def run_on_receiver(pair: Pair, *command: str) -> bytes:
+    """Run a program on the receiver's host, and return its output. Raises if the program fails."""
     person = pair.receiver
     return subprocess.check_output(
         [*person.host.prefix, *command], env=person.environment, timeout=WAIT_SECONDS_MAX
@@ -49,7 +49,7 @@ def at_receiver(pair: Pair, *command: str) -> bytes:
 
 
 def write_table(path: Path, rows: int, rows_in_group: int) -> int:
-    """Write random numbers, which nothing can compress. Return the bytes of the chosen column."""
+    """Write a Parquet file of incompressible numbers, and return the size of the chosen column in bytes."""
     import pyarrow
     from pyarrow import parquet
 
@@ -62,18 +62,21 @@ def write_table(path: Path, rows: int, rows_in_group: int) -> int:
     parquet.write_table(pyarrow.table(columns), path, row_group_size=rows_in_group, use_dictionary=False)
     written = parquet.read_metadata(path)
     groups = map(written.row_group, range(written.num_row_groups))
-    return sum(group.column(CHOSEN).total_compressed_size for group in groups)
+    return sum(group.column(CHOSEN_COLUMN).total_compressed_size for group in groups)
 
 
 def one_column(rows_in_group: int, trial: Trial) -> Iterator[Figure]:
+    """Measure the read amplification of loading one Parquet column through fsspec."""
     if not all(map(find_spec, ("fsspec", "pandas", "pyarrow"))):
         raise Unavailable("fsspec, pandas or pyarrow is not installed")
     column_bytes = write_table(trial.source, int(500 * MB * trial.scale) // (8 * COLUMNS), rows_in_group)
 
     def wire_bytes() -> int:
-        with shared_anew(trial) as pair:
+        with fresh_share(trial) as pair:
             before, url = pair.counters(), f"trimaran://{GROUP}/{trial.source.name}"
-            at_receiver(pair, sys.executable, "-c", READ_COLUMN, f"c{CHOSEN}", url, str(trial.source))
+            run_on_receiver(
+                pair, sys.executable, "-c", READ_COLUMN, f"c{CHOSEN_COLUMN}", url, str(trial.source)
+            )
             return pair.counters().since(before).wire
 
     moved_bytes = statistics.median(wire_bytes() for _ in range(trial.rounds))
@@ -82,42 +85,46 @@ def one_column(rows_in_group: int, trial: Trial) -> Iterator[Figure]:
 
 
 def cat(trial: Trial) -> Iterator[Figure]:
+    """Compare the throughput of `cat` with that of `get`, and measure the reader's memory."""
     source, size_bytes = trial.source, int(1024 * MIB * trial.scale)
     write_random(source, size_bytes)
     peaks_bytes: list[int] = []
 
     def cat_into(pair: Pair, reader: str) -> bytes:
         script = f'"$0" -m trimaran cat {GROUP}/{source.name} | {reader}'
-        return at_receiver(pair, "bash", "-o", "pipefail", "-c", script, sys.executable, str(source))
+        return run_on_receiver(pair, "bash", "-o", "pipefail", "-c", script, sys.executable, str(source))
 
     def cat_seconds() -> float:
-        with shared_anew(trial) as pair:
-            begun = time.monotonic()
+        with fresh_share(trial) as pair:
+            started_at = time.monotonic()
             if int(cat_into(pair, "wc -c")) != size_bytes:
-                raise RuntimeError("cat has written a wrong number of bytes")
-            taken = time.monotonic() - begun
+                raise RuntimeError("cat wrote the wrong number of bytes")
+            elapsed = time.monotonic() - started_at
             peaks_bytes.append(pair.peers[1].peak_bytes())
-            cat_into(pair, 'cmp - "$1" >&2')  # not timed: it would take a processor from the peers
-            return taken
+            # Not timed, because `cmp` would compete with the peers for CPU time.
+            cat_into(pair, 'cmp - "$1" >&2')
+            return elapsed
 
     def get_seconds() -> float:
-        with shared_anew(trial) as pair:
-            begun = time.monotonic()
+        with fresh_share(trial) as pair:
+            started_at = time.monotonic()
             pair.get(source.name)
-            taken = time.monotonic() - begun
+            elapsed = time.monotonic() - started_at
             check(source, pair.arrivals / source.name)
-            return taken
+            return elapsed
 
-    turns = [(cat_seconds(), get_seconds()) for _ in range(trial.rounds)]
-    by_cat, by_get = map(statistics.median, zip(*turns, strict=True))
-    beside = f"cat: {by_cat:.2f} s, get: {by_get:.2f} s"
-    yield Figure("rate of cat, as a part of that of get", by_get / by_cat, 0.7, beside, is_more_better=True)
+    timings = [(cat_seconds(), get_seconds()) for _ in range(trial.rounds)]
+    cat_median, get_median = map(statistics.median, zip(*timings, strict=True))
+    beside = f"cat: {cat_median:.2f} s, get: {get_median:.2f} s"
+    yield Figure(
+        "throughput of cat relative to get", get_median / cat_median, 0.7, beside, is_more_better=True
+    )
     yield Figure("MB of the reading peer's memory", max(peaks_bytes) / MB, 200)
 
 
 SCENARIOS: Scenarios = {
-    "column": partial(one_column, 1 << 20),  # as pandas writes it
-    "column-small-groups": partial(one_column, 122_880),  # as DuckDB does
+    "column": partial(one_column, 1 << 20),  # The default row group size of pandas.
+    "column-small-groups": partial(one_column, 122_880),  # The default row group size of DuckDB.
     "cat": cat,
 }
 

@@ -1,4 +1,4 @@
-"""Results, kept with date and machine: one JSON file a run under `benchmarks/results/`, a table on stdout."""
+"""Saves benchmark results as JSON, with the date and a description of the machine, and formats them as a table."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def machine() -> dict[str, Any]:
 
 
 def keep(name: str, rows: list[dict[str, Any]], note: str = "") -> Path:
-    """Write the rows beside their date and machine, print them as a table; returns the file."""
+    """Save the rows in the results directory, print them as a table, and return the file's path."""
     now = datetime.now(UTC)
     FOLDER.mkdir(exist_ok=True)
     path = FOLDER / f"{now:%Y-%m-%d}-{name}.json"
@@ -46,7 +46,7 @@ def keep(name: str, rows: list[dict[str, Any]], note: str = "") -> Path:
 
 
 def table(rows: list[dict[str, Any]]) -> str:
-    """Rows as aligned text; rows with different columns make separate blocks."""
+    """Format rows as aligned text. A new block starts whenever the columns change."""
     blocks: list[tuple[tuple[str, ...], list[dict[str, Any]]]] = []
     for row in rows:
         columns = tuple(row)
@@ -55,13 +55,10 @@ def table(rows: list[dict[str, Any]]) -> str:
         blocks[-1][1].append(row)
     out: list[str] = []
     for columns, group in blocks:
-        cells = [
-            list(columns),
-            *[
-                [f"{row[c]:g}" if isinstance(row[c], float) else str(row[c]) for c in columns]
-                for row in group
-            ],
-        ]
+        cells = [list(columns)]
+        for row in group:
+            values = [row[column] for column in columns]
+            cells.append([f"{value:g}" if isinstance(value, float) else str(value) for value in values])
         widths = [max(len(line[i]) for line in cells) for i in range(len(columns))]
         out += [
             "  ".join(cell.rjust(width) for cell, width in zip(line, widths, strict=True)) for line in cells

@@ -1,11 +1,12 @@
-"""The same peers again and again: what a download costs once everybody is there, and what each link carried meanwhile.
+"""Measures repeated downloads by the same running peers, and optionally the utilization of each link.
 
     python -m benchmarks.rounds [--mib 32] [--leechers 32] [--rate 5000000] [--rounds 3] [--tls] [--links]
 
-For comparing two states of the code: starting the peers of a crowd takes ten times as long as its download, and how
-fast this machine is changes within minutes. Run it in two checkouts by turns. `--rate` is each host's upload (network
-namespaces; root); without it the processors are the limit. `--links` shows how full each upload was, in per cent, every
-tenth of a second: the first is the seeder's.
+Use this to compare two revisions of the code, by running it alternately in two checkouts. It reuses the peers,
+because starting them takes ten times as long as a download, and a machine's speed can drift within minutes.
+
+`--rate` limits each host's upload, and needs root for network namespaces. Without it, the run is CPU-bound.
+`--links` prints each host's upload utilization in percent for every 0.1 s, with the seeder in the first row.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from benchmarks.swarm import MIB, warm_memory
 from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
-SAMPLE = """
+SAMPLER_SCRIPT = """
 import time
 while True:
     rows = [line.split(":") for line in open("/proc/net/dev").read().splitlines()[2:]]
@@ -39,7 +40,7 @@ while True:
 
 
 @contextmanager
-def place(leechers: int, rate: int) -> Iterator[tuple[list[Host], Host]]:
+def create_hosts(leechers: int, rate: int) -> Iterator[tuple[list[Host], Host]]:
     if rate:
         with network_namespaces.limited([rate] * (leechers + 1)) as (limited, bridge):
             yield limited, bridge
@@ -49,10 +50,10 @@ def place(leechers: int, rate: int) -> Iterator[tuple[list[Host], Host]]:
 
 
 @contextmanager
-def watched(bridge: Host, log: Path) -> Iterator[None]:
-    """What came in from each host's link meanwhile is in `log`."""
+def sampling_links(bridge: Host, log: Path) -> Iterator[None]:
+    """Sample each link's byte counter into `log` while the block runs."""
     with log.open("wb") as file:
-        process = subprocess.Popen([*bridge.prefix, sys.executable, "-c", SAMPLE], stdout=file)
+        process = subprocess.Popen([*bridge.prefix, sys.executable, "-c", SAMPLER_SCRIPT], stdout=file)
         try:
             yield
         finally:
@@ -61,12 +62,13 @@ def watched(bridge: Host, log: Path) -> Iterator[None]:
 
 
 def show_links(log: Path, rate: int) -> None:
-    """One row for each upload."""
+    """Print one row of utilization percentages per link."""
     samples = []
-    for line in log.read_text().splitlines()[:-1]:  # the last may be torn
+    # The last line may be truncated.
+    for line in log.read_text().splitlines()[:-1]:
         at, *links = line.split()
         samples.append(
-            (float(at), {name: int(count) for name, _, count in (x.partition("=") for x in links)})
+            (float(at), {name: int(count) for name, _, count in (entry.partition("=") for entry in links)})
         )
     for name in sorted(samples[0][1], key=lambda name: int(name[1:])):
         shares = [
@@ -76,8 +78,8 @@ def show_links(log: Path, rate: int) -> None:
         print(f"{name:>4} " + "".join(f"{min(share, 99):3.0f}" for share in shares))
 
 
-def stolen_from_now() -> Callable[[], float]:
-    """Return a function that returns the share of the processors' time that the host of this virtual machine took since."""
+def start_steal_meter() -> Callable[[], float]:
+    """Return a function that reports the fraction of CPU time that the hypervisor has stolen since this call."""
     stolen, passed = _processor_ticks()
 
     def share() -> float:
@@ -88,7 +90,7 @@ def stolen_from_now() -> Callable[[], float]:
 
 
 def _processor_ticks() -> tuple[int, int]:
-    """The stolen ticks and all ticks, or (0, 0) where the system does not count them."""
+    """Return (stolen ticks, total ticks), or (0, 0) if the system does not report them."""
     try:
         ticks = [int(word) for word in Path("/proc/stat").read_text().split(maxsplit=9)[1:9]]
         return ticks[7], sum(ticks)
@@ -106,14 +108,14 @@ def main() -> int:
     parser.add_argument("--links", action="store_true")
     options = parser.parse_args()
     kind = Trimaran if options.tls else TrimaranInsecure
-    taken = []
+    durations = []
     with (
         tempfile.TemporaryDirectory(prefix="trimaran-rounds-") as base,
-        place(options.leechers, options.rate) as found,
+        create_hosts(options.leechers, options.rate) as found,
     ):
-        folder, (everybody, bridge) = Path(base), found
+        folder, (hosts, bridge) = Path(base), found
         source = folder / "source-0"
-        work = Work(source, options.mib * MIB, folder, everybody[:1], everybody[1:], bridge)
+        work = Work(source, options.mib * MIB, folder, hosts[:1], hosts[1:], bridge)
         contender = kind(work)
         try:
             for number in range(options.rounds):
@@ -126,9 +128,9 @@ def main() -> int:
                 else:
                     contender.start()
                 warm_memory(work)
-                stolen = stolen_from_now()
+                stolen = start_steal_meter()
                 links = options.links and options.rate
-                with watched(bridge, folder / "links") if links else contextlib.nullcontext():
+                with sampling_links(bridge, folder / "links") if links else contextlib.nullcontext():
                     run = contender.go()
                 print(
                     f"{run.last_seconds:.3f} s (first {run.first_seconds:.3f}), {run.cpu_seconds:.2f} CPU s, "
@@ -137,13 +139,13 @@ def main() -> int:
                 )
                 if links:
                     show_links(folder / "links", options.rate)
-                taken.append(run.last_seconds)
+                durations.append(run.last_seconds)
                 for target in contender.targets():
                     shutil.rmtree(target.parent)
                 source.unlink()
         finally:
             contender.stop()
-    print(f"median {statistics.median(taken):.3f} s")
+    print(f"median {statistics.median(durations):.3f} s")
     return 0
 
 

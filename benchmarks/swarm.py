@@ -1,10 +1,10 @@
-"""Moving bytes, side by side with the programs people use today, in one run, alternating.
+"""Compares transfer speed with libtorrent, rsync, scp and Syncthing.
 
     python -m benchmarks.swarm [--full] [--only SCENARIO,...] [--contenders NAME,...] [--rounds N] [--scale S]
 
-All contenders encrypt. Each round runs every contender once; medians are given. `--scale` shrinks the sizes (1 is the stated size).
-Scenarios that this machine cannot give (no root, a missing program) are skipped with the reason.
-The exit code is 1 if a contender failed.
+All contenders encrypt their traffic. Each round runs every contender once, and the results are medians. `--scale`
+multiplies the stated sizes. A scenario or contender that needs root or a missing program is skipped, with the
+reason. The exit code is 1 if a contender failed.
 """
 
 from __future__ import annotations
@@ -36,47 +36,50 @@ from testkit import network_namespaces
 from testkit.network_namespaces import Host
 
 MIB = 1 << 20
-Place = Callable[[], AbstractContextManager[tuple[list[Host], list[Host], Host]]]
+# Creates the hosts of a scenario: (seeders, leechers, the trackers' host).
+Topology = Callable[[], AbstractContextManager[tuple[list[Host], list[Host], Host]]]
 
 
 @dataclass(frozen=True)
 class Scenario:
     name: str
-    what: str
+    description: str
     size_bytes: int
-    place: Place  # seeders, leechers, the trackers' host
+    topology: Topology
     contenders: tuple[type[Contender], ...]
     files: int = 1
-    bound_seconds: Callable[[int], float] | None = None  # of the fluid model, from the size
+    bound_seconds: Callable[[int], float] | None = None  # The theoretical minimum time for a given size.
     full_only: bool = False
     distance: Distance | None = None
 
 
-def loopback(leechers: int) -> Place:
+def loopback(leechers: int) -> Topology:
     @contextmanager
-    def place() -> Iterator[tuple[list[Host], list[Host], Host]]:
+    def topology() -> Iterator[tuple[list[Host], list[Host], Host]]:
         with network_namespaces.quiet_loopback() as host:
             yield [host], [host] * leechers, host
 
-    return place
+    return topology
 
 
-def limited(seeders: list[int], leechers: list[int]) -> Place:
+def limited(seeders: list[int], leechers: list[int]) -> Topology:
     @contextmanager
-    def place() -> Iterator[tuple[list[Host], list[Host], Host]]:
+    def topology() -> Iterator[tuple[list[Host], list[Host], Host]]:
         with network_namespaces.limited([*seeders, *leechers]) as (all_hosts, bridge):
             yield all_hosts[: len(seeders)], all_hosts[len(seeders) :], bridge
 
-    return place
+    return topology
 
 
 def bound(seeders: list[int], leechers: list[int]) -> Callable[[int], float]:
-    """Kumar and Ross, "Peer-Assisted File Distribution: The Minimum Distribution Time" (2006), downloads
-    unlimited."""
+    """Return the minimum distribution time as a function of the size, given upload rates and unlimited downloads.
+
+    The formula is from Kumar and Ross, "Peer-Assisted File Distribution: The Minimum Distribution Time" (2006).
+    """
     return lambda size: max(size / sum(seeders), len(leechers) * size / (sum(seeders) + sum(leechers)))
 
 
-def one_to_many(count: int, rate: int) -> tuple[Place, Callable[[int], float]]:
+def one_to_many(count: int, rate: int) -> tuple[Topology, Callable[[int], float]]:
     return limited([rate], [rate] * count), bound([rate], [rate] * count)
 
 
@@ -95,11 +98,11 @@ SCENARIOS = (
              (Trimaran, Libtorrent), bound_seconds=lambda size: size / sum(_UNEQUAL)),
     Scenario("flash-crowd", "32 MiB to 32, one seeder, 5 MB/s of upload each", 32 * MIB, _CROWD,
              (Trimaran, Libtorrent), bound_seconds=_CROWD_BOUND, full_only=True),
-    Scenario("far", "128 MiB over 100 Mbit/s and 100 ms there and back", 128 * MIB, loopback(1), (Trimaran, Libtorrent),
+    Scenario("far", "128 MiB over 100 Mbit/s and 100 ms round-trip time", 128 * MIB, loopback(1), (Trimaran, Libtorrent),
              bound_seconds=lambda size: size / 12.5e6, distance=Distance(0.1, 12_500_000)),
-    Scenario("near", "512 MiB over 1 Gbit/s and 20 ms there and back", 512 * MIB, loopback(1), (Trimaran, Libtorrent),
+    Scenario("near", "512 MiB over 1 Gbit/s and 20 ms round-trip time", 512 * MIB, loopback(1), (Trimaran, Libtorrent),
              bound_seconds=lambda size: size / 125e6, distance=Distance(0.02, 125_000_000)),
-    Scenario("one-by-one", "200 files of 1 to 200 KiB, each shared and fetched by itself", 20 * MIB, loopback(1),
+    Scenario("one-by-one", "200 files of 1 to 200 KiB, each shared and fetched separately", 20 * MIB, loopback(1),
              (TrimaranOneByOne, RsyncOneByOne), files=200),
     Scenario("folder", "10,000 files of 1 to 200 KiB, to a fresh target", 1000 * MIB, loopback(1),
              (Trimaran, Libtorrent, Rsync, Scp, Syncthing), files=10_000),
@@ -107,8 +110,8 @@ SCENARIOS = (
 
 
 def make_source(scenario: Scenario, folder: Path, scale: float) -> tuple[Path, int]:
-    """Random bytes, so that nothing compresses or repeats; returns the path and the size."""
-    chance = random.Random(scenario.name)
+    """Create a scenario's source from random bytes, which defeat compression and deduplication. Return (path, size)."""
+    rng = random.Random(scenario.name)
     if scenario.files == 1:
         path = folder / "source.bin"
         size = int(scenario.size_bytes * scale)
@@ -118,15 +121,15 @@ def make_source(scenario: Scenario, folder: Path, scale: float) -> tuple[Path, i
         return path, size
     path, size = folder / "source", 0
     for number in range(int(scenario.files * scale)):
-        length = chance.randint(1 << 10, 200 << 10)
-        place = path / f"{number % 100:02d}" / f"{number:05d}.bin"
-        place.parent.mkdir(parents=True, exist_ok=True)
-        place.write_bytes(os.urandom(length))
+        length = rng.randint(1 << 10, 200 << 10)
+        file_path = path / f"{number % 100:02d}" / f"{number:05d}.bin"
+        file_path.parent.mkdir(parents=True, exist_ok=True)
+        file_path.write_bytes(os.urandom(length))
         size += length
     return path, size
 
 
-def same(source: Path, target: Path) -> bool:
+def has_same_content(source: Path, target: Path) -> bool:
     if source.is_file():
         return target.is_file() and filecmp.cmp(source, target, shallow=False)
     wanted = {path.relative_to(source) for path in source.rglob("*") if path.is_file()}
@@ -139,8 +142,10 @@ def same(source: Path, target: Path) -> bool:
 
 
 def warm_memory(work: Work) -> None:
-    """Touch free memory right before a timed run: on virtual machines it goes back to the host within
-    seconds, and touching it again costs seconds per GB."""
+    """Touch free memory just before a timed run.
+
+    A virtual machine returns free memory to its host within seconds, and faulting it back in costs seconds per GB.
+    """
     free = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_AVPHYS_PAGES")
     size_bytes = min(8 * work.size_bytes * len(work.leechers), 3 << 30, free // 2)
     with mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | mmap.MAP_POPULATE):
@@ -148,18 +153,21 @@ def warm_memory(work: Work) -> None:
 
 
 def run_once(kind: type[Contender], work: Work, check: bool) -> Run:
-    """`on_disk_seconds`: when all of it would have survived a power failure. Most programs leave that to the system."""
+    """Run one contender once. If `check` is set, verify the downloads.
+
+    The note `on_disk_seconds` includes a final sync, because most programs finish before their data is durable.
+    """
     contender = kind(work)
     try:
         contender.start()
-        os.sync()  # what the run before left is not this one's work
+        os.sync()  # Flush the previous run's writes, so that they are not measured.
         warm_memory(work)
         run = contender.go()
-        done = time.monotonic()
+        finished_at = time.monotonic()
         os.sync()
-        run.notes["on_disk_seconds"] = run.last_seconds + time.monotonic() - done
-        if check and not all(same(work.source, target) for target in contender.targets()):
-            raise RuntimeError(f"{kind.name} delivered other bytes than the source's")
+        run.notes["on_disk_seconds"] = run.last_seconds + time.monotonic() - finished_at
+        if check and not all(has_same_content(work.source, target) for target in contender.targets()):
+            raise RuntimeError(f"{kind.name} delivered data that differs from the source")
         return run
     finally:
         contender.stop()
@@ -174,7 +182,7 @@ def run_scenario(
     source_folder = base / "source"
     source_folder.mkdir()
     source, size = make_source(scenario, source_folder, scale)
-    with scenario.place() as (seeders, leechers, tracker):
+    with scenario.topology() as (seeders, leechers, tracker):
         for round_number in range(rounds):
             for kind in kinds:
                 if kind.name in failures:
@@ -214,12 +222,12 @@ def run_scenario(
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.swarm", description=__doc__.splitlines()[0])
-    parser.add_argument("--full", action="store_true", help="the long scenarios too, five rounds")
+    parser.add_argument("--full", action="store_true", help="include the long scenarios, and run five rounds")
     parser.add_argument("--only", default="")
     parser.add_argument("--contenders", default="")
     parser.add_argument("--rounds", type=int)
     parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--keep", default="swarm", help="the name of the results file; empty: keep none")
+    parser.add_argument("--keep", default="swarm", help="name of the results file; empty to save nothing")
     options = parser.parse_args()
     rounds = options.rounds or (5 if options.full else 2)
     only = set(filter(None, options.only.split(",")))
@@ -233,7 +241,7 @@ def main() -> int:
     for scenario in SCENARIOS:
         if (only and scenario.name not in only) or (scenario.full_only and not options.full and not only):
             continue
-        print(f"--- {scenario.name}: {scenario.what}", flush=True)
+        print(f"--- {scenario.name}: {scenario.description}", flush=True)
         kinds = []
         for kind in scenario.contenders:
             if chosen and kind.name not in chosen:

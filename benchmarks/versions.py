@@ -1,10 +1,10 @@
-"""What a new version costs, beside its goal.
+"""Measures the cost of syncing a new version (traffic, disk I/O, time and memory), and compares it with the goals.
 
     python -m benchmarks.versions [--only SCENARIO,...] [--scale S] [--rounds N]
 
-`--scale` shrinks sizes and numbers of files (1 is the stated size), but not the goals. Scenarios that this machine
-cannot give (no root, a missing program or wheel) are skipped with the reason. The exit code is 1 if a scenario failed,
-as when wrong bytes arrived. A goal that is missed is only printed.
+`--scale` multiplies the sizes and file counts, but not the goals. A scenario that needs root, or a missing program
+or wheel, is skipped with the reason. The exit code is 1 if a scenario failed, for example with corrupt data. A
+missed goal is only printed.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from testkit.network_namespaces import Unavailable
 from testkit.processes import ROOT, wait_until
 
 MB, MIB = 1_000_000, 1 << 20
-QUIET_SECONDS = 10.0  # of a watch, before it shares a change
+DEBOUNCE_SECONDS = 10.0  # How long the file watcher waits before it publishes a change.
 WHEELS = ROOT / ".benchmarks" / "wheels"
 
 
 @dataclass(frozen=True)
 class Trial:
-    folder: Path  # a fresh one
+    folder: Path  # An empty directory.
     scale: float
     rounds: int
 
@@ -49,11 +49,13 @@ class Trial:
 
 @dataclass(frozen=True)
 class Figure:
+    """One measurement and its goal."""
+
     what: str
     measured: float
-    goal: float  # the most that is allowed
-    beside: str = ""  # what the goal is derived from
-    is_more_better: bool = False  # then the goal is the least
+    goal: float  # An upper limit, unless `is_more_better` is set.
+    beside: str = ""  # The baseline from which the goal is derived.
+    is_more_better: bool = False
 
     @property
     def is_met(self) -> bool:
@@ -65,7 +67,7 @@ Scenarios = dict[str, Callable[[Trial], Iterator[Figure]]]
 
 class RsyncCompressed(Rsync):
     def script(self) -> str:
-        """Unpacking gives all files new times. With `--checksum`, rsync spends nothing on those that are unchanged."""
+        """Return an rsync command with `--checksum`, because unpacking a wheel changes every modification time."""
         return (
             f'rsync -az --delete --checksum -e "ssh -F {self.settings}" '
             f'"seeder:{self.work.source}/" "{self.targets()[0]}"\n'
@@ -76,14 +78,14 @@ class RsyncCompressed(Rsync):
 
 
 def unpack(trial: Trial, release: str) -> None:
-    """Let the source be this release's wheel, the same one on every machine. A scale chooses files by their names."""
+    """Replace the source with the files of a release's wheel. A scale below 1 selects files by a hash of the name."""
     cache = WHEELS / release
     if not any(cache.glob("*.whl")):
         command = [sys.executable, "-m", "pip", "download", release, "--dest", str(cache), "--no-deps"]
         command += ["--only-binary=:all:", "--platform=manylinux2014_x86_64", "--python-version=3.11"]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Unavailable(f"pip cannot download {release}: {done.stderr.strip()}")
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise Unavailable(f"pip cannot download {release}: {result.stderr.strip()}")
     shutil.rmtree(trial.source, ignore_errors=True)
     with zipfile.ZipFile(next(cache.glob("*.whl"))) as wheel:
         names = [name for name in wheel.namelist() if zlib.crc32(name.encode()) < trial.scale * 2**32]
@@ -98,6 +100,7 @@ def write_random(path: Path, size_bytes: int) -> None:
 
 
 def next_release(old: str, new: str, trial: Trial) -> Iterator[Figure]:
+    """Compare the traffic for updating one release of a package to the next with that of `rsync -z`."""
     if reason := Rsync.missing():
         raise Unavailable(reason)
     source = trial.source
@@ -126,9 +129,9 @@ def next_release(old: str, new: str, trial: Trial) -> Iterator[Figure]:
 
 
 def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Counters, list[int]]:
-    """Add a byte to a small file of a watched and followed folder.
+    """Append one byte to a small file in a watched folder that the receiver syncs.
 
-    Return the seconds until the follower has it, what that cost, and the peak memory of each peer since its start.
+    Return the seconds until the change arrives, its cost, and the peak memory of each peer since its start.
     """
     source, small = trial.source, "settings.txt"
     names = [
@@ -152,7 +155,7 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Co
 
         pair.watch(source)
         pair.follow()
-        wait_until(has_all, WAIT_SECONDS_MAX, "the first copy", pair.peers)
+        wait_until(has_all, WAIT_SECONDS_MAX, "the initial sync", pair.peers)
         before = pair.counters()
         with (source / small).open("ab") as file:
             file.write(b"!")
@@ -165,23 +168,24 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Co
 def one_byte(trial: Trial) -> Iterator[Figure]:
     _, cost, _ = watched_change(trial, 1000, 2 * MB)
     yield Figure("MB on the wire", cost.wire / MB, 1)
-    yield Figure("MB that the sharer reads", cost.sharer_read / MB, 20)
-    yield Figure("MB that the sharer writes", cost.sharer_written / MB, 20)
-    yield Figure("MB that the follower reads", cost.receiver_read / MB, 20)
-    yield Figure("MB that the follower writes", cost.receiver_written / MB, 20)
+    yield Figure("MB that the publisher reads", cost.sharer_read / MB, 20)
+    yield Figure("MB that the publisher writes", cost.sharer_written / MB, 20)
+    yield Figure("MB that the receiver reads", cost.receiver_read / MB, 20)
+    yield Figure("MB that the receiver writes", cost.receiver_written / MB, 20)
 
 
 def many_files(trial: Trial) -> Iterator[Figure]:
-    seconds, _, (sharer_bytes, follower_bytes) = watched_change(trial, 100_000, 1000)
-    yield Figure("seconds after the quiet time", seconds - QUIET_SECONDS, 10)
-    yield Figure("MB of the sharer's memory", sharer_bytes / MB, 300)
-    yield Figure("MB of the follower's memory", follower_bytes / MB, 300)
+    seconds, _, (sharer_bytes, receiver_bytes) = watched_change(trial, 100_000, 1000)
+    yield Figure("seconds after the debounce delay", seconds - DEBOUNCE_SECONDS, 10)
+    yield Figure("MB of the publisher's memory", sharer_bytes / MB, 300)
+    yield Figure("MB of the receiver's memory", receiver_bytes / MB, 300)
 
 
 def large_file(trial: Trial) -> Iterator[Figure]:
+    """Measure deduplication: an insertion into a large file, a rename, and the same content under another name."""
     source, large = trial.source, trial.source / "large.bin"
     write_random(large, int(512 * MIB * trial.scale))
-    write_random(source / "notes.txt", 100)  # the renamed file moves past it in the order of names
+    write_random(source / "notes.txt", 100)  # The rename moves the large file past this one in path order.
     with started(trial.folder) as pair:
 
         def sent_mb(name: str) -> float:
@@ -194,14 +198,14 @@ def large_file(trial: Trial) -> Iterator[Figure]:
 
         sent_mb("first")
         with large.open("r+b") as file:
-            place = file.seek(large.stat().st_size // 10)
+            offset = file.seek(large.stat().st_size // 10)
             rest = file.read()
-            file.seek(place)
+            file.seek(offset)
             file.writelines([os.urandom(32), rest])
         yield Figure("MB on the wire, 32 bytes inserted", sent_mb("first"), 2)
         large.rename(source / "renamed.bin")
         yield Figure("MB on the wire, file renamed", sent_mb("first"), 2)
-        write_random(source / "notes.txt", 101)  # or the other name would have the very same manifest
+        write_random(source / "notes.txt", 101)  # Otherwise both shares would have the same manifest.
         yield Figure("MB on the wire, another share name", sent_mb("second"), 2)
 
 
@@ -226,12 +230,12 @@ def row_of(scenario: str, figure: Figure) -> dict[str, Any]:
 
 
 def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
-    """The command line of this benchmark, and of `reading.py`."""
+    """Parse the command line and run the selected scenarios. The reading benchmark uses this too."""
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{module}", description=about.splitlines()[0])
-    parser.add_argument("--only", default="", help=f"some of {','.join(scenarios)}")
+    parser.add_argument("--only", default="", help=f"comma-separated subset of {','.join(scenarios)}")
     parser.add_argument("--scale", type=float, default=1.0)
-    parser.add_argument("--rounds", type=int, default=3, help="of the scenarios that take medians")
-    parser.add_argument("--keep", default=module, help="the name of the results file; empty: keep none")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions in scenarios that report medians")
+    parser.add_argument("--keep", default=module, help="name of the results file; empty to save nothing")
     options = parser.parse_args()
     chosen = options.only.split(",") if options.only else list(scenarios)
     if unknown := set(chosen) - set(scenarios):

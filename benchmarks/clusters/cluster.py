@@ -1,4 +1,4 @@
-"""A cluster of three nodes as the benchmark of `benchmarks/consensus.py` sees it, and plain requests to its nodes."""
+"""The interface through which the consensus benchmark drives a three-node cluster, and a minimal HTTP client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def ask(
     headers: dict[str, str] | None = None,
     seconds: float = 5.0,
 ) -> tuple[int, dict[str, object]]:
-    """One plain request; status 0 when there was no answer."""
+    """Send one JSON request. Return the status and the parsed body, with status 0 if there was no response."""
     data = json.dumps(body).encode() if body is not None else None
     request = urllib.request.Request(
         url, data, {"Content-Type": "application/json", **(headers or {})}, method=method
@@ -41,7 +41,7 @@ def ask(
 
 
 class Cluster(ABC):
-    """Three nodes and how to write to them."""
+    """A three-node cluster under test. Nodes are numbered from 0."""
 
     name: str
 
@@ -53,7 +53,7 @@ class Cluster(ABC):
     @staticmethod
     @abstractmethod
     def missing() -> str | None:
-        """Why it cannot run here, or None."""
+        """Return the reason why this system cannot run on this machine, or None."""
 
     @abstractmethod
     def start(self) -> None: ...
@@ -66,23 +66,25 @@ class Cluster(ABC):
 
     @abstractmethod
     def revision(self) -> int:
-        """The store's own count of changes, as the leader knows it."""
+        """Return the leader's revision, which counts the committed writes."""
 
     @abstractmethod
     def load_script(self) -> str:
-        """A Lua script for `wrk`: each request is one acknowledged write of about `VALUE_BYTES`. `id` is the
-        thread's number, a global: what `setup` sets is not seen by a local."""
+        """Return a Lua script for `wrk`, in which each request is one write of about `VALUE_BYTES`.
+
+        The thread number `id` must be a global in the script, because `setup` cannot set locals.
+        """
 
     @abstractmethod
     def write_once(self, number: int, sequence: int, seconds: float) -> bool:
-        """One write through one node; True when acknowledged."""
+        """Send one write to node `number`, and return whether it was acknowledged within `seconds`."""
 
     def stop(self) -> None:
         for node in self.nodes:
             node.kill()
 
     def until_led(self) -> int:
-        """The leader's number; on a crowded machine one may be elected just then."""
+        """Wait for a leader, and return its number. A busy machine can cause an election at any time."""
         until = time.monotonic() + 30
         while (leader := self.leader()) is None:
             if time.monotonic() > until:

@@ -1,4 +1,4 @@
-"""etcd: three nodes as processes on loopback, synced to disk, over plain HTTP."""
+"""The etcd baseline: three processes on loopback, with fsync and plain HTTP."""
 
 from __future__ import annotations
 
@@ -34,16 +34,16 @@ class Etcd(Cluster):
         self.nodes = [
             Process(command, self.folder / f"etcd-{i}.log") for i, command in enumerate(self._commands)
         ]
-        wait_until(lambda: self.leader() is not None, 30, "etcd elects", self.nodes)
+        wait_until(lambda: self.leader() is not None, 30, "etcd elects a leader", self.nodes)
 
     def restart(self, number: int) -> None:
         self.nodes[number] = Process(self._commands[number], self.folder / f"etcd-{number}.log")
 
     def leader(self) -> int | None:
         for i, url in enumerate(self.urls):
-            status, answer = ask(f"{url}/v3/maintenance/status", "POST", {}, seconds=1)
-            header = answer.get("header")
-            if status == 200 and isinstance(header, dict) and answer.get("leader") == header.get("member_id"):
+            status, body = ask(f"{url}/v3/maintenance/status", "POST", {}, seconds=1)
+            header = body.get("header")
+            if status == 200 and isinstance(header, dict) and body.get("leader") == header.get("member_id"):
                 return i
         return None
 

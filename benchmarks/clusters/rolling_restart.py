@@ -1,7 +1,7 @@
-"""A rolling restart under load: every node asked to stop, and started again, one after the other.
+"""Measures a rolling restart under load: each node in turn is stopped gracefully and started again.
 
-Writers publish files through the product's own client, which retries as a peer's does. Counted: requests that
-failed for the caller, acknowledged writes that are missing afterwards, and the slowest write.
+Writers publish files through the real client, with its usual retries. The results are the number of requests that
+failed for the caller, the number of acknowledged writes that were lost, and the slowest write.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class _Writer:
                 "bench", name, kind="file", size_bytes=1, pieces=1, piece_bytes=262_144,
                 manifest_id=manifest_id, replace=True,
             )  # fmt: skip
-            begun = time.monotonic()
+            started_at = time.monotonic()
             try:
                 await self._client.publish_file(version)
             except TrackerError:
                 self.failed += 1
             else:
                 self.acknowledged[name] = manifest_id
-            self.slowest_seconds = max(self.slowest_seconds, time.monotonic() - begun)
+            self.slowest_seconds = max(self.slowest_seconds, time.monotonic() - started_at)
 
 
 def measure(cluster: Trimaran) -> dict[str, float]:
@@ -53,8 +53,8 @@ def measure(cluster: Trimaran) -> dict[str, float]:
 
 async def _measure(cluster: Trimaran) -> dict[str, float]:
     async with TrackerClient(cluster.urls, insecure=True) as client:
-        me = client.as_session(cluster.session)
-        writers = [_Writer(me, number) for number in range(WRITERS)]
+        user = client.as_session(cluster.session)
+        writers = [_Writer(user, number) for number in range(WRITERS)]
         tasks = [asyncio.create_task(writer.run()) for writer in writers]
         try:
             for number in range(len(cluster.urls)):
@@ -64,13 +64,13 @@ async def _measure(cluster: Trimaran) -> dict[str, float]:
         finally:
             for task in tasks:
                 task.cancel()
-            ends = await asyncio.gather(*tasks, return_exceptions=True)
-        for end in ends:
-            if isinstance(end, Exception):
-                raise end
-        found = {file.name: file.manifest_id for file in (await me.list_files("bench")).files}
+            outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+        for outcome in outcomes:
+            if isinstance(outcome, Exception):
+                raise outcome
+        found = {file.name: file.manifest_id for file in (await user.list_files("bench")).files}
     lost = sum(
-        # A write that was under way when its writer ended may have come after the last acknowledged one.
+        # A newer value is fine: a write that was in flight when its writer was cancelled may have committed.
         int(found.get(name, "0"), 16) < int(manifest_id, 16)
         for writer in writers
         for name, manifest_id in writer.acknowledged.items()

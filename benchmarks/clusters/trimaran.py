@@ -1,4 +1,4 @@
-"""Trimaran's trackers: three nodes as processes on loopback, synced to disk, over plain HTTP."""
+"""Trimaran's trackers in the consensus benchmark: three processes on loopback, with fsync and plain HTTP."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Trimaran(Cluster):
         return None
 
     def start(self) -> None:
-        # One user makes all the changes. The trackers inherit the variable.
+        # Lift the per-user rate limit, because one user makes all the writes. The trackers inherit the variable.
         os.environ["TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND"] = "1000000"
         self._trackers = Trackers(self.folder / "trimaran", insecure=True)
         self.urls = self._trackers.urls
@@ -31,14 +31,14 @@ class Trimaran(Cluster):
 
     def _sign_in(self) -> str:
         user = {"user": "bench", "password": "a long enough password"}
-        status, answer = ask(f"{self.urls[0]}/v1/users", "POST", user, {"Idempotency-Key": new_key()}, 20)
-        assert status == 200, (status, answer)
-        status, answer = ask(f"{self.urls[0]}/v1/sessions", "POST", user, seconds=20)
-        assert status == 200, (status, answer)
-        session = str(answer["session"])
+        status, body = ask(f"{self.urls[0]}/v1/users", "POST", user, {"Idempotency-Key": new_key()}, 20)
+        assert status == 200, (status, body)
+        status, body = ask(f"{self.urls[0]}/v1/sessions", "POST", user, seconds=20)
+        assert status == 200, (status, body)
+        session = str(body["session"])
         headers = {"Idempotency-Key": new_key(), "Authorization": f"Bearer {session}"}
-        status, answer = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": "bench"}, headers, 20)
-        assert status == 200, (status, answer)
+        status, body = ask(f"{self.urls[0]}/v1/groups", "POST", {"name": "bench"}, headers, 20)
+        assert status == 200, (status, body)
         return session
 
     def restart(self, number: int) -> None:
@@ -47,8 +47,8 @@ class Trimaran(Cluster):
 
     def leader(self) -> int | None:
         for i, url in enumerate(self.urls):
-            status, answer = ask(f"{url}/v1/status", seconds=1)
-            if status == 200 and answer.get("leader") == answer.get("node") and answer.get("leader"):
+            status, body = ask(f"{url}/v1/status", seconds=1)
+            if status == 200 and body.get("leader") == body.get("node") and body.get("leader"):
                 return i
         return None
 
@@ -57,7 +57,7 @@ class Trimaran(Cluster):
         return int(str(ask(f"{self.urls[leader]}/v1/status")[1]["revision"]))
 
     def load_script(self) -> str:
-        """Publishing a file's new version: sign-in checked, rights checked, a synced, replicated change."""
+        """Return a script that publishes versions. Each request is authenticated, authorized, replicated and synced."""
         return f"""
 local n = 0
 local threads = 0

@@ -1,4 +1,4 @@
-"""libtorrent, tuned: `libtorrent_node.py` in a process for each host."""
+"""The libtorrent contender: one tuned libtorrent process per host, with all peers connected directly."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from testkit.ports import free_ports
 from testkit.processes import Process, wait_until
 
 NODE = Path(__file__).with_name("libtorrent_node.py")
-MAKE = """
+MAKE_TORRENT_SCRIPT = """
 import sys, libtorrent as lt
 source, out, piece = sys.argv[1], sys.argv[2], int(sys.argv[3])
 import os
@@ -26,13 +26,13 @@ open(out, 'wb').write(lt.bencode(torrent.generate()))
 
 
 def piece_bytes(size_bytes: int) -> int:
-    """What did best here: 1 MiB where the CPU is the limit, 256 KiB for small swarms."""
+    """Return the piece size that was fastest in trials: 1 MiB for CPU-bound transfers, and 256 KiB for small ones."""
     return 1 << 20 if size_bytes >= 200 << 20 else 1 << 18
 
 
 def make_torrent(source: Path, out: Path, piece: int) -> None:
     subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", MAKE, str(source), str(out), str(piece)],
+        [sys.executable, "-W", "ignore", "-c", MAKE_TORRENT_SCRIPT, str(source), str(out), str(piece)],
         check=True,
         capture_output=True,
     )
@@ -52,7 +52,7 @@ class Libtorrent(Contender):
         hosts = [*work.seeders, *work.leechers]
         ports = free_ports(len(hosts))
         addresses = [f"{host.address}:{port}" for host, port in zip(hosts, ports, strict=True)]
-        far = f"{hosts[0].address}:{self.far_port(hosts[0], ports[0])}" if work.distance else ""
+        proxied_seeder = f"{hosts[0].address}:{self.far_port(hosts[0], ports[0])}" if work.distance else ""
         self._go = work.folder / "go"
         self._done = []
         for number, host in enumerate(hosts):
@@ -60,8 +60,8 @@ class Libtorrent(Contender):
             folder = work.source.parent if seeding else work.folder / f"leecher-{number - len(work.seeders)}"
             folder.mkdir(exist_ok=True)
             done = work.folder / f"done-{number}"
-            reached = [far, *addresses[1:]] if far else addresses
-            others = ",".join(address for index, address in enumerate(reached) if index != number)
+            reachable = [proxied_seeder, *addresses[1:]] if proxied_seeder else addresses
+            others = ",".join(address for index, address in enumerate(reachable) if index != number)
             command = [
                 sys.executable, "-W", "ignore", str(NODE), "seed" if seeding else "leech", str(torrent), str(folder),
                 addresses[number], others, str(self._go), str(done),
@@ -76,14 +76,14 @@ class Libtorrent(Contender):
 
     def go(self) -> Run:
         before = self.cpu_seconds()
-        begun = time.monotonic()
+        started_at = time.monotonic()
         self._go.touch()
         times: dict[Path, float] = {}
         while len(times) < len(self._done):
             for path in self._done:
                 if path not in times and path.exists():
-                    times[path] = time.monotonic() - begun
-            if time.monotonic() - begun > self.work.seconds_max:
+                    times[path] = time.monotonic() - started_at
+            if time.monotonic() - started_at > self.work.seconds_max:
                 raise TimeoutError(f"libtorrent: {len(times)} of {len(self._done)} done")
             time.sleep(0.002)
         return Run(max(times.values()), min(times.values()), self.cpu_seconds() - before, self.peak_bytes())

@@ -1,7 +1,7 @@
-"""What every contender of a swarm benchmark does: get ready, go, tell.
+"""The interface of the programs that the swarm benchmark compares.
 
-Everything that is not the transfer (starting programs, making torrents, hashing what is shared) happens in
-`start`, untimed; `go` starts all downloads at once and returns when the last has all bytes on disk, verified.
+`Contender.start` does all untimed preparation, such as starting processes and hashing the source. `Contender.go`
+starts all downloads at once, and returns when the last one is complete.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from testkit.processes import Process, wait_until
 
 @dataclass(frozen=True)
 class Distance:
-    """A long link before the first seeder (`benchmarks/distance.py`)."""
+    """An emulated WAN link in front of the first seeder."""
 
     round_trip_seconds: float
     bytes_per_second: int
@@ -27,11 +27,11 @@ class Distance:
 
 @dataclass
 class Work:
-    """What is to be moved, from whom to whom."""
+    """The transfer to measure: its data and its hosts."""
 
-    source: Path  # a file or a folder
+    source: Path  # A file or a directory.
     size_bytes: int
-    folder: Path  # a fresh one for this run
+    folder: Path  # An empty directory for this run.
     seeders: Sequence[Host]
     leechers: Sequence[Host]
     tracker: Host
@@ -41,27 +41,29 @@ class Work:
 
 @dataclass
 class Run:
-    last_seconds: float
-    first_seconds: float
-    cpu_seconds: float  # all sides together, during the transfer
-    peak_bytes: int  # of the largest process
-    notes: dict[str, float] = field(default_factory=dict)
+    """The measurements of one transfer."""
+
+    last_seconds: float  # Until the last leecher finished.
+    first_seconds: float  # Until the first leecher finished.
+    cpu_seconds: float  # Of all processes, during the transfer.
+    peak_bytes: int  # The peak resident set size of the largest process.
+    notes: dict[str, float] = field(default_factory=dict)  # Extra columns for the result table.
 
 
 class Contender(ABC):
-    """One program (or one way of running it). A new object for each run."""
+    """One program in one configuration. Each run uses a new instance."""
 
     name: str
 
     def __init__(self, work: Work) -> None:
         self.work = work
         self.processes: list[Process] = []
-        self.beside: list[Process] = []  # not measured: what only makes the place
+        self.helpers: list[Process] = []  # Not measured, such as the WAN emulator.
 
     @staticmethod
     @abstractmethod
     def missing() -> str | None:
-        """Why it cannot run here, or None."""
+        """Return the reason why this program cannot run on this machine, or None."""
 
     @abstractmethod
     def start(self) -> None: ...
@@ -70,28 +72,28 @@ class Contender(ABC):
     def go(self) -> Run: ...
 
     def targets(self) -> list[Path]:
-        """Where each leecher's result lies, for the comparison after the run."""
+        """Return the path of each leecher's download, for verification after the run."""
         return [
             self.work.folder / f"leecher-{i}" / self.work.source.name for i in range(len(self.work.leechers))
         ]
 
     def stop(self) -> None:
-        for process in [*self.processes, *self.beside]:
+        for process in [*self.processes, *self.helpers]:
             process.kill()
 
     def far_port(self, host: Host, port: int) -> int:
-        """The port behind which `port` of the host lies at the work's distance."""
+        """Start a WAN emulator in front of a host's port, and return the emulator's port."""
         distance = self.work.distance
         assert distance is not None
-        (near,) = free_ports(1)
+        (proxy_port,) = free_ports(1)
         proxy = Process(
-            [sys.executable, "-m", "benchmarks.distance", host.address, str(near), host.address, str(port),
+            [sys.executable, "-m", "benchmarks.distance", host.address, str(proxy_port), host.address, str(port),
              str(distance.round_trip_seconds), str(distance.bytes_per_second)],
             self.work.folder / "distance.log", prefix=host.prefix,
         )  # fmt: skip
-        self.beside.append(proxy)
-        wait_until(lambda: "ready" in proxy.output(), 10, "the long link", [proxy])
-        return near
+        self.helpers.append(proxy)
+        wait_until(lambda: "ready" in proxy.output(), 10, "the WAN emulator", [proxy])
+        return proxy_port
 
     def cpu_seconds(self) -> float:
         return sum(process.cpu_seconds() for process in self.processes)

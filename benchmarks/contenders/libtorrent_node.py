@@ -1,8 +1,8 @@
-"""One libtorrent node, as its own process: `seed|leech TORRENT FOLDER LISTEN PEER,PEER... GO_FILE DONE_FILE`.
+"""One libtorrent peer as a process: `seed|leech TORRENT FOLDER LISTEN PEER,PEER... GO_FILE DONE_FILE`.
 
-Tuned for this work as its authors' guidance and our own trials suggest (the high-performance preset, no
-uTP, deep request queues, generous unchoking). Encryption of all bytes is forced (RC4). It starts when GO_FILE appears, and writes
-DONE_FILE when everything is on disk.
+It is tuned for throughput: the high-performance preset, no uTP, deep request queues and many unchoke slots. RC4
+encryption of the whole stream is required. A leecher starts when GO_FILE appears, and creates DONE_FILE once it has
+flushed all data.
 """
 
 from __future__ import annotations
@@ -64,13 +64,13 @@ def main() -> None:
     if role == "leech":
         handle.resume()
         connect(handle, addresses)
-        asked = time.monotonic()
+        last_check_at = time.monotonic()
         finished = False
         while not finished:
             session.wait_for_alert(50)
             finished = any(isinstance(alert, lt.torrent_finished_alert) for alert in session.pop_alerts())
-            if time.monotonic() - asked > 2:
-                asked = time.monotonic()
+            if time.monotonic() - last_check_at > 2:
+                last_check_at = time.monotonic()
                 if handle.status().num_peers < len(addresses):
                     connect(handle, addresses)
         handle.flush_cache()

@@ -1,7 +1,7 @@
-"""Many small files, each handed over by itself, one after the other: what a call costs, not what a byte costs.
+"""Contenders that transfer many small files one at a time, to measure per-file overhead instead of throughput.
 
-Trimaran shares and fetches each (a manifest, a publication that three nodes agree on, an announcement, a download);
-rsync fetches each from a server that has them already.
+Trimaran shares and downloads each file, which takes a manifest, a Raft commit, an announcement and a download.
+rsync only fetches each file from a server that already has it.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from benchmarks.contenders.trimaran import Trimaran
 
 class TrimaranOneByOne(Trimaran):
     async def share_all(self) -> None:
-        """Nothing is shared beforehand."""
+        """Do nothing, because sharing is part of the timed run."""
 
     async def get_all(self) -> list[float]:
         work = self.work
-        giver, taker = self.homes
-        begun = time.monotonic()
+        publisher, downloader = self.homes
+        started_at = time.monotonic()
         for path in files_of(work.source):
             name = "-".join(path.relative_to(work.source).parts)
-            await self.share(giver, path, name)
+            await self.share(publisher, path, name)
             folder = work.folder / "leecher-0" / work.source.name / path.relative_to(work.source).parent
             folder.mkdir(parents=True, exist_ok=True)
-            await self.get(taker, name, folder)
+            await self.get(downloader, name, folder)
             (folder / name).rename(folder / path.name)
-        return [time.monotonic() - begun]
+        return [time.monotonic() - started_at]
 
     def targets(self) -> list[Path]:
         return [self.work.folder / "leecher-0" / self.work.source.name]

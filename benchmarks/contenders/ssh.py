@@ -1,4 +1,4 @@
-"""rsync and scp over ssh, from a server of the benchmark's own to a fresh target."""
+"""The rsync and scp contenders, which copy from a private sshd into an empty directory."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Rsync(Contender):
             f"AuthenticationMethods publickey\nPidFile none\nSubsystem sftp internal-sftp\nSetEnv HOME={folder}\n"
         )
         self.settings = folder / "ssh.conf"
-        # AES-GCM, as in TLS. It is faster than ssh's default on processors that have instructions for it.
+        # Use AES-GCM, as TLS does. With hardware support, it is faster than ssh's default cipher.
         self.settings.write_text(
             f"HostName {host.address}\nPort {port}\nIdentityFile {key}\nCiphers aes128-gcm@openssh.com\n"
             f"UserKnownHostsFile {folder}/known\nStrictHostKeyChecking accept-new\nBatchMode yes\n"
@@ -44,24 +44,25 @@ class Rsync(Contender):
         wait_until(lambda: "listening" in server.output(), 10, "sshd listens", [server])
 
     def copy(self, source: Path, folder: Path) -> str:
-        """The shell command that fetches `source` into `folder`."""
+        """Return the shell command that copies `source` into `folder`."""
         return f'rsync -a -e "ssh -F {self.settings}" "seeder:{source}" "{folder}/"'
 
     def script(self) -> str:
-        """All leechers fetch at once."""
+        """Return a shell script that runs the downloads of all leechers in parallel."""
         folders = [target.parent for target in self.targets()]
         return (
-            "".join(f'mkdir "{each}"; {self.copy(self.work.source, each)} &\n' for each in folders) + "wait\n"
+            "".join(f'mkdir "{folder}"; {self.copy(self.work.source, folder)} &\n' for folder in folders)
+            + "wait\n"
         )
 
     def go(self) -> Run:
-        before, begun = self.cpu_seconds(), time.monotonic()
-        done = subprocess.run(
+        before, started_at = self.cpu_seconds(), time.monotonic()
+        result = subprocess.run(
             [*self.work.leechers[0].prefix, "sh", "-ec", self.script() + "cat /proc/$$/stat"],
             capture_output=True, text=True, check=True,
         )  # fmt: skip
-        seconds = time.monotonic() - begun
-        cpu = sum(int(field) for field in done.stdout.rpartition(")")[2].split()[11:15]) / TICKS
+        seconds = time.monotonic() - started_at
+        cpu = sum(int(field) for field in result.stdout.rpartition(")")[2].split()[11:15]) / TICKS
         return Run(seconds, seconds, self.cpu_seconds() - before + cpu, self.peak_bytes())
 
 

@@ -1,7 +1,6 @@
-"""Syncthing, with all devices connected to each other, and without discovery and relays.
+"""The Syncthing contender: a full mesh of devices, without discovery or relays.
 
-The seeder has hashed its files, and all devices have their list, before the time starts: until then the folders of the
-leechers only send.
+Hashing and the index exchange happen before the timer starts. Until then, the leechers' folders are send-only.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from benchmarks.contenders.contender import Contender, Run
 from testkit.ports import free_ports
 from testkit.processes import Process, wait_until
 
-_OFF = (
+_DISABLED_OPTIONS = (
     "globalAnnounceEnabled",
     "localAnnounceEnabled",
     "relaysEnabled",
@@ -43,8 +42,8 @@ class Syncthing(Contender):
         ]
         ids = [_generate(home) for home in self._homes]
         devices = "".join(
-            f'<device id="{each}"><address>{url}</address></device>'
-            for each, url in zip(ids, urls, strict=True)
+            f'<device id="{device_id}"><address>{url}</address></device>'
+            for device_id, url in zip(ids, urls, strict=True)
         )
         folders = [work.source.parent, *(target.parent for target in self.targets())]
         for host, home, url, folder in zip(hosts, self._homes, urls, folders, strict=True):
@@ -52,43 +51,44 @@ class Syncthing(Contender):
                 f'<configuration version="36"><folder id="it" path="{folder}" type="sendonly" fsWatcherEnabled="false">'
                 f'{devices}</folder>{devices}<gui enabled="true"><address>{home}/api</address><apikey>key</apikey></gui>'
                 f"<options><listenAddress>{url}</listenAddress><urAccepted>-1</urAccepted><setLowPriority>false</setLowPriority>"
-                f"{''.join(f'<{name}>false</{name}>' for name in _OFF)}</options></configuration>"
+                f"{''.join(f'<{name}>false</{name}>' for name in _DISABLED_OPTIONS)}</options></configuration>"
             )
             command = ["syncthing", "serve", f"--home={home}", "--no-browser", "--no-upgrade", "--no-restart"]
             self.processes.append(Process(command, home / "log", prefix=host.prefix))
-            self._wait(home, "globalBytes")  # devices that all started at once have stalled here
+            # Start the devices one by one, because simultaneous starts have stalled.
+            self._wait(home, "globalBytes")
 
     def go(self) -> Run:
-        before, begun = self.cpu_seconds(), time.monotonic()
+        before, started_at = self.cpu_seconds(), time.monotonic()
         for home in self._homes[1:]:
-            _ask(home, "config/folders/it", "-X", "PATCH", "-d", '{"type": "sendreceive"}')
+            _call_api(home, "config/folders/it", "-X", "PATCH", "-d", '{"type": "sendreceive"}')
         for home in self._homes[1:]:
             self._wait(home, "inSyncBytes")
-        seconds = time.monotonic() - begun
+        seconds = time.monotonic() - started_at
         return Run(seconds, seconds, self.cpu_seconds() - before, self.peak_bytes())
 
-    def _wait(self, home: Path, count: str) -> None:
-        """Wait until a count of the folder's status has all bytes."""
+    def _wait(self, home: Path, field: str) -> None:
+        """Wait until the folder is idle, and the status field `field` has reached the size of the source."""
 
         def has_all() -> bool:
-            time.sleep(0.1)  # asking takes processor time from the transfer
-            status = _ask(home, "db/status?folder=it")
-            return bool(status.get(count, 0) >= self.work.size_bytes and status["state"] == "idle")
+            time.sleep(0.1)  # Poll slowly, because polling takes CPU time from the transfer.
+            status = _call_api(home, "db/status?folder=it")
+            return bool(status.get(field, 0) >= self.work.size_bytes and status["state"] == "idle")
 
-        wait_until(has_all, self.work.seconds_max, f"Syncthing's {count}", self.processes)
+        wait_until(has_all, self.work.seconds_max, f"Syncthing's {field}", self.processes)
 
 
 def _generate(home: Path) -> str:
-    """Make the keys of a device, and return its id."""
-    said = subprocess.check_output(
+    """Generate a device's keys, and return its id."""
+    output = subprocess.check_output(
         ["syncthing", "generate", f"--home={home}", "--no-default-folder"],
         text=True,
         stderr=subprocess.STDOUT,
     )
-    return str(re.findall(r"Device ID: (\S+)", said)[0])
+    return str(re.findall(r"Device ID: (\S+)", output)[0])
 
 
-def _ask(home: Path, path: str, *options: str) -> Any:
+def _call_api(home: Path, path: str, *options: str) -> Any:
     command = [
         "curl",
         "-sf",

@@ -1,5 +1,7 @@
-"""Trimaran as its users run it: three trackers, a `start --foreground` for each host, access checks and verification
-on; `share` at the seeders, then `get` at all leechers at once through their sockets."""
+"""The Trimaran contender: three trackers and one daemon per host, with access checks and verification enabled.
+
+The seeders share the source, and then all leechers download it at once through their control sockets.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ class Trimaran(Contender):
             tracker.start()
             assert tracker.process is not None
             self.processes.append(tracker.process)
-        # The trackers may be in another network namespace, where this process cannot ask them.
+        # Watch the logs, because the trackers may be in a network namespace that this process cannot reach.
         wait_until(
             lambda: all(tracker.is_serving for tracker in trackers.nodes.values()), 40, "the trackers serve",
             self.processes,
@@ -51,7 +53,7 @@ class Trimaran(Contender):
         asyncio.run(self.share_all())
 
     async def _start_peers(self) -> None:
-        """Start a peer on each host, all of one user."""
+        """Start a daemon on each host, all signed in as the same user."""
         hosts = [*self.work.seeders, *self.work.leechers]
         peers = [
             Peer("bench", self.work.folder / f"home-{number}", self._urls, self._ca, prefix=host.prefix)
@@ -74,8 +76,8 @@ class Trimaran(Contender):
         if self.work.distance and peer.home == self.homes[0]:
             (port,) = free_ports(1)
             scheme = "http" if self.insecure else "https"
-            far = f"{scheme}://{host.address}:{self.far_port(host, port)}"
-            await peer.start("--listen", f"{host.address}:{port}", "--advertise", far)
+            advertised = f"{scheme}://{host.address}:{self.far_port(host, port)}"
+            await peer.start("--listen", f"{host.address}:{port}", "--advertise", advertised)
         else:
             await peer.start("--listen", f"{host.address}:0")
 
@@ -99,17 +101,17 @@ class Trimaran(Contender):
 
     async def get_all(self) -> list[float]:
         work = self.work
-        begun = time.monotonic()
+        started_at = time.monotonic()
 
         async def get(number: int, home: Path) -> float:
             await self.get(home, self.shared_as, work.folder / f"leecher-{number}")
-            return time.monotonic() - begun
+            return time.monotonic() - started_at
 
         async with asyncio.timeout(work.seconds_max):
             return await asyncio.gather(*starmap(get, enumerate(self.homes[len(work.seeders) :])))
 
     def share_next(self, source: Path) -> None:
-        """Another file for another `go`, of the same peers."""
+        """Share another file, so that `go` can run again with the same peers."""
         self.work.source, self.shared_as = source, source.name
         asyncio.run(self.share_all())
 

@@ -1,1 +1,1 @@
-"""The fleet benchmark. `__main__.py` says what it measures."""
+"""The fleet benchmark: the load that thousands of simulated peers put on three real trackers."""

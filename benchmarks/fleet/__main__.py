@@ -1,10 +1,12 @@
-"""What a fleet costs three real trackers with TLS.
+"""Measures the load that a fleet of peers puts on three real trackers with TLS.
 
     python -m benchmarks.fleet [--peers 100,1000,3000] [--faults-at 1000] [--files 20000]
 
-The peers sign in with one access key, and use the product's own tracker client, announcer and watch (`computer.py`).
-For each size: the cost of signing in, of rest, and of one rollout. At one size, a second rollout has a kick and a killed
-leader. Last, a peer with many files wakes up. Exits with 1 if a count misses its goal; times are only printed.
+The peers sign in with one access key, and use the real tracker client, announcer and watch stream. For each fleet
+size, the benchmark measures sign-in, idling and one rollout. At one size, a second rollout includes a kick and a
+leader failure. Finally, a peer with many files comes back online.
+
+The exit code is 1 if a count misses its goal. Times are only printed.
 """
 
 from __future__ import annotations
@@ -35,13 +37,13 @@ from testkit.trackers.processes import Trackers
 
 PASSWORD = "a long enough password"
 PIECES = 256
-EVENTS_MAX = 50  # for each peer, in one rollout
+EVENTS_MAX = 50  # Per peer and rollout.
 BYTES_MAX = 50_000
 WAKING_BYTES_MAX = 10_000
 TRACKER_BYTES_MAX = 1_000_000_000
-CPU_GROWTH_MAX = 2.0  # of the trackers' time for each peer, from the smallest fleet to the largest
-ENDS_PER_SECOND = 200  # downloads, on average; so two cores can play all peers
-WAKING_WATCHERS = 10  # what each of them gets does not depend on their number
+CPU_GROWTH_MAX = 2.0  # Of the trackers' CPU time per peer, from the smallest to the largest fleet.
+DOWNLOADS_PER_SECOND = 200  # The mean completion rate, low enough that two cores can simulate all peers.
+WAKING_WATCHERS = 10  # The traffic per watcher does not depend on their number.
 STEP_SECONDS_MAX = 400.0
 PROGRESS_SECONDS = 5.0
 
@@ -50,8 +52,8 @@ Row = dict[str, Any]
 
 class Usage(NamedTuple):
     seconds: float
-    trackers_seconds: float  # of the processor, all trackers together
-    peers_seconds: float
+    trackers_seconds: float  # CPU time of all trackers together.
+    peers_seconds: float  # CPU time of the simulated peers.
 
 
 def version(name: str, number: int) -> ShareKey:
@@ -59,19 +61,19 @@ def version(name: str, number: int) -> ShareKey:
 
 
 async def until_all(what: str, goal: int, count: Callable[[], Awaitable[int]]) -> None:
-    """Wait until the count has reached its goal, and print the progress. Raises TimeoutError."""
-    begun = printed = time.monotonic()
+    """Poll `count` until it reaches `goal`, printing the progress. Raises `TimeoutError`."""
+    started_at = printed_at = time.monotonic()
     while (reached := await count()) < goal:
-        if time.monotonic() > begun + STEP_SECONDS_MAX:
+        if time.monotonic() > started_at + STEP_SECONDS_MAX:
             raise TimeoutError(f"{what}: only {reached} of {goal} within {STEP_SECONDS_MAX:g} s")
-        if time.monotonic() > printed + PROGRESS_SECONDS:
-            printed = time.monotonic()
+        if time.monotonic() > printed_at + PROGRESS_SECONDS:
+            printed_at = time.monotonic()
             print(f"  {what}: {reached} of {goal}", flush=True)
         await asyncio.sleep(0.2)
 
 
 class Fleet:
-    """The trackers, the owner of the group, a computer that shares, and the crowd."""
+    """The trackers, the group's owner, one publishing peer, and the simulated fleet."""
 
     def __init__(self, trackers: Trackers, owner: TrackerClient, sharer: Crowd, crowd: Crowd) -> None:
         self.trackers, self.owner, self.sharer, self.crowd = trackers, owner, sharer, crowd
@@ -84,7 +86,7 @@ class Fleet:
         self._access_key = str(key)
 
     async def start(self, crowd: Crowd, download_seconds_max: float | None = None) -> None:
-        """Sign the computers in. With a time for their downloads, they follow the group."""
+        """Sign in these peers. Given `download_seconds_max`, they also sync the group."""
 
         async def count() -> int:
             return sum(await crowd.call(Part.count_started))
@@ -96,7 +98,7 @@ class Fleet:
         async def count() -> int:
             return sum(await self.metric("trimaran_watchers"))
 
-        await until_all("watch", self.crowd.size + self.sharer.size, count)
+        await until_all("watching", self.crowd.size + self.sharer.size, count)
 
     async def add_member(self, user: str) -> None:
         await self.owner.register(user, PASSWORD)
@@ -115,31 +117,36 @@ class Fleet:
         await self.sharer.call(Part.offer, [key])
 
     async def acknowledged(self, key: ShareKey) -> int:
-        """Return how many peers were told that the trackers know them to have the version."""
+        """Return how many peers have had their announcement of the version acknowledged."""
         return sum(await self.crowd.call(Part.count_acknowledged, key.manifest_id))
 
     async def done(self, key: ShareKey) -> int:
-        """Return how many peers have the version, as `trimaran rollout` says."""
+        """Return how many peers have the version, according to `trimaran rollout`."""
         return (await patiently(lambda: self.owner.show_rollout(GROUP, key.name))).done
 
-    async def holders(self, key: ShareKey) -> int:
-        """Return how many peers of the crowd the trackers know to offer all of the version."""
+    async def count_seeders(self, key: ShareKey) -> int:
+        """Return how many peers the trackers list as seeders of the version, not counting the publisher."""
         return (
             await patiently(lambda: self.owner.show_file(GROUP, key.name))
         ).file.seeders - self.sharer.size
 
     async def end_rollout(self, key: ShareKey) -> None:
         await until_all("have the version", self.crowd.size, partial(self.acknowledged, key))
-        await until_all("are done, say the trackers", self.crowd.size, partial(self.done, key))
+        await until_all("done according to the trackers", self.crowd.size, partial(self.done, key))
 
     async def usage(self, since: Usage | None = None) -> Usage:
+        """Return the clock and the CPU times, or their increase since an earlier sample."""
         processes = [node.process for node in self.trackers.nodes.values() if node.process is not None]
         peers_seconds = sum(await self.crowd.call(Part.cpu_seconds))
-        now = Usage(time.monotonic(), sum(each.cpu_seconds() for each in processes), peers_seconds)
-        return now if since is None else Usage(*(a - b for a, b in zip(now, since, strict=True)))
+        now = Usage(time.monotonic(), sum(process.cpu_seconds() for process in processes), peers_seconds)
+        return (
+            now
+            if since is None
+            else Usage(*(current - earlier for current, earlier in zip(now, since, strict=True)))
+        )
 
     async def metric(self, name: str) -> list[int]:
-        """Return for each living tracker the sum of the series whose names and labels begin so."""
+        """Return, for each live tracker, the sum of the series whose name and labels start with `name`."""
         sums = []
         for node_id, node in self.trackers.nodes.items():
             if node.is_alive:
@@ -158,10 +165,10 @@ class Fleet:
 
 @asynccontextmanager
 async def new_fleet(size: int) -> AsyncIterator[Fleet]:
-    """Start the trackers and the sharer, and make the group. The crowd has not signed in yet."""
+    """Start the trackers and the publisher, and create the group. The fleet has not signed in yet."""
     with ExitStack() as stack:
         trackers = Trackers(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="fleet-"))))
-        # In memory, so that thousands of homes do not take the disk from the trackers' logs.
+        # Keep the homes in memory, so that they do not compete with the trackers' logs for the disk.
         homes = Path(
             tempfile.mkdtemp(prefix="fleet-", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
         )
@@ -185,18 +192,19 @@ async def new_fleet(size: int) -> AsyncIterator[Fleet]:
 
 
 async def measure_costs(fleet: Fleet, rest_seconds: float) -> Row:
+    """Measure sign-in, an idle period of `rest_seconds`, and one rollout."""
     size = fleet.crowd.size
     before = await fleet.usage()
-    await fleet.start(fleet.crowd, max(1.0, size / ENDS_PER_SECOND))
+    await fleet.start(fleet.crowd, max(1.0, size / DOWNLOADS_PER_SECOND))
     await fleet.until_all_watch()
-    await asyncio.sleep(rest_seconds / 3)  # the last peers ask whether they can be reached
+    await asyncio.sleep(rest_seconds / 3)  # Let the last peers finish their reachability checks.
     signing_in = await fleet.usage(before)
 
-    connections = sum(each["connections"] for each in await fleet.crowd.take_counts())
+    connections = sum(peer_counts["connections"] for peer_counts in await fleet.crowd.take_counts())
     before = await fleet.usage()
     await asyncio.sleep(rest_seconds)
     rest = await fleet.usage(before)
-    heartbeats = sum(each["heartbeats"] for each in await fleet.crowd.take_counts())
+    heartbeats = sum(peer_counts["heartbeats"] for peer_counts in await fleet.crowd.take_counts())
 
     ended_watches, key = await fleet.ended_watches(), version("model", 1)
     before = await fleet.usage()
@@ -214,8 +222,8 @@ async def measure_costs(fleet: Fleet, rest_seconds: float) -> Row:
         "rest_cores_of_peers": round(rest.peers_seconds / rest.seconds, 3),
         "heartbeats_per_peer_second": round(heartbeats / size / rest.seconds, 2),
         "rollout_seconds": round(rollout.seconds, 1),
-        "events_max": max(each["events"] for each in counts),
-        "bytes_max": max(each["bytes"] for each in counts),
+        "events_max": max(peer_counts["events"] for peer_counts in counts),
+        "bytes_max": max(peer_counts["bytes"] for peer_counts in counts),
         "cpu_ms_per_peer": round(rollout.trackers_seconds / size * 1000, 2),
         "cpu_ms_per_peer_above_rest": round(
             (rollout.trackers_seconds - rest_cores * rollout.seconds) / size * 1000, 2
@@ -228,10 +236,10 @@ async def measure_costs(fleet: Fleet, rest_seconds: float) -> Row:
 
 
 async def measure_faults(fleet: Fleet) -> Row:
-    """Kick a member when a tenth of the peers have the next version, and then kill the leader."""
+    """Kick a member once a tenth of the peers have the next version, and then kill the leader."""
     size, key = fleet.crowd.size, version("model", 2)
     await fleet.add_member("leaver")
-    await fleet.crowd.call(Part.follow, max(3.0, 2 * size / ENDS_PER_SECOND))
+    await fleet.crowd.call(Part.follow, max(3.0, 2 * size / DOWNLOADS_PER_SECOND))
     await fleet.begin_rollout(key)
     await until_all("have the version", max(1, size // 10), partial(fleet.acknowledged, key))
 
@@ -240,20 +248,20 @@ async def measure_faults(fleet: Fleet) -> Row:
 
     kicked_at = time.monotonic()
     await fleet.owner.kick_member(GROUP, "leaver")
-    await until_all("all know of the kick", 1, count_aware)
+    await until_all("the kick has reached all peers", 1, count_aware)
     kick_seconds = max(await fleet.crowd.call(Part.revoked_at)) - kicked_at
 
-    print(f"  all knew of the kick after {kick_seconds:.2f} s; the leader is killed", flush=True)
+    print(f"  the kick reached all peers in {kick_seconds:.2f} s; killing the leader", flush=True)
     leader, term = await fleet.trackers.leader(), max(await fleet.metric("trimaran_raft_term"))
     watchers = dict(zip(fleet.trackers.nodes, await fleet.metric("trimaran_watchers"), strict=True))
     acknowledged = await fleet.acknowledged(key)
     fleet.trackers.kill(leader)
     killed_at = time.monotonic()
-    lost_facts = acknowledged - await fleet.holders(key)
+    lost_facts = acknowledged - await fleet.count_seeders(key)
 
     await fleet.until_all_watch()
     return_seconds = time.monotonic() - killed_at
-    # Peers announce only changes. So a fact that the trackers lost would be missing at the end, too.
+    # Peers announce only changes, so an announcement that the trackers lost would still be missing at the end.
     await fleet.end_rollout(key)
     counts = await fleet.crowd.take_counts()
     return {
@@ -262,9 +270,9 @@ async def measure_faults(fleet: Fleet) -> Row:
         "watchers_of_leader": watchers[leader],
         "all_watch_again_seconds": round(return_seconds, 1),
         "acknowledged_at_kill": acknowledged,
-        "lost_facts": max(lost_facts, size - await fleet.holders(key)),
-        "lost_leases": sum(each["lost_leases"] for each in counts),
-        "new_connections": sum(each["connections"] for each in counts),
+        "lost_facts": max(lost_facts, size - await fleet.count_seeders(key)),
+        "lost_leases": sum(peer_counts["lost_leases"] for peer_counts in counts),
+        "new_connections": sum(peer_counts["connections"] for peer_counts in counts),
         "terms": max(await fleet.metric("trimaran_raft_term")) - term,
         "done": await fleet.done(key),
         "peak_mb": fleet.peak_megabytes(),
@@ -272,6 +280,7 @@ async def measure_faults(fleet: Fleet) -> Row:
 
 
 async def measure_waking(fleet: Fleet, files: int) -> Row:
+    """Measure the traffic that other peers receive when a peer with many files comes back online."""
     keys = [version(f"file-{number}", number) for number in range(files)]
     waiting = list(keys)
 
@@ -295,30 +304,30 @@ async def measure_waking(fleet: Fleet, files: int) -> Row:
     await fleet.crowd.take_counts()
     await fleet.sharer.call(Part.offer, keys)
     waking = await fleet.usage(before)
-    await asyncio.sleep(1.0)  # events that a tracker gathers would come now
+    await asyncio.sleep(1.0)  # Wait for events that a tracker has batched.
     counts = await fleet.crowd.take_counts()
     return {
         "files": files,
         "waking_seconds": round(waking.seconds, 1),
         "cpu_seconds": round(waking.trackers_seconds, 2),
-        "events_max": max(each["events"] for each in counts),
-        "bytes_max": max(each["bytes"] for each in counts),
+        "events_max": max(peer_counts["events"] for peer_counts in counts),
+        "bytes_max": max(peer_counts["bytes"] for peer_counts in counts),
         "ended_watches": await fleet.ended_watches() - ended_watches,
     }
 
 
 async def until_quiet(fleet: Fleet) -> None:
-    """Wait until the peers have listed the group's swarms for their caches, which they do once after their start."""
+    """Wait until the peers have filled their swarm caches, which they do once after starting."""
 
     async def count_quiet() -> int:
         await asyncio.sleep(1.1)
-        return sum(each["bytes"] < 1000 for each in await fleet.crowd.take_counts())
+        return sum(peer_counts["bytes"] < 1000 for peer_counts in await fleet.crowd.take_counts())
 
     await until_all("are quiet", fleet.crowd.size, count_quiet)
 
 
 def misses(row: Row) -> list[str]:
-    """Return the counts of a row that miss their goal."""
+    """Describe each count in a row that misses its goal."""
     goals = {"events_max": EVENTS_MAX, "bytes_max": BYTES_MAX, "lost_facts": 0, "lost_leases": 0}
     if "files" in row:
         goals = {"bytes_max": WAKING_BYTES_MAX, "ended_watches": 0}
@@ -331,33 +340,39 @@ def misses(row: Row) -> list[str]:
 
 
 async def run(options: argparse.Namespace, rows: list[Row]) -> None:
-    def keep(row: Row) -> None:
+    def record(row: Row) -> None:
         rows.append(row)
         print(row, flush=True)
 
     for size in options.peers:
         print(f"{size} peers", flush=True)
         async with new_fleet(size) as fleet:
-            keep(await measure_costs(fleet, options.rest_seconds))
+            record(await measure_costs(fleet, options.rest_seconds))
             if size == options.faults_at:
-                keep(await measure_faults(fleet))
+                record(await measure_faults(fleet))
     if options.files:
-        print(f"a peer with {options.files} files wakes up", flush=True)
-        # One user publishes them all at once. The trackers inherit the variable.
+        print(f"a peer with {options.files} files comes back online", flush=True)
+        # Lift the per-user rate limit, because one user publishes all files. The trackers inherit the variable.
         os.environ["TRIMARAN_SERVICE_USER_CHANGES_PER_SECOND"] = "1000000"
         async with new_fleet(WAKING_WATCHERS) as fleet:
-            keep(await measure_waking(fleet, options.files))
+            record(await measure_waking(fleet, options.files))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument(
-        "--peers", type=lambda text: [int(n) for n in text.split(",") if n], default=[100, 1000, 3000]
+        "--peers",
+        type=lambda text: [int(size) for size in text.split(",") if size],
+        default=[100, 1000, 3000],
     )
-    parser.add_argument("--faults-at", type=int, default=1000, help="the size with the kick and the kill")
-    parser.add_argument("--files", type=int, default=20_000, help="of the peer that wakes up; 0: none does")
+    parser.add_argument(
+        "--faults-at", type=int, default=1000, help="the fleet size at which to inject faults"
+    )
+    parser.add_argument(
+        "--files", type=int, default=20_000, help="files of the returning peer; 0 skips this test"
+    )
     parser.add_argument("--rest-seconds", type=float, default=10.0)
-    parser.add_argument("--no-keep", action="store_true", help="write no file of results")
+    parser.add_argument("--no-keep", action="store_true", help="do not save the results")
     options = parser.parse_args()
     rows: list[Row] = []
     try:
@@ -368,7 +383,7 @@ def main() -> int:
     cpu_ms = [row["cpu_ms_per_peer"] for row in rows if "cpu_ms_per_peer" in row]
     if len(cpu_ms) > 1:
         growth = cpu_ms[-1] / cpu_ms[0]
-        print(f"CPU for each peer, last size to first: {growth:.2f} (goal: at most {CPU_GROWTH_MAX:g})")
+        print(f"CPU per peer, last size relative to first: {growth:.2f} (goal: at most {CPU_GROWTH_MAX:g})")
     missed = [miss for row in rows for miss in misses(row)]
     for miss in missed:
         print(f"missed: {miss}")

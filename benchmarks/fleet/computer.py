@@ -1,7 +1,7 @@
-"""One computer of the fleet: the product's own sign-in, tracker agent, peer discovery and reporter, without disk and pieces.
+"""One simulated peer: the real sign-in, tracker agent, peer discovery and status reporter, without disk or pieces.
 
-`crowd.py` runs many of them in one process. `Computer` stands in for the engine (`peer/session/engine.py`): it gets the
-agent's events, and for each new version it makes the calls that a follower's download makes.
+The simulated peer replaces the daemon's engine. It receives the tracker agent's events, and for each new version it
+makes the same tracker calls as a real download.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ GROUP = "crew"
 
 T = TypeVar("T")
 
-_HEARTBEAT = re.compile(rb"[0-9a-f]+\r\n: hb\nid: \d+\n\n\r\n")  # as a chunk of HTTP
+_HEARTBEAT = re.compile(rb"[0-9a-f]+\r\n: hb\nid: \d+\n\n\r\n")  # One chunk of the chunked HTTP response.
 _EVENT = re.compile(rb'\{"type":"[a-z_.]+","path"')
-# The callbacks of a connection run in the context of the task that opened it.
+# The current peer's counters. A connection's callbacks run in the context of the task that opened the connection.
 _counts: ContextVar[Counter[str]] = ContextVar("counts")
 
 
 def count_what_arrives() -> None:
-    """From now on, count all that HTTP clients of this process receive: with headers, and without the frames of TLS."""
+    """Patch aiohttp to count what this process's clients receive, including HTTP headers but not TLS framing."""
     connect, receive = ResponseHandler.connection_made, ResponseHandler.data_received
 
     def count_connection(self: ResponseHandler, transport: asyncio.BaseTransport) -> None:
@@ -73,7 +73,7 @@ def count_what_arrives() -> None:
 
 
 async def patiently(call: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a call until the trackers answer it, as a follower does. Raises their refusal."""
+    """Retry a call until the trackers respond, as the daemon does. Raises the error if they reject the call."""
     while True:
         try:
             return await call()
@@ -86,12 +86,12 @@ async def patiently(call: Callable[[], Awaitable[T]]) -> T:
 
 
 class _Driver:
-    """What `PeerDiscovery` needs of a download."""
+    """A stub with the parts of a download that `PeerDiscovery` uses."""
 
     def __init__(self, key: ShareKey) -> None:
         self.group = key.group
         self.swarm = SimpleNamespace(manifest_id=key.manifest_id, known_names=[key.name], connections={})
-        self.has_source = False  # it has not connected to a peer yet
+        self.has_source = False  # No peer is connected yet.
         self.received_bytes = 0
         self.is_held = False
         self.has_peers = False
@@ -104,7 +104,7 @@ class _Driver:
 
 
 class Computer:
-    """Real computers have a processor each. These share one, so they ask the trackers only while they have a `turn`."""
+    """One simulated peer. Many share a CPU, so the semaphore `turn` limits how many call the trackers at once."""
 
     def __init__(self, settings: PeerSettings, turn: asyncio.Semaphore) -> None:
         home = Home(settings.home)
@@ -112,14 +112,14 @@ class Computer:
         self._account = AccountSession(settings, home)
         self._turn = turn
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._files: dict[str, FileStanding] = {}  # by name
-        self._revision = 0  # at which the group had these files
-        self._reporter: Reporter | None = None  # None: it follows nothing
+        self._files: dict[str, FileStanding] = {}  # By share name.
+        self._revision = 0  # The revision at which the group had these files.
+        self._reporter: Reporter | None = None  # None until the peer syncs the group.
         self._download_seconds_max = 0.0
-        self.counts: Counter[str] = Counter()
-        self.failure: BaseException | None = None
-        self.acknowledged: set[str] = set()  # ids of the manifests that the trackers know it to have
-        self.revoked_at = math.inf  # when it first knew a revocation, by the monotonic clock
+        self.counts: Counter[str] = Counter()  # Received traffic and lost leases.
+        self.failure: BaseException | None = None  # The first error of a background task or the session.
+        self.acknowledged: set[str] = set()  # Manifest ids whose announcement the trackers acknowledged.
+        self.revoked_at = math.inf  # The monotonic time at which the peer first saw a revocation.
 
     async def sign_in(self, access_key: str) -> None:
         _counts.set(self.counts)
@@ -134,7 +134,7 @@ class Computer:
         self._address = f"https://127.0.0.1:{port}"
 
     async def start(self) -> None:
-        """Return when it has a token, and the trackers know its address."""
+        """Start the tracker agent, and return once the peer has a token and has announced its address."""
         _counts.set(self.counts)
         identity, clock = self._account.identity, ClusterClock()
         assert identity.sign_in is not None
@@ -148,19 +148,21 @@ class Computer:
             clock=clock,
             events=cast(TrackerEvents, self),
             user=identity.sign_in.user,
-            # These checks send nothing, and would take a quarter of the time of thousands of idle peers.
+            # These local checks would otherwise take a quarter of the CPU time of thousands of idle peers.
             timings=Timings(tracker_check_seconds=10.0),
         )
         self._discovery = PeerDiscovery(identity.peer_id, self._client, agent, self._run_in_background)
         agent.announcer.own_addresses = [self._address]
-        agent.announcer.on_announced = lambda answer: self.counts.update(lost_leases=int(answer.whole_wanted))
+        agent.announcer.on_announced = lambda response: self.counts.update(
+            lost_leases=int(response.whole_wanted)
+        )
         await agent.credentials.try_to_certify()
         await patiently(lambda: agent.ensure_token(GROUP))
         await agent.start()
         await patiently(agent.announcer.flush)
 
     def follow(self, download_seconds_max: float) -> None:
-        """Get each new version from now on. A download takes a random time, up to that one."""
+        """Download every new version from now on. Each download takes a random time up to `download_seconds_max`."""
         self._download_seconds_max = download_seconds_max
         if self._reporter is None:
             _counts.set(self.counts)
@@ -185,7 +187,7 @@ class Computer:
         await self._agent.stop(leaving=True)
 
     async def offer(self, keys: list[ShareKey]) -> None:
-        """Return when the trackers have acknowledged that this computer has these versions."""
+        """Announce these versions as complete, and wait for the trackers' acknowledgement."""
         for key in keys:
             self._agent.announcer.announce(key, complete=True)
         await patiently(self._agent.announcer.flush)
@@ -195,7 +197,7 @@ class Computer:
         key = ShareKey(GROUP, file.name, file.manifest_id)
         driver = _Driver(key)
         async with self._turn:
-            # The download manager asks for the version, and the fetcher for the peers that have its manifest.
+            # A real download looks up the version, and then the peers that have its manifest.
             await patiently(lambda: self._client.show_file(GROUP, key.name))
             while not driver.has_peers:
                 swarm = await patiently(
@@ -213,29 +215,31 @@ class Computer:
             await self.offer([key])
 
     def _run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        def ended(task: asyncio.Task[T]) -> None:
+        def on_done(task: asyncio.Task[T]) -> None:
             self._tasks.discard(task)
-            self.failure = self.failure or (None if task.cancelled() else task.exception())
+            if self.failure is None and not task.cancelled():
+                self.failure = task.exception()
 
         task = asyncio.create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(ended)
+        task.add_done_callback(on_done)
         return task
 
-    # --- events of trackers (TrackerEvents) -----------------------------------------------------
+    # --- the `TrackerEvents` interface ------------------------------------------------------------
 
     def file_published(self, file: t.FileView) -> None:
-        self._take([file], self._agent.cache.file_revisions[GROUP])
+        self._download_new_versions([file], self._agent.cache.file_revisions[GROUP])
 
     def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
-        self._take(listed.files, listed.revision)
+        self._download_new_versions(listed.files, listed.revision)
 
-    def _take(self, files: list[t.FileView], revision: int) -> None:
+    def _download_new_versions(self, files: list[t.FileView], revision: int) -> None:
         self._revision = revision
-        for file in files if self._reporter is not None else ():
-            if file.name not in self._files or self._files[file.name].version != file.version:
-                self._files[file.name] = FileStanding(file.shared_at, file.version, "fetching")
-                self._run_in_background(self._download(file))
+        if self._reporter is not None:
+            for file in files:
+                if file.name not in self._files or self._files[file.name].version != file.version:
+                    self._files[file.name] = FileStanding(file.shared_at, file.version, "fetching")
+                    self._run_in_background(self._download(file))
         self._report()
 
     def trackers_reachable(self) -> None:
@@ -250,7 +254,7 @@ class Computer:
         self.failure = self._agent.credentials.session_error
 
     def __getattr__(self, name: str) -> Callable[..., None]:
-        """All other events concern the disk and the pieces."""
+        """Ignore all other tracker events, which concern only the disk and pieces."""
         if not hasattr(TrackerEvents, name):
             raise AttributeError(name)
         return lambda *_: None

@@ -1,4 +1,7 @@
-"""Many computers (`computer.py`) in a few processes. `Crowd` starts the processes, and calls the methods of each `Part`."""
+"""Runs thousands of simulated peers in a few worker processes.
+
+`Crowd` starts the workers, and calls the methods of each worker's `Part` over a pipe.
+"""
 
 from __future__ import annotations
 
@@ -19,27 +22,28 @@ from cluster.node.process import rare_collections, use_small_tls_buffers
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
 
-PEERS_PER_PROCESS = 500  # another process begins above this number, while there are cores
-SIGN_INS = (
-    6  # at the same time in one process; with more, its handshakes would delay each other until they time out
-)
-TURNS = 24  # the same for computers that begin or end a download
+PEERS_PER_PROCESS = 500  # More peers get another process, up to one process per core.
+# Concurrent sign-ins per process. With more, the TLS handshakes would delay each other until they time out.
+CONCURRENT_SIGN_INS = 6
+# The same limit for peers that start or finish a download.
+CONCURRENT_DOWNLOAD_CALLS = 24
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class Part:
-    """The computers of one process."""
+    """The simulated peers of one worker process."""
 
     def __init__(self, homes: list[PeerSettings]) -> None:
         self._homes = homes
-        self._turn = asyncio.Semaphore(TURNS)
+        self._turn = asyncio.Semaphore(CONCURRENT_DOWNLOAD_CALLS)
         self._computers: list[Computer] = []
         self._starting: list[asyncio.Task[None]] = []
 
     async def begin_to_start(self, access_key: str, download_seconds_max: float | None) -> None:
-        turn = asyncio.Semaphore(SIGN_INS)
+        """Start signing in all peers in the background. `count_started` reports the progress."""
+        turn = asyncio.Semaphore(CONCURRENT_SIGN_INS)
 
         async def start(settings: PeerSettings) -> None:
             async with turn:
@@ -53,11 +57,11 @@ class Part:
         self._starting = [asyncio.create_task(start(settings)) for settings in self._homes]
 
     async def count_started(self) -> int:
-        """Raises the error of a computer that could not start."""
+        """Return how many peers have started. Raises the error of a peer that failed to start."""
         for task in self._starting:
             if task.done():
                 task.result()
-        gc.freeze()  # a collection over a thousand peers would stop them all for a second
+        gc.freeze()  # A full collection over a thousand peers would pause them all for a second.
         return len(self._computers)
 
     async def follow(self, download_seconds_max: float) -> None:
@@ -65,14 +69,14 @@ class Part:
             computer.follow(download_seconds_max)
 
     async def count_acknowledged(self, manifest_id: str) -> int:
-        """Raises the error of a computer whose download failed."""
+        """Return how many peers have announced the version. Raises the error of a peer that has failed."""
         for computer in self._computers:
             if computer.failure is not None:
                 raise computer.failure
         return sum(manifest_id in computer.acknowledged for computer in self._computers)
 
     async def take_counts(self) -> list[Counter[str]]:
-        """Return what each computer has counted since the last call."""
+        """Return each peer's counters, and reset them."""
         counts = [computer.counts.copy() for computer in self._computers]
         for computer in self._computers:
             computer.counts.clear()
@@ -95,7 +99,7 @@ class Part:
 
 
 def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls: Connection) -> None:
-    """Answer calls until the benchmark's process ends."""
+    """Run a worker: execute the calls that arrive over the pipe, until the parent process exits."""
 
     async def serve() -> None:
         part = Part([PeerSettings(home=home, trackers=trackers, ca=ca) for home in homes])
@@ -113,7 +117,7 @@ def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls:
 
     raise_descriptor_limit(1024 + 8 * len(homes))
     if len(homes) >= PEERS_PER_PROCESS:
-        os.nice(5)  # real peers take no processor time from their trackers
+        os.nice(5)  # Real peers would not compete with the trackers for CPU time.
     use_small_tls_buffers()
     count_what_arrives()
     with rare_collections():
@@ -121,22 +125,22 @@ def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls:
 
 
 class Crowd:
-    """`close` it. One call at a time."""
+    """A pool of worker processes that simulate `size` peers. Make one call at a time, and `close` it afterwards."""
 
     def __init__(self, folder: Path, size: int, trackers: list[str], ca: Path | None) -> None:
         self.size = size
-        homes = [folder / str(n) for n in range(size)]
+        homes = [folder / str(index) for index in range(size)]
         count = min(-(-size // PEERS_PER_PROCESS), os.cpu_count() or 1)
         context = multiprocessing.get_context("spawn")
         self._calls: list[Connection] = []
         self._processes = []
         for number in range(count):
-            ours, theirs = context.Pipe()
-            arguments = homes[number::count], tuple(trackers), ca, theirs
+            parent_end, child_end = context.Pipe()
+            arguments = homes[number::count], tuple(trackers), ca, child_end
             process = context.Process(target=_serve, args=arguments, daemon=True)
             process.start()
-            theirs.close()
-            self._calls.append(ours)
+            child_end.close()
+            self._calls.append(parent_end)
             self._processes.append(process)
 
     async def call(
@@ -145,7 +149,7 @@ class Crowd:
         *arguments: P.args,
         **named: P.kwargs,
     ) -> list[T]:
-        """Return the result of each process. Raises EOFError if one has failed; it has printed why."""
+        """Call a `Part` method in every worker, and return the results. Raises `EOFError` if a worker has crashed."""
         for calls in self._calls:
             calls.send((method, arguments, named))
         return [await asyncio.to_thread(calls.recv) for calls in self._calls]
