@@ -1,4 +1,4 @@
-"""The campaign for downloads: a few runs of it, and whether it finds the faults that it is for."""
+"""A short form of `make campaign NAME=downloads`, and proof that it detects injected bugs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The scenario of `make campaign NAME=fleet-rollout`, with few followers."""
+"""The scenario of `make campaign NAME=fleet-rollout`, with three servers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from testkit.network_namespaces import Unavailable
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_three_versions_reach_all_while_a_follower_and_the_leader_are_killed(tmp_path: Path) -> None:
+def test_three_versions_reach_all_servers_while_one_and_the_leader_are_killed(tmp_path: Path) -> None:
     try:
         fleet_rollout.run(tmp_path, 3)
     except Unavailable as error:

@@ -1,4 +1,4 @@
-"""A short form of `make campaign NAME=fuzz`, and proof that the fuzzer finds the kinds of bug that it exists for."""
+"""A short form of `make campaign NAME=fuzz`, and proof that the fuzzer detects injected bugs."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_field_without_values_is_an_error() -> None:
 
 @pytest.mark.slow
 def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`RedeemDeviceInvite` ends the session of an unnamed device before it checks the new name."""
+    """`RedeemDeviceInvite` revokes the session of an unnamed device before it validates the new name."""
     rule = RULES[c.RedeemDeviceInvite]
 
     def keeps_its_changes(state: State, command: c.RedeemDeviceInvite, draft: Draft) -> Any:

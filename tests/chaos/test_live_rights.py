@@ -1,4 +1,4 @@
-"""Rights, the watch, failover and quarantine, with real trackers behind proxies and real peers.
+"""Revocation, watch streams, failover and bans, with real peers and real trackers behind proxies.
 
 `make campaign NAME=revocation` runs the long form.
 """
@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from liar import Liar
+from malicious_seeder import Liar
 
 from chaos_tests.revocation import GROUP, SOURCE, Setup, running_setup, trial
 from cluster.api.types import WatchMessage
@@ -26,7 +26,7 @@ from testkit.peers.processes import PASSWORD
 from testkit.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
-WITNESSES = 3
+REPORTERS = 3
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -35,43 +35,42 @@ async def setup(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Setup
         yield made
 
 
-@pytest.mark.parametrize(("way", "fault"), [("kick", ""), ("kick", "paused"), ("remove file", "")])
-async def test_a_right_ends_when_it_is_withdrawn(setup: Setup, way: str, fault: str) -> None:
-    seen = await trial(setup, 1, way, fault)
-    assert seen.refused, seen  # `make campaign NAME=revocation` judges how soon
-    if way == "kick":
+@pytest.mark.parametrize(("method", "fault"), [("kick", ""), ("kick", "paused"), ("remove file", "")])
+async def test_a_revocation_stops_the_seeder_from_serving(setup: Setup, method: str, fault: str) -> None:
+    seen = await trial(setup, 1, method, fault)
+    assert seen.refused, seen  # Only the campaign asserts on the latency.
+    if method == "kick":
         assert seen.witness_bytes, "the other member lost its transfer"
 
 
 async def collect(client: TrackerClient, since: int, upto: int) -> list[tuple[int, Any]]:
-    """What one watch says of the group from a revision to another."""
-    heard: list[tuple[int, Any]] = []
-    async with aclosing(client.watch([f"/groups/{GROUP}"], since)) as news:
-        async for item in news:
+    """Return the group's watch messages after revision `since`, up to revision `upto`."""
+    received: list[tuple[int, Any]] = []
+    async with aclosing(client.watch([f"/groups/{GROUP}"], since)) as updates:
+        async for item in updates:
             if isinstance(item, WatchMessage):
-                heard.append((item.revision, [(event.type, event.path) for event in item.events]))
+                received.append((item.revision, [(event.type, event.path) for event in item.events]))
                 if item.revision >= upto:
-                    return heard
+                    return received
     raise AssertionError("the watch ended")
 
 
-async def test_the_watch_goes_on_through_the_leaders_death(setup: Setup) -> None:
-    """Ordered, unique, without a gap: what the product's follower heard while leaders died is, to the message, what
-    each node tells afterwards of the same revisions."""
+async def test_a_watch_continues_across_a_leader_failure(setup: Setup) -> None:
+    """The stream is ordered and complete, without duplicates: it equals what each node replays afterwards."""
     owner = await setup.owner()
     since = (await owner.list_revocations(GROUP)).revision
     applicant = TrackerClient(setup.cluster.direct_urls(), ca=setup.ca)
     await applicant.register("applicant", PASSWORD)
     applicant = applicant.as_session((await applicant.login("applicant", PASSWORD)).session)
     last = asyncio.get_running_loop().create_future()
-    heard: list[tuple[int, Any]] = []
+    received: list[tuple[int, Any]] = []
 
-    async def follow() -> None:
-        async with aclosing(owner.watch([f"/groups/{GROUP}"], since)) as news:
-            async for item in news:
+    async def watch() -> None:
+        async with aclosing(owner.watch([f"/groups/{GROUP}"], since)) as updates:
+            async for item in updates:
                 if isinstance(item, WatchMessage):
-                    heard.append((item.revision, [(event.type, event.path) for event in item.events]))
-                if heard and last.done() and heard[-1][0] >= last.result():
+                    received.append((item.revision, [(event.type, event.path) for event in item.events]))
+                if received and last.done() and received[-1][0] >= last.result():
                     return
 
     async def change() -> int:
@@ -79,7 +78,7 @@ async def test_the_watch_goes_on_through_the_leaders_death(setup: Setup) -> None
         done = await applicant.withdraw_request(GROUP)
         return done.revision
 
-    following = asyncio.create_task(follow())
+    watching = asyncio.create_task(watch())
     try:
         revision = 0
         for round_number in range(2):
@@ -94,28 +93,30 @@ async def test_the_watch_goes_on_through_the_leaders_death(setup: Setup) -> None
                 await killing
                 await setup.cluster.start(leader)
         last.set_result(revision)
-        await asyncio.wait_for(following, 30)
-        revisions = [number for number, _ in heard]
+        await asyncio.wait_for(watching, 30)
+        revisions = [number for number, _ in received]
         assert revisions == sorted(set(revisions))
         await setup.heal()
         for node in setup.cluster.nodes.values():
-            async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as alone:
-                session = (await alone.login(setup.seeder.name, PASSWORD)).session
-                told = await asyncio.wait_for(collect(alone.as_session(session), since, revision), 20)
-            assert told == [each for each in heard if each[0] <= revision], node.node_id
-            # Resumed in the middle, on any node: the rest and nothing else.
+            async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as single_node:
+                session = (await single_node.login(setup.seeder.name, PASSWORD)).session
+                replayed = await asyncio.wait_for(
+                    collect(single_node.as_session(session), since, revision), 20
+                )
+            assert replayed == [message for message in received if message[0] <= revision], node.node_id
+            # Resuming from the middle on any node yields exactly the remaining messages.
             middle = revisions[len(revisions) // 2]
-            async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as alone:
-                rest = await asyncio.wait_for(collect(alone.as_session(session), middle, revision), 20)
-            assert rest == [each for each in told if each[0] > middle]
+            async with TrackerClient([setup.cluster.direct_url(node.node_id)], ca=setup.ca) as single_node:
+                rest = await asyncio.wait_for(collect(single_node.as_session(session), middle, revision), 20)
+            assert rest == [message for message in replayed if message[0] > middle]
     finally:
-        following.cancel()
-        await asyncio.gather(following, return_exceptions=True)
+        watching.cancel()
+        await asyncio.gather(watching, return_exceptions=True)
         await applicant.close()
 
 
 @pytest.mark.parametrize("fault", ["killed", "paused"])
-async def test_a_client_moves_on_when_its_node_dies(setup: Setup, fault: str) -> None:
+async def test_a_client_fails_over_when_its_node_dies(setup: Setup, fault: str) -> None:
     leader = await setup.cluster.leader()
     preferred = next(node for node in setup.cluster.node_ids if node != leader)
     first = setup.cluster.direct_url(preferred)
@@ -131,23 +132,23 @@ async def test_a_client_moves_on_when_its_node_dies(setup: Setup, fault: str) ->
         await setup.heal()
 
 
-async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) -> None:
+async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
     manifest_id, pieces = await setup.share(GROUP)
     owner = await setup.owner()
     liar_member = await setup.member(GROUP)
-    # A member that reports an honest peer, as often as it likes, under one name.
+    # Repeated reports from one member do not ban an honest peer.
     for _ in range(6):
         await liar_member.trackers.report_peer(GROUP, SOURCE, manifest_id, setup.seeder.peer_id, "bad_piece")
     assert not (await owner.list_quarantine(GROUP)).peers
-    # A peer that lies to members, who notice and report each for himself.
+    # The malicious seeder serves corrupt pieces, and each victim reports it.
     kept = setup.seeder.home / "manifests" / manifest_id
     manifest = Manifest.decode(kept.read_bytes(), manifest_id)
     assert manifest.pieces == pieces
     liar = Liar(liar_member, GROUP, SOURCE, manifest)
     await liar.start()
 
-    async def fall_for_it(number: int) -> None:
-        """A member that gets the file, and ends; in this process, which saves the starts of four."""
+    async def download_as_new_member(number: int) -> None:
+        """Download the file as a new member. The daemon runs in this process, to save startup time."""
         name = f"victim-{number}"
         folder = setup.cluster.folder / name
         trackers = tuple(setup.cluster.direct_urls())
@@ -166,18 +167,20 @@ async def test_one_liar_cannot_quarantine_and_several_members_can(setup: Setup) 
         assert (folder / SOURCE).read_bytes() == setup.source.read_bytes()
 
     try:
-        await asyncio.gather(*(fall_for_it(number) for number in range(WITNESSES)))
-        for number in range(WITNESSES, 2 * WITNESSES):  # one may have had every piece from somebody else
-            if len(liar.deceived) < WITNESSES:
-                await fall_for_it(number)
+        await asyncio.gather(*(download_as_new_member(number) for number in range(REPORTERS)))
+        # A victim may have got every piece from other peers.
+        for number in range(REPORTERS, 2 * REPORTERS):
+            if len(liar.deceived) < REPORTERS:
+                await download_as_new_member(number)
 
-        async def quarantined() -> bool:
+        async def is_banned() -> bool:
             return {peer.peer_id for peer in (await owner.list_quarantine(GROUP)).peers} == {
                 liar_member.peer_id
             }
 
-        await until(quarantined, 10, "the liar is in quarantine")
-        with pytest.raises(TrackerError):  # a plain member cannot lift it
+        await until(is_banned, 10, "the malicious seeder is banned")
+        # An ordinary member cannot lift a ban.
+        with pytest.raises(TrackerError):
             await liar_member.trackers.lift_quarantine(GROUP, liar_member.peer_id)
         await setup.seeder.run("member", "unban", GROUP, liar_member.peer_id)
         assert not (await owner.list_quarantine(GROUP)).peers

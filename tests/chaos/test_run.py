@@ -1,4 +1,4 @@
-"""A run of the rig that breaks off: it says so at once, and blames nobody for what only the end of the run did."""
+"""An aborted chaos run reports the abort promptly, and reports no false violations."""
 
 from __future__ import annotations
 
@@ -18,30 +18,31 @@ from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from testkit.waiting import until
 
 
-async def test_a_run_that_breaks_off_loses_no_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its users wrote on while the watchers, from whom the checkers know the log, had hung up."""
+async def test_an_aborted_run_reports_no_lost_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression test: clients kept writing after the watchers had stopped, so their writes appeared lost."""
 
     async def breaks(
         profile: object, seed: int, cluster: TrackerCluster, swarm: object, recorder: Recorder
     ) -> list[asyncio.Task[object]]:
         operations = recorder.history.operations
         await until(lambda: sum(operation.end == "ok" for operation in operations) > 20)
-        for node_id in cluster.node_ids:  # so that there are writes on their way
+        # Keep some writes in flight.
+        for node_id in cluster.node_ids:
             cluster.links.users[node_id].forward.set(delay_seconds=0.3)
         before = len(operations)
         await until(lambda: len(operations) > before + 30)
-        raise RuntimeError("the rig itself")
+        raise RuntimeError("harness failure")
 
     monkeypatch.setattr(run, "_under_faults", breaks)
     profile = replace(SMOKE, groups=2, peers=0, files=0, client_pause_seconds=0.02)
     history, verdicts, _ = await run.run(profile, 1, tmp_path)
     found = {verdict.name: verdict for verdict in verdicts}
-    assert found["the run went to its end"].result == "violated"
+    assert found["the run completed"].result == "violated"
     assert found["acknowledged writes kept"].result == "held", found["acknowledged writes kept"].message
     assert sum(operation.end == "ok" for operation in history.operations) > 20
 
 
-async def test_a_run_ends_when_the_peers_faults_do(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_run_aborts_when_the_peer_fault_loop_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     async def breaks(*_: object) -> None:
         raise RuntimeError("peer-4 does not start")
 

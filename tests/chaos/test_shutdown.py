@@ -1,4 +1,4 @@
-"""A long program that is told to end takes down what it put up: processes, folders, network namespaces."""
+"""A long-running test program cleans up after a signal, and stubborn tasks are cancelled."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ async def main():
         await asyncio.sleep(60)
     finally:
         print("ending", flush=True)
-        await asyncio.to_thread(sys.stdin.read)  # until the test has sent its signals
+        await asyncio.to_thread(sys.stdin.read)  # Block until the test has sent its signals
         print("tidy", flush=True)
 shutdown.run(main())
 """
 
 
-def test_a_signal_ends_it_once_and_repeated_ones_do_not_disturb_the_tidying() -> None:
+def test_repeated_signals_do_not_interrupt_the_cleanup() -> None:
     program = subprocess.Popen(
         [sys.executable, "-c", PROGRAM], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT
     )
@@ -40,24 +40,24 @@ def test_a_signal_ends_it_once_and_repeated_ones_do_not_disturb_the_tidying() ->
     assert program.returncode == 128 + signal.SIGTERM
 
 
-async def test_a_task_that_takes_a_cancellation_for_something_else_is_ended_all_the_same() -> None:
-    taken = 0
+async def test_a_task_that_swallows_cancellations_is_still_stopped() -> None:
+    cancellations = 0
 
     async def stubborn() -> None:
-        nonlocal taken
+        nonlocal cancellations
         while True:
             try:
                 await asyncio.sleep(60)
             except asyncio.CancelledError:
-                taken += 1
-                if taken == 3:
+                cancellations += 1
+                if cancellations == 3:
                     raise
 
     async def broken() -> None:
-        raise ValueError("in the rig itself")
+        raise ValueError("harness failure")
 
     tasks = [asyncio.create_task(stubborn()), asyncio.create_task(broken())]
     await asyncio.sleep(0)
     raised = await asyncio.wait_for(shutdown.end(tasks), 10)
-    assert [str(error) for error in raised] == ["in the rig itself"]
-    assert taken == 3
+    assert [str(error) for error in raised] == ["harness failure"]
+    assert cancellations == 3

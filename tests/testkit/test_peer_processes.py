@@ -1,4 +1,4 @@
-"""What a peer leaves behind when it is killed."""
+"""Commands do not outlive a killed or restarted peer."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Peer:
     return Peer("ada", tmp_path / "ada", ["http://127.0.0.1:1"], None, program=SERVES)
 
 
-async def begun(peer: Peer) -> None:
+async def until_command_started(peer: Peer) -> None:
     async with asyncio.timeout(10):
         while not peer.commands:
             await asyncio.sleep(0.01)
@@ -34,7 +34,7 @@ async def begun(peer: Peer) -> None:
 async def test_no_command_outlives_its_peer(
     peer: Peer, monkeypatch: pytest.MonkeyPatch, dies_while: str
 ) -> None:
-    """It would go on by itself, and hold the home that the peer needs when it starts again."""
+    """A surviving command would lock the home that the restarted peer needs."""
     started: list[asyncio.subprocess.Process] = []
     start = asyncio.create_subprocess_exec
 
@@ -47,16 +47,16 @@ async def test_no_command_outlives_its_peer(
     monkeypatch.setattr(asyncio, "create_subprocess_exec", starting)
     command = asyncio.create_task(peer.run("get"))
     if dies_while == "it runs":
-        await begun(peer)
+        await until_command_started(peer)
         peer.kill()
     with pytest.raises(CommandFailed):
         await command
     assert started[0].returncode == -9
 
 
-async def test_a_command_begun_while_its_peer_was_dead_ends_when_it_comes_back(peer: Peer) -> None:
+async def test_starting_a_peer_kills_commands_that_began_while_it_was_down(peer: Peer) -> None:
     command = asyncio.create_task(peer.run("share"))
-    await begun(peer)
+    await until_command_started(peer)
     (process,) = peer.commands
     try:
         await peer.start()

@@ -1,4 +1,4 @@
-"""No two rigs or test processes of a machine are given the same port, though nobody listens on it yet."""
+"""Parallel test processes never reserve the same port, even before anything listens on it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ for line in sys.stdin:
 """
 
 
-def test_processes_beside_each_other_get_different_ports() -> None:
+def test_parallel_processes_get_different_ports() -> None:
     takers = [
         subprocess.Popen(
             [sys.executable, "-c", TAKE],
@@ -49,16 +49,17 @@ def test_processes_beside_each_other_get_different_ports() -> None:
             taker.communicate()
 
 
-def test_a_port_in_use_is_not_given() -> None:
+def test_a_port_in_use_is_not_reserved() -> None:
     (port,) = free_ports(1)
-    with socket.create_server(("127.0.0.1", port)):  # who was given it can listen on it
+    # The process that reserved a port can listen on it.
+    with socket.create_server(("127.0.0.1", port)):
         assert port not in free_ports(20)
 
 
-def test_a_base_is_given_only_when_all_its_ports_are_nobodys() -> None:
+def test_a_base_port_is_reserved_only_if_its_whole_range_is_free() -> None:
     base = free_base_port(3)
     ours = {*range(base, base + 3), *range(base + 100, base + 103)}
     with socket.create_server(("127.0.0.1", base + 102)):
         others = [free_base_port(3) for _ in range(20)]
-    assert not ours & {port + apart + node for port in others for apart in (0, 100) for node in range(3)}
+    assert not ours & {port + offset + node for port in others for offset in (0, 100) for node in range(3)}
     assert not ours & set(free_ports(100))

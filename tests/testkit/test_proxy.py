@@ -1,4 +1,4 @@
-"""Each fault of a link acts on real sockets, one direction at a time, and heals."""
+"""Each proxy fault affects real sockets in one direction, and can be healed."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 @pytest.fixture
 async def link() -> AsyncIterator[tuple[NetworkLink, int]]:
     server = await asyncio.start_server(echo, "127.0.0.1", 0)
-    it = NetworkLink("a-b", server.sockets[0].getsockname()[:2], seed=1)
-    port = await it.start()
-    yield it, port
-    await it.stop()
+    proxy = NetworkLink("a-b", server.sockets[0].getsockname()[:2], seed=1)
+    port = await proxy.start()
+    yield proxy, port
+    await proxy.stop()
     server.close()
 
 
-async def say(port: int, data: bytes, within: float = 5.0) -> bytes:
+async def round_trip(port: int, data: bytes, within: float = 5.0) -> bytes:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     try:
         writer.write(data)
@@ -43,60 +43,61 @@ async def say(port: int, data: bytes, within: float = 5.0) -> bytes:
 
 async def test_bytes_pass_unchanged(link: tuple[NetworkLink, int]) -> None:
     data = bytes(range(256)) * 4096
-    assert await say(link[1], data) == data
+    assert await round_trip(link[1], data) == data
 
 
 @pytest.mark.parametrize("direction", ["forward", "backward"])
-async def test_a_cut_holds_one_way_and_heals_without_loss(
+async def test_a_partition_blocks_one_direction_and_heals_without_loss(
     link: tuple[NetworkLink, int], direction: str
 ) -> None:
-    it, port = link
+    proxy, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"before")
     assert await asyncio.wait_for(reader.readexactly(6), 5) == b"before"
-    it.cut(forward=direction == "forward", backward=direction == "backward")
+    proxy.cut(forward=direction == "forward", backward=direction == "backward")
     writer.write(b"during")
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(reader.readexactly(6), 0.3)
-    it.heal()
+    proxy.heal()
     assert await asyncio.wait_for(reader.readexactly(6), 5) == b"during"
-    assert getattr(it, direction).bitten
+    assert getattr(proxy, direction).bitten
     writer.close()
 
 
 async def test_a_delay_is_not_a_bandwidth_limit(link: tuple[NetworkLink, int]) -> None:
-    it, port = link
-    it.forward.set(delay_seconds=0.2)
-    begun = time.monotonic()
+    proxy, port = link
+    proxy.forward.set(delay_seconds=0.2)
+    started_at = time.monotonic()
     data = b"x" * (2 << 20)
-    assert await asyncio.wait_for(say(port, data), 6) == data  # a delay for each chunk would take longer
-    assert time.monotonic() - begun >= 0.2
+    # A cumulative delay per chunk would exceed the timeout.
+    assert await asyncio.wait_for(round_trip(port, data), 6) == data
+    assert time.monotonic() - started_at >= 0.2
 
 
-async def test_a_throttle(link: tuple[NetworkLink, int]) -> None:
-    it, port = link
-    it.backward.set(bytes_per_second=1 << 20)
-    begun = time.monotonic()
-    await say(port, b"x" * (1 << 19))
-    assert time.monotonic() - begun > 0.35
+async def test_a_throttle_limits_the_bandwidth(link: tuple[NetworkLink, int]) -> None:
+    proxy, port = link
+    proxy.backward.set(bytes_per_second=1 << 20)
+    started_at = time.monotonic()
+    await round_trip(port, b"x" * (1 << 19))
+    assert time.monotonic() - started_at > 0.35
 
 
 async def test_a_reset_ends_the_connection(link: tuple[NetworkLink, int]) -> None:
-    it, port = link
+    proxy, port = link
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"hello")
     await asyncio.wait_for(reader.readexactly(5), 5)
-    assert it.reset() == 1
+    assert proxy.reset() == 1
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
         await asyncio.wait_for(reader.readexactly(1), 5)
 
 
-async def test_garbling_and_duplicating_change_the_bytes(link: tuple[NetworkLink, int]) -> None:
-    it, port = link
-    it.forward.set(garble_chance=1.0)
-    assert await say(port, b"x" * 1000) != b"x" * 1000
-    it.forward.heal()
-    it.forward.set(duplicate_chance=1.0)
+async def test_corruption_and_duplication_change_the_bytes(link: tuple[NetworkLink, int]) -> None:
+    proxy, port = link
+    proxy.forward.set(garble_chance=1.0)
+    assert await round_trip(port, b"x" * 1000) != b"x" * 1000
+    proxy.forward.heal()
+    proxy.forward.set(duplicate_chance=1.0)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"once")
     assert await asyncio.wait_for(reader.readexactly(8), 5) == b"onceonce"

@@ -1,4 +1,4 @@
-"""The checks of what goes on while trackers are gone say no to histories that are wrong in each way."""
+"""The availability, log and deadline checkers reject each kind of invalid history."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ def run(operations: list[Operation], *transfers: Transfer, target: str = "n2") -
     return History(operations=operations, faults=[fault], transfers=list(transfers))
 
 
-def test_writes_must_go_on_with_a_minority_gone() -> None:
+def test_writes_must_succeed_with_a_minority_down() -> None:
     def result(*operations: Operation) -> str:
         return availability.check_minority_gone(run(list(operations)), KIND).result
 
     assert result(write(16, 17, end="ok"), write(17, 18)) == "held"
     assert result(write(16, 17), write(17, 18)) == "violated"
-    assert result(write(11, 12)) == "held", "before the new leader must be there"
+    assert result(write(11, 12)) == "held", "this is within the failover time"
 
 
 def test_no_write_is_acknowledged_without_a_majority() -> None:
@@ -55,23 +55,23 @@ def test_no_write_is_acknowledged_without_a_majority() -> None:
     )
 
 
-def test_a_living_node_says_so_itself() -> None:
+def test_a_live_node_must_respond_with_an_error() -> None:
     silent = write(11, 17, detail="0", end="unknown")
     assert availability.check_majority_gone(run([silent], target="n2 n3"), KIND).result == "violated"
     assert availability.check_majority_gone(run([silent], target="n1 n3"), KIND).result == "held", (
-        "it was gone"
+        "the node was down"
     )
 
 
-def test_downloads_go_on_without_a_majority() -> None:
+def test_downloads_must_continue_without_a_majority() -> None:
     answered = [write(11, 12)]
     going, stuck = transfer((9, 10), (19, 60)), transfer((9, 10), (19, 10))
     assert availability.check_majority_gone(run(answered, going, stuck), KIND).result == "held"
     assert availability.check_majority_gone(run(answered, stuck), KIND).result == "violated"
-    assert availability.check_majority_gone(run(answered), KIND).result == "held", "there was none"
+    assert availability.check_majority_gone(run(answered), KIND).result == "held", "there was no download"
 
 
-def test_downloads_are_judged_only_while_no_peer_is_hurt_and_must_be_judged_once() -> None:
+def test_downloads_are_judged_only_without_peer_faults_and_at_least_once() -> None:
     answered = [write(11, 12)]
     stuck = transfer((9, 10), (19, 10))
 
@@ -80,15 +80,15 @@ def test_downloads_are_judged_only_while_no_peer_is_hurt_and_must_be_judged_once
         history.faults += more
         return availability.check_majority_gone(history, KIND, {"peer killed"}, must).result
 
-    hurt = Fault(kind="peer killed", target="p", begin_ns=12 * S, end_ns=13 * S)
+    overlapping = Fault(kind="peer killed", target="p", begin_ns=12 * S, end_ns=13 * S)
     before = Fault(kind="peer killed", target="p", begin_ns=1 * S, end_ns=4 * S)
     assert result() == "violated"
-    assert result(hurt) == "held"
-    assert result(hurt, must=True) == "unknown"
+    assert result(overlapping) == "held"
+    assert result(overlapping, must=True) == "unknown"
     assert result(before) == "violated"
 
 
-def test_a_traceback_in_any_log_is_seen(tmp_path: Path) -> None:
+def test_a_traceback_in_any_log_is_a_violation(tmp_path: Path) -> None:
     (tmp_path / "n1.log").write_text("ready\n")
     assert product.check_logs(tmp_path).result == "held"
     (tmp_path / "peers").mkdir()
@@ -99,8 +99,8 @@ def test_a_traceback_in_any_log_is_seen(tmp_path: Path) -> None:
     assert verdict.result == "violated" and "ValueError" in verdict.message
 
 
-def test_lateness_of_the_machine_itself_is_no_verdict() -> None:
-    late = [write(10, 18)]  # its deadline was at 15
+def test_a_delay_caused_by_the_machine_is_inconclusive() -> None:
+    late = [write(10, 18)]  # The deadline is at 15 s.
     assert product.check_deadlines([write(10, 14)]).result == "held"
     assert product.check_deadlines(late).result == "violated"
     asleep = Load(at_ns=12 * S, runnable=30.0, late_seconds=2.5)

@@ -1,4 +1,4 @@
-"""Each checker says no to a history that is wrong in its way, and yes to the right one beside it."""
+"""Each checker rejects a history with its kind of violation, and accepts a similar valid history."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def result(verdict: Verdict) -> str:
     return verdict.result
 
 
-def test_a_read_of_the_past_breaks_real_time_order() -> None:
+def test_a_stale_read_violates_real_time_order() -> None:
     right = [op(0, "replace", 0, 1, 7), op(1, "read", 2, 3, 7)]
     stale = [op(0, "replace", 0, 1, 7), op(1, "read", 2, 3, 6)]
     concurrent = [op(0, "replace", 0, 3, 7), op(1, "read", 2, 4, 6)]
@@ -68,7 +68,7 @@ def test_a_read_of_the_past_breaks_real_time_order() -> None:
     assert result(revisions.check_order(concurrent)) == "held"
 
 
-def test_a_request_answered_at_two_revisions_was_applied_twice() -> None:
+def test_a_request_with_two_revisions_is_a_duplicate() -> None:
     once = [op(0, "publish", 0, 1, 5, request_id="x"), op(1, "publish", 2, 3, 5, request_id="x")]
     twice = [op(0, "publish", 0, 1, 5, request_id="x"), op(1, "publish", 2, 3, 6, request_id="x")]
     shared = [op(0, "publish", 0, 1, 5, request_id="x"), op(1, "publish", 0, 1, 5, request_id="y")]
@@ -88,7 +88,7 @@ def test_an_acknowledged_write_missing_from_the_log_is_lost() -> None:
     assert result(revisions.check_acknowledged([op(0, "publish", 0, 1, 6)], log, trace)) == "violated"
 
 
-def test_only_what_every_watcher_had_to_list_anew_is_not_missed() -> None:
+def test_a_write_is_excused_only_if_every_watcher_relisted_across_it() -> None:
     lost = [op(0, "publish", 0, 1, 6)]
     one = [message("w", 5), message("v", 5), message("w", 8, resumed=True)]
     whole, both = message("v", 8), message("v", 8, resumed=True)
@@ -104,7 +104,7 @@ def test_streams_that_differ_on_a_revision_are_a_violation() -> None:
     assert "violated" in [result(v) for v in agreement]
 
 
-def test_a_write_that_took_effect_twice_though_nobody_was_told() -> None:
+def test_a_write_with_an_unknown_outcome_must_apply_at_most_once() -> None:
     def log_with(*revisions_of_a: int) -> revisions.Log:
         watched = [message("w", r, value={"manifest_id": "a"}) for r in revisions_of_a]
         return revisions.log_of(History(watched=watched))[0]
@@ -115,7 +115,7 @@ def test_a_write_that_took_effect_twice_though_nobody_was_told() -> None:
     assert result(revisions.check_applied_once(lost, log_with(5, 8))) == "violated"
 
 
-def test_a_read_must_show_the_log_folded_to_its_revision() -> None:
+def test_a_read_must_match_the_log_at_its_revision() -> None:
     log, _ = revisions.log_of(History(watched=[message("w", 5, value="a"), message("w", 8, value="b")]))
 
     def fold(event: dict[str, Any]) -> tuple[str, Any]:
@@ -138,7 +138,8 @@ def test_a_read_must_show_the_log_folded_to_its_revision() -> None:
     assert check(*right) == "held"
     assert check(op(0, "read", 0, 1, 8, output="a")) == "violated"
     assert check(op(0, "read", 0, 1, 4, output="a")) == "violated"
-    # Between 5 and 8 nobody was told what happened: a read in there says nothing, those around it do.
+    # No watcher saw the revisions between 5 and 8. A read in the gap is unchecked, but reads at its ends are
+    # checked.
     gap = (message("w", 5), message("w", 8, resumed=True))
     assert check(op(0, "read", 0, 1, 7, output="c"), watched=gap) == "held"
     assert check(op(0, "read", 0, 1, 5, output="c"), watched=gap) == "violated"
@@ -153,24 +154,24 @@ def test_a_read_must_show_the_log_folded_to_its_revision() -> None:
     ("stream", "expected"),
     [
         ([5, 6, 8], "held"),
-        ([5, 8], "violated"),  # 6 never came
-        ([5, 8, 6], "violated"),  # out of order
-        ([5, 6, 6, 8], "violated"),  # again
+        ([5, 8], "violated"),  # Revision 6 is missing.
+        ([5, 8, 6], "violated"),  # Out of order.
+        ([5, 6, 6, 8], "violated"),  # Duplicated.
     ],
 )
-def test_a_watch_has_order_no_gap_and_no_repeat(stream: list[int], expected: str) -> None:
+def test_a_watch_must_be_ordered_complete_and_free_of_duplicates(stream: list[int], expected: str) -> None:
     log, _ = revisions.log_of(History(watched=[message("whole", r) for r in (5, 6, 8)]))
     assert result(watches.check([message("w", r) for r in stream], log)[0]) == expected
 
 
-def test_a_gap_that_was_told_of_is_allowed_and_one_after_it_is_not() -> None:
+def test_only_an_announced_watch_gap_is_allowed() -> None:
     log, _ = revisions.log_of(History(watched=[message("whole", r) for r in (5, 6, 8, 9, 10)]))
-    told = [message("w", 5), message("w", 8, resumed=True), message("w", 9), message("w", 10)]
-    assert result(watches.check(told, log)[0]) == "held"
-    assert result(watches.check([told[0], told[1], told[3]], log)[0]) == "violated"
+    stream = [message("w", 5), message("w", 8, resumed=True), message("w", 9), message("w", 10)]
+    assert result(watches.check(stream, log)[0]) == "held"
+    assert result(watches.check([stream[0], stream[1], stream[3]], log)[0]) == "violated"
 
 
-def test_two_leaders_of_one_term() -> None:
+def test_two_leaders_in_one_term_are_a_violation() -> None:
     assert (
         result(agreement.check_leaders([sample("a", 0, "leader", 3), sample("b", 1, "leader", 4)])) == "held"
     )
@@ -180,25 +181,25 @@ def test_two_leaders_of_one_term() -> None:
     )
 
 
-def test_a_leader_that_never_said_so_but_sent_entries() -> None:
+def test_sending_entries_counts_as_leadership() -> None:
     samples = [sample("a", 0, "leader", 3), sample("b", 9, "led", 3)]
     assert result(agreement.check_leaders(samples)) == "violated"
     assert result(agreement.check_leaders([samples[0], sample("a", 9, "led", 3)])) == "held"
 
 
-def test_a_node_that_took_part_with_damage_or_ended() -> None:
-    fault = Fault(kind="flipped bit", target="n2", begin_ns=S, end_ns=2 * S, bit=True)
+def test_a_violation_recorded_by_a_fault_is_reported() -> None:
+    fault = Fault(kind="corrupt segment", target="n2", begin_ns=S, end_ns=2 * S, bit=True)
     assert result(product.check_nodes([fault])) == "held"
-    fault.wrong = "n2 took part with a flipped bit in its journal"
+    fault.wrong = "n2 started with a corrupt segment in its journal"
     assert result(product.check_nodes([fault])) == "violated"
 
 
-def test_different_digests_at_one_revision() -> None:
+def test_different_digests_at_one_revision_are_a_violation() -> None:
     same = [sample("a", 0, revision=9, digest="x"), sample("b", 0, revision=9, digest="x")]
     split = [sample("a", 0, revision=9, digest="x"), sample("b", 0, revision=9, digest="y")]
     assert result(agreement.check_digests(same)) == "held"
     assert result(agreement.check_digests(split)) == "violated"
-    split[1].remembered = "a refusal later"
+    split[1].remembered = "a later rejection"
     assert result(agreement.check_digests(split)) == "held"
 
 
@@ -216,9 +217,9 @@ def test_liveness_needs_a_leader_and_agreement_in_time() -> None:
     assert result(agreement.check_liveness(History(), {"a"})) == "unknown"
 
 
-def test_someone_removed_and_let_in_again() -> None:
+def test_access_after_removal_needs_a_new_acceptance() -> None:
     kick, before, after = op(0, "kick", 1, 2), op(1, "access", 0, 3), op(2, "access", 3, 4)
-    denied = op(3, "access", 3, 4, end="refused")
+    denied = op(3, "access", 3, 4, end="rejected")
     grant = op(4, "accept", 2.5, 2.6)
     maybe = op(5, "accept", 0.5, 0.6, end="unknown")
     assert result(product.check_removals([kick, before, denied])) == "held"
@@ -227,7 +228,7 @@ def test_someone_removed_and_let_in_again() -> None:
     assert result(product.check_removals([kick, maybe, after])) == "held"
 
 
-def test_leases_lie_in_two_ways() -> None:
+def test_missing_live_peers_and_listed_dead_peers_are_violations() -> None:
     lives = [Life(peer_id="p", from_ns=0, to_ns=20 * S)]
 
     def seen(at: float, is_seen: bool) -> Presence:
@@ -237,13 +238,13 @@ def test_leases_lie_in_two_ways() -> None:
         return result(product.check_leases(list(presences), lives, gone_within_seconds=5, settle_seconds=2))
 
     assert run(seen(1, False), seen(10, True), seen(23, True), seen(26, False)) == "held"
-    assert run(seen(6, False), seen(8, False), seen(10, False)) == "violated", "it never came"
-    assert run(seen(10, True), seen(16, False)) == "violated", "it was dropped"
-    assert run(seen(10, False)) == "held", "nobody could be told before"
+    assert run(seen(6, False), seen(8, False), seen(10, False)) == "violated", "the peer was never listed"
+    assert run(seen(10, True), seen(16, False)) == "violated", "the peer was dropped"
+    assert run(seen(10, False)) == "held", "the trackers were unavailable until then"
     assert run(seen(26, True)) == "violated"
 
 
-def test_downloads_that_end_wrong_or_never() -> None:
+def test_corrupt_and_unfinished_downloads_are_violations() -> None:
     def transfer(**more: Any) -> list[Transfer]:
         return [Transfer(peer="p", group="g", name="f", begin_ns=0, wanted_sha256="x", **more)]
 
@@ -253,16 +254,16 @@ def test_downloads_that_end_wrong_or_never() -> None:
     assert result(product.check_transfers(transfer(exit_code=7, can_finish=False))) == "held"
 
 
-def test_waiting_past_the_deadline_while_the_rig_itself_overslept() -> None:
-    naps = [Load(at_ns=at * S, runnable=20.0, late_seconds=1.5) for at in (2, 4, 30)]
-    assert result(product.check_deadlines([op(0, "read", 0, 8.5)], naps)) == "unknown"
-    assert result(product.check_deadlines([op(0, "read", 0, 10)], naps)) == "violated"
-    before = [Load(at_ns=int(9.8 * S), runnable=20.0, late_seconds=3.0)]  # and stood still until 13.3
+def test_a_deadline_missed_during_a_harness_stall_is_inconclusive() -> None:
+    stalls = [Load(at_ns=at * S, runnable=20.0, late_seconds=1.5) for at in (2, 4, 30)]
+    assert result(product.check_deadlines([op(0, "read", 0, 8.5)], stalls)) == "unknown"
+    assert result(product.check_deadlines([op(0, "read", 0, 10)], stalls)) == "violated"
+    before = [Load(at_ns=int(9.8 * S), runnable=20.0, late_seconds=3.0)]  # The stall lasts until 13.3 s.
     assert result(product.check_deadlines([op(0, "read", 10, 18)], before)) == "unknown"
     assert result(product.check_deadlines([op(0, "read", 14, 22)], before)) == "violated"
 
 
-def test_waiting_past_the_deadline() -> None:
+def test_a_missed_deadline_is_a_violation() -> None:
     assert result(product.check_deadlines([op(0, "read", 0, 5.5)])) == "held"
     assert result(product.check_deadlines([op(0, "read", 0, 7)])) == "violated"
     assert (
@@ -270,7 +271,7 @@ def test_waiting_past_the_deadline() -> None:
     )
 
 
-def test_a_run_that_did_nothing_is_no_proof() -> None:
+def test_a_run_needs_enough_operations_and_effective_faults() -> None:
     fault = Fault(kind="kill", target="n1", begin_ns=0, end_ns=S, bit=True)
     busy = History(operations=[op(i, "read", 0, 1) for i in range(100)], faults=[fault], end_ns=10 * S)
     assert result(product.check_honesty(busy, 5, {"kill"})) == "held"
@@ -280,7 +281,7 @@ def test_a_run_that_did_nothing_is_no_proof() -> None:
     assert result(product.check_honesty(busy, 5, {"kill"})) == "violated"
 
 
-def test_a_history_survives_its_file_and_a_torn_last_line(tmp_path: Path) -> None:
+def test_a_history_file_with_a_truncated_last_line_loads(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     recorder = Recorder(path, seed=7)
     done = recorder.call("c", "publish", "file:f", "n1", "a", 5, "id-1")

@@ -1,4 +1,4 @@
-"""The search agrees with a brute-force one on small histories, and says no to wrong ones."""
+"""The linearizability checker agrees with brute force on small histories, and rejects invalid histories."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def op(
 
 
 def brute(operations: list[Operation]) -> bool:
-    """Try every order of every subset that has all closed operations."""
+    """Return whether any order of the closed operations plus any subset of the open ones is valid."""
     relevant = [o for o in operations if o.end != "fail"]
     closed = [o for o in relevant if not o.open]
     pending = [o for o in relevant if o.open]
@@ -51,11 +51,11 @@ def histories(draw: st.DrawFn) -> list[Operation]:
         end_at = call + draw(st.integers(1, 6))
         name = draw(st.sampled_from(["publish", "replace", "remove", "read"]))
         value = draw(st.sampled_from(VALUES))
-        end = draw(st.sampled_from(["ok", "ok", "ok", "refused", "unknown", "fail"]))
+        end = draw(st.sampled_from(["ok", "ok", "ok", "rejected", "unknown", "fail"]))
         output: object = None
         if name == "read":
             end, output = "ok", draw(st.sampled_from([*VALUES, linearizability.ABSENT]))
-        elif end == "refused":
+        elif end == "rejected":
             if name == "replace":
                 end = "ok"
             output = "conflict" if name == "publish" else "not_found"
@@ -65,7 +65,7 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 
 @settings(max_examples=400, deadline=None)
 @given(histories())
-def test_agrees_with_trying_everything(operations: list[Operation]) -> None:
+def test_agrees_with_brute_force(operations: list[Operation]) -> None:
     verdict = linearizability.check(operations, linearizability.ABSENT, linearizability.file_model, 10)
     assert verdict.result == ("held" if brute(operations) else "violated")
 
@@ -103,7 +103,7 @@ def test_an_unknown_write_may_take_effect_late_or_never() -> None:
     )
 
 
-def test_a_failed_write_that_shows_is_a_violation() -> None:
+def test_a_visible_failed_write_is_a_violation() -> None:
     operations = [op(0, "replace", 0, 1, "a", end="fail"), op(1, "read", 2, 3, output="a")]
     assert (
         linearizability.check(operations, linearizability.ABSENT, linearizability.file_model, 5).result
@@ -111,8 +111,8 @@ def test_a_failed_write_that_shows_is_a_violation() -> None:
     )
 
 
-def test_out_of_time_is_unknown_never_a_pass() -> None:
-    # Many concurrent writes and a read of something never written: exponential, and no budget.
+def test_a_timeout_yields_unknown() -> None:
+    # Many concurrent writes and a read of a value that was never written make the search exponential.
     operations = [op(i, "replace", 0, 100, f"v{i}") for i in range(24)]
     operations += [op(100 + i, "read", 1, 99, output=f"v{i}") for i in range(24)]
     operations.append(op(999, "read", 0, 100, output="never"))
@@ -138,8 +138,8 @@ def test_a_thousand_operations_of_five_clients_are_checked_in_time() -> None:
     )
 
 
-def test_many_hours_of_one_key_are_checked_in_time() -> None:
-    """What is kept of each step must not grow with the history."""
+def test_a_long_history_of_one_key_is_checked_in_time() -> None:
+    """The memory per search step must not grow with the length of the history."""
     operations, value = [], linearizability.ABSENT
     for number in range(0, 40_000, 4):
         at = number * 10
@@ -155,14 +155,14 @@ def test_many_hours_of_one_key_are_checked_in_time() -> None:
     )
 
 
-def test_membership_refusals_are_observations() -> None:
+def test_membership_rejections_are_observations() -> None:
     def step(number: int, name: str, at: int, end: str = "ok", output: object = None) -> Operation:
         return op(number, name, at, at + 1, "", end, output)
 
     good = [
-        step(0, "request", 0), step(1, "request", 2), step(2, "accept", 4), step(3, "accept", 6, "refused", "conflict"),
+        step(0, "request", 0), step(1, "request", 2), step(2, "accept", 4), step(3, "accept", 6, "rejected", "conflict"),
         step(4, "read", 8, output="member"), step(5, "kick", 10), step(6, "read", 12, output="none"),
     ]  # fmt: skip
     assert linearizability.check(good, "none", linearizability.membership_model, 5).result == "held"
-    lost = [step(0, "request", 0), step(1, "accept", 2), step(2, "kick", 4, "refused", "not_found")]
+    lost = [step(0, "request", 0), step(1, "accept", 2), step(2, "kick", 4, "rejected", "not_found")]
     assert linearizability.check(lost, "none", linearizability.membership_model, 5).result == "violated"

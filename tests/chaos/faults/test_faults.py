@@ -1,4 +1,4 @@
-"""What comes next in a run, and which links a partition cuts."""
+"""The fault schedule, the partition shapes, and the fault registries."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_every_kind_comes_once_before_any_comes_twice() -> None:
     assert [Schedule(KINDS, 4, (1.0, 5.0)).next() for _ in KINDS] != first
 
 
-def test_what_has_not_bitten_comes_again_until_it_has() -> None:
+def test_a_fault_without_effect_is_retried() -> None:
     schedule = Schedule(KINDS, 3, (1.0, 5.0))
     for _ in KINDS:
         _, name = schedule.next()
@@ -42,36 +42,39 @@ def test_a_ring_leaves_each_node_its_two_neighbours(count: int) -> None:
     nodes = [f"n{number}" for number in range(count)]
     cut = set(ring_cuts(nodes, one_way=False))
     assert all((b, a) in cut for a, b in cut)
-    heard = {node: {other for other in nodes if other != node and (other, node) not in cut} for node in nodes}
+    reachable = {
+        node: {other for other in nodes if other != node and (other, node) not in cut} for node in nodes
+    }
     if count > 3:
-        for place, node in enumerate(nodes):
-            assert heard[node] == {nodes[place - 1], nodes[(place + 1) % count]}
-    else:  # of three, a bridge
-        assert sorted(map(len, heard.values())) == [1, 1, 2]
+        for index, node in enumerate(nodes):
+            assert reachable[node] == {nodes[index - 1], nodes[(index + 1) % count]}
+    # With three nodes, the ring is a bridge.
+    else:
+        assert sorted(map(len, reachable.values())) == [1, 1, 2]
     one_way = ring_cuts(nodes, one_way=True)
     assert len(one_way) * 2 == len(cut) and not any((b, a) in one_way for a, b in one_way)
 
 
-def test_every_fault_that_is_promised_is_there() -> None:
+def test_all_documented_faults_are_registered() -> None:
     promised = {
         "kill one", "kill the leader", "kill a majority", "kill all", "pause 0.3 s", "pause 2 s", "pause 10 s",
         "restart storm", "isolate the leader", "isolate the leader, outgoing", "isolate the leader, incoming", "halves",
         "halves, one way", "majorities ring", "majorities ring, one way", "bridge", "bridge, one way", "slow links",
-        "narrow links", "lossy links", "garbled links", "doubled bytes", "connection resets", "clock step",
-        "clock strobe", "disk full", "torn tail", "flipped bit", "missing segment", "missing data folder",
-        "out of descriptors", "strangers", "killed at the journal", "killed at the snapshot", "killed receiving a snapshot",
+        "throttled links", "lossy links", "corrupting links", "duplicated bytes", "connection resets", "clock step",
+        "clock strobe", "disk full", "torn tail", "corrupt segment", "missing segment", "missing data folder",
+        "out of descriptors", "slowloris", "killed at the journal", "killed at the snapshot", "killed receiving a snapshot",
         "isolate the leader with writes pending, compact", "kill a majority at the snapshot's rename",
         "kill the leader in a membership change", tracker_faults.MINORITY_GONE, tracker_faults.MAJORITY_GONE,
     }  # fmt: skip
     assert promised <= set(tracker_faults.KINDS)
     of_peers = {
-        "peer killed", "peer paused", "peer's disk full", "peer's source damaged", "peer on a garbled line",
+        "peer killed", "peer paused", "peer's disk full", "peer's source damaged", "peer on a corrupting link",
         "peer half-open", "flash crowd",
     }  # fmt: skip
     assert of_peers <= set(peer_faults.KINDS)
 
 
-def test_all_steps_of_the_disk_are_kill_points_of_some_fault() -> None:
+def test_kill_points_cover_all_disk_areas() -> None:
     areas = [name.partition(".")[0] for name in kill_point_names()]
     assert {area for area, _ in itertools.groupby(areas)} == {
         "journal",

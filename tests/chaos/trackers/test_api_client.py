@@ -1,4 +1,4 @@
-"""The rig's client never takes an operation for undone that may have been done."""
+"""The chaos client never classifies an operation as failed if it may have taken effect."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from chaos_tests.trackers.api_client import Api
 ANSWER = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 
 
-async def test_a_delete_that_left_on_a_kept_connection_is_unknown() -> None:
-    """The node takes the request and dies: neither an answer, nor anyone who would take it again."""
-    asked = 0
+async def test_a_delete_lost_on_a_keep_alive_connection_is_unknown() -> None:
+    """The node receives the request and dies, so there is no response and a retry could not connect."""
+    request_count = 0
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        nonlocal asked
+        nonlocal request_count
         while await reader.readuntil(b"\r\n\r\n"):
-            asked += 1
-            if asked == 2:
+            request_count += 1
+            if request_count == 2:
                 server.close()
                 writer.transport.abort()
                 return
@@ -31,4 +31,4 @@ async def test_a_delete_that_left_on_a_kept_connection_is_unknown() -> None:
     finally:
         await api.close()
         server.close()
-    assert asked == 2
+    assert request_count == 2

@@ -1,4 +1,4 @@
-"""Trackers on hosts of their own: what the kernel is told to lose is lost, in that direction alone, and counted."""
+"""nftables drops packets between namespaces in the requested direction only, and counts them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import pytest
 
 from chaos_tests.trackers.packet_loss import Network, PacketWay, Unavailable
 
-# Nobody listens: a packet that arrives is refused at once, one that is lost is not heard of again.
+# Nothing listens on the port. A packet that arrives is answered with a reset, and a dropped packet causes a
+# timeout.
 KNOCK = (
     "import errno, socket, sys\ns = socket.socket()\ns.settimeout(0.5)\n"
     "sys.exit(s.connect_ex((sys.argv[1], 9)) != errno.ECONNREFUSED)"
@@ -31,25 +32,25 @@ def arrives(network: Network, source: str, target: str) -> bool:
     return subprocess.run(command, check=False).returncode == 0
 
 
-def test_a_held_way_loses_everything_and_counts_it(network: Network) -> None:
-    way = PacketWay(network, "n1", "n2")
-    assert arrives(network, "n1", "n2") and way.bitten == 0
-    way.set(held=True)
-    assert not arrives(network, "n1", "n2") and way.bitten > 0
-    before = way.bitten
-    way.heal()
-    assert arrives(network, "n1", "n2") and way.bitten == before
+def test_a_partition_drops_and_counts_all_packets(network: Network) -> None:
+    link = PacketWay(network, "n1", "n2")
+    assert arrives(network, "n1", "n2") and link.bitten == 0
+    link.set(held=True)
+    assert not arrives(network, "n1", "n2") and link.bitten > 0
+    before = link.bitten
+    link.heal()
+    assert arrives(network, "n1", "n2") and link.bitten == before
 
 
-def test_the_other_direction_is_another_way(network: Network) -> None:
+def test_the_two_directions_are_independent(network: Network) -> None:
     there, back = PacketWay(network, "n1", "n2"), PacketWay(network, "n2", "n1")
     back.set(held=True)
-    assert not arrives(network, "n1", "n2"), "the answer is lost"
+    assert not arrives(network, "n1", "n2"), "the reply is dropped"
     assert there.bitten == 0 and back.bitten > 0
 
 
-def test_a_lossy_way_loses_some(network: Network) -> None:
-    way = PacketWay(network, "n1", "n2")
-    way.set(loss_chance=0.5)
+def test_a_lossy_link_drops_some_packets(network: Network) -> None:
+    link = PacketWay(network, "n1", "n2")
+    link.set(loss_chance=0.5)
     came = [arrives(network, "n1", "n2") for _ in range(20)]
-    assert way.bitten > 0 and any(came)
+    assert link.bitten > 0 and any(came)

@@ -1,4 +1,4 @@
-"""What the cluster of the chaos tests reports of a tracker that must refuse to start."""
+"""How the chaos cluster classifies the start of a tracker that must reject its corrupt data."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ SERVES = "import time; time.sleep(60)"
 CRASHES = "raise SystemExit(3)"
 
 
-class Pretending(tracker_cluster.TrackerCluster):
-    """Its trackers run a program of the test's own, and accept connections from the first moment."""
+class StubCluster(tracker_cluster.TrackerCluster):
+    """A cluster whose nodes run a stub program, and whose `start` returns immediately."""
 
     program = ""
 
@@ -30,13 +30,13 @@ class Pretending(tracker_cluster.TrackerCluster):
 
 
 @pytest.mark.parametrize(
-    ("program", "wrong"), [(REFUSES, ""), (SERVES, "it serves"), (CRASHES, "it ended with 3")]
+    ("program", "wrong"), [(REFUSES, ""), (SERVES, "it serves"), (CRASHES, "it exited with 3")]
 )
-async def test_a_node_that_listens_before_it_refuses_has_refused(
+async def test_a_late_startup_rejection_is_recognized(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, wrong: str
 ) -> None:
     monkeypatch.setattr(tracker_cluster, "REFUSED_SECONDS_MAX", 0.3 if program == SERVES else 10.0)
-    cluster = Pretending(tmp_path, Recorder(None, 1), 1, 1)
+    cluster = StubCluster(tmp_path, Recorder(None, 1), 1, 1)
     cluster.program = program
     flags = {"node_id": "n1", "http": "127.0.0.1:1", "raft": "127.0.0.1:2"}
     cluster.nodes["n1"] = Tracker(parse_config(tmp_path / "n1", flags=flags, environment={}))

@@ -1,4 +1,4 @@
-"""The shim shifts the wall clock of a running process and leaves its sleeps and monotonic clock alone."""
+"""The shim shifts the wall clock of a running process, but not its sleeps or its monotonic clock."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ for line in sys.stdin:
 """
 
 
-def test_the_wall_clock_steps_live_and_nothing_else(tmp_path: Path) -> None:
+def test_only_the_wall_clock_is_shifted(tmp_path: Path) -> None:
     try:
         shim = wall_clock.build(tmp_path)
     except wall_clock.Unavailable as reason:
@@ -35,8 +35,8 @@ def test_the_wall_clock_steps_live_and_nothing_else(tmp_path: Path) -> None:
             clock.step(offset)
             child.stdin.write("now\n")
             child.stdin.flush()
-            told, slept = map(float, child.stdout.readline().split())
-            assert abs(told - time.time() - offset) < 5
+            reported, slept = map(float, child.stdout.readline().split())
+            assert abs(reported - time.time() - offset) < 5
             assert 0.04 < slept < 5
     finally:
         child.stdin.close()

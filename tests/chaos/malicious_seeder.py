@@ -1,4 +1,4 @@
-"""A peer that has a right to be there, says it has everything, and sends wrong bytes."""
+"""A malicious seeder: an authorized member that announces all pieces and serves random bytes."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from testkit.peers.piece_requester import Member
 class Liar:
     def __init__(self, member: Member, group: str, name: str, manifest: Manifest) -> None:
         self.member, self.group, self.name, self.manifest = member, group, name, manifest
-        self.deceived: set[str] = set()  # peers that were sent a wrong piece
+        self.deceived: set[str] = set()  # Ids of the peers that received a corrupt piece.
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> None:
-        """Serve, and tell the trackers."""
+        """Start serving, and announce the version to the trackers."""
         app = web.Application()
         swarm = f"/v2/swarms/{self.manifest.id}"
         app.router.add_get(f"{swarm}/manifest", self._manifest)
@@ -40,8 +40,8 @@ class Liar:
             group=self.group, name=self.name, manifest_id=self.manifest.id, complete=True
         )  # fmt: skip
         body = t.AnnounceBody(addresses=[self.address], facts=[fact], whole=True)
-        answer = await self.member.trackers.announce(self.member.peer_id, body)
-        assert not answer.dropped
+        response = await self.member.trackers.announce(self.member.peer_id, body)
+        assert not response.dropped
 
     async def stop(self) -> None:
         if self._runner is not None:
@@ -54,12 +54,12 @@ class Liar:
         peer_id = certificates.peer_id_of(request.get_extra_info("ssl_object"))
         assert peer_id is not None
         self.deceived.add(peer_id)
-        return self._wrong(int(request.match_info["index"]))
+        return self._corrupt_piece(int(request.match_info["index"]))
 
     async def _next(self, request: web.Request) -> web.Response:
         return web.Response(status=204)
 
-    def _wrong(self, index: int) -> web.Response:
+    def _corrupt_piece(self, index: int) -> web.Response:
         start, end = self.manifest.stretch(index)
         table = msgspec.msgpack.encode([(start, end)])
         body = os.urandom(end - start) + table + len(table).to_bytes(4)
