@@ -1,4 +1,4 @@
-"""The rows of the table of access. Each function gets one kind of access, and returns a probe that tries to use it."""
+"""The rows of the access matrix. Each function obtains one kind of access, and returns a probe that tries to use it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from trimaran.errors import TrimaranError
 
-# Whether the access works now; None if the answer is "try again later".
+# Returns whether the access works now, or None if the response is "try again later".
 Probe = Callable[[], Awaitable[bool | None]]
 
 
@@ -38,7 +38,7 @@ async def session(world: World) -> Probe:
 
 
 async def announcing(world: World) -> Probe:
-    """Only the laptop speaks for the laptop. `tests/cluster/http/test_other_computers.py` tries the other routes."""
+    """Only the laptop's own session may announce the laptop."""
     laptop, body = world.laptop, t.AnnounceBody(addresses=[], facts=[], leaving=True)
 
     async def probe() -> bool:
@@ -57,7 +57,7 @@ async def serving(world: World) -> Probe:
 
 
 async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
-    """Whether the member gets a piece, chunk lists or the manifest."""
+    """Return whether the peer serves the member a piece, a chunk list or the manifest."""
     swarm = f"https://{peer.address}/v2/swarms/{world.file.manifest_id}"
     headers, tls = {"Authorization": f"Bearer {member.token}", "Connection": "close"}, member.tls()
     lists = msgspec.msgpack.encode(ListsBody([0]))
@@ -66,13 +66,14 @@ async def is_served(world: World, peer: ServingPeer, member: Member) -> bool:
         ("POST", "lists", lists),
         ("GET", "manifest", None),
     ):
-        with suppress(aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):  # the answer was cut
+        # The response may be cut off.
+        with suppress(aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
             async with world.http.request(
                 method, f"{swarm}/{part}", data=body, headers=headers, ssl=tls
-            ) as answer:
-                if answer.ok:
+            ) as response:
+                if response.ok:
                     return True
-                assert answer.status in (401, 403, 404)
+                assert response.status in (401, 403, 404)
     return False
 
 
@@ -85,8 +86,8 @@ async def group_invite(world: World) -> Probe:
     )
 
 
-async def _computer_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
-    """Return a computer that has signed in with a new key of ben, and has a token; and how it signs in."""
+async def _device_with_key(world: World, name: str) -> tuple[Member, t.KeySessionBody]:
+    """Sign in a device with a new access key of Ben's, and fetch a token. Return the device and its sign-in request."""
     secret, pod = new_secret(), Member(name, world.folder / "members", world.laptop.ca, [world.url])
     await world.laptop.trackers.create_invite(KeyGrant(GROUP, name), hash_of(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("key", name, GROUP))
@@ -94,25 +95,25 @@ async def _computer_with_key(world: World, name: str) -> tuple[Member, t.KeySess
     body = t.KeySessionBody(
         secret=secret, peer_id=pod.peer_id, csr_pem=certificates.peer_request(pod.key), name="pod"
     )
-    answer = await world.stranger.login_with_key(GROUP, body)
-    (pod.folder / "peer.pem").write_text(answer.certificate_pem)
-    pod.trackers = world.stranger.as_session(answer.session)
+    response = await world.stranger.login_with_key(GROUP, body)
+    (pod.folder / "peer.pem").write_text(response.certificate_pem)
+    pod.trackers = world.stranger.as_session(response.session)
     await pod.renew(GROUP)
     return pod, body
 
 
 async def access_key(world: World) -> Probe:
-    _, body = await _computer_with_key(world, "key")
+    _, body = await _device_with_key(world, "key")
     return lambda: is_accepted(world.stranger.login_with_key(GROUP, body))
 
 
-async def keys_session(world: World) -> Probe:
-    pod, _ = await _computer_with_key(world, "session")
+async def key_session(world: World) -> Probe:
+    pod, _ = await _device_with_key(world, "session")
     return lambda: is_accepted(pod.trackers.whoami())
 
 
-async def keys_token(world: World) -> Probe:
-    pod, _ = await _computer_with_key(world, "token")
+async def key_token(world: World) -> Probe:
+    pod, _ = await _device_with_key(world, "token")
     return lambda: is_served(world, world.ana, pod)
 
 
@@ -132,7 +133,7 @@ async def _new_device_invite(world: World) -> str:
 
 
 async def device_invite(world: World) -> Probe:
-    """The probe asks with the key of ana's peer, so that it does not use the link up."""
+    """The probe uses the key of Ana's peer, which causes a conflict and so leaves the invite unused."""
     body = new_computer_body(
         await _new_device_invite(world),
         KeptAccount("ben", new_secret()),
@@ -142,14 +143,14 @@ async def device_invite(world: World) -> Probe:
     world.revokers.insert(0, lambda: world.laptop.trackers.revoke_invite("device", "all"))
 
     async def probe() -> bool:
-        with pytest.raises(ApiProblem) as refusal:
+        with pytest.raises(ApiProblem) as rejection:
             await world.stranger.redeem_device_invite(body)
-        return {409: True, 403: False}[refusal.value.status]
+        return {409: True, 403: False}[rejection.value.status]
 
     return probe
 
 
-async def computers_password(world: World) -> Probe:
+async def device_password(world: World) -> Probe:
     own = KeptAccount("ben", new_secret())
     await world.stranger.redeem_device_invite(
         new_computer_body(await _new_device_invite(world), own, certificates.new_key())
@@ -158,7 +159,7 @@ async def computers_password(world: World) -> Probe:
 
 
 async def tracker_invite(world: World) -> Probe:
-    """Two links take turns, so that the act meets an unused one, and a used one. That works again with the same key."""
+    """The probe alternates between two invites, to cover a used and an unused one. The same key may reuse an invite."""
     request, joins = certificates.make_request(certificates.new_key(), "n2"), []
     for secret in (new_secret(), new_secret()):
         await world.operator.create_cluster_invite(t.TrackerGrantBody(), hash_of(secret))
@@ -170,21 +171,21 @@ async def tracker_invite(world: World) -> Probe:
 
 
 async def account_invite(world: World) -> Probe:
-    """The probe asks for a name that is taken, so that it does not use the invite up."""
+    """The probe requests a name that is taken, which causes a conflict and so leaves the invite unused."""
     await world.operator.set_policy("invitation")
     code = new_secret()
     await (await _new_operator(world, "eve")).create_cluster_invite(AccountGrant(), hash_of(code))
 
     async def probe() -> bool:
-        with pytest.raises(ApiProblem) as refusal:
+        with pytest.raises(ApiProblem) as rejection:
             await world.stranger.register("ana", PASSWORD, code)
-        return {409: True, 403: False}[refusal.value.status]
+        return {409: True, 403: False}[rejection.value.status]
 
     return probe
 
 
 async def relay_connection(world: World) -> Probe:
-    """The laptop holds both ends of a relayed connection, so only the tracker can end it."""
+    """The laptop holds both ends of a relayed connection, so only the tracker can close it."""
     messages = await world.stack.enter_async_context(
         aclosing(world.laptop.trackers.relay_peer(world.url, world.laptop.peer_id))
     )
@@ -211,7 +212,7 @@ async def relay_connection(world: World) -> Probe:
     return probe
 
 
-async def guest_link(world: World) -> Probe:
+async def public_link(world: World) -> Probe:
     link = await world.ben.links.create(f"{GROUP}/{FILE}", valid_seconds=3600)
 
     async def unlink() -> None:
@@ -221,24 +222,25 @@ async def guest_link(world: World) -> Probe:
 
     async def probe() -> bool | None:
         try:
-            async with world.http.head(link.url) as answer:
-                return {200: True, 404: False, 503: None}[answer.status]
-        except aiohttp.ClientConnectionError:  # a peer without links opens no port for guests
+            async with world.http.head(link.url) as response:
+                return {200: True, 404: False, 503: None}[response.status]
+        # A peer without public links does not listen for them.
+        except aiohttp.ClientConnectionError:
             return None if await world.ben.links.list() else False
 
     world.revokers.append(unlink)
     return probe
 
 
-async def pages_token(world: World) -> Probe:
+async def web_ui_token(world: World) -> Probe:
     site, code = (await world.ben.ui()).split("#")
-    async with world.http.post(f"{site}api/enter", json={"code": code}) as answer:
-        headers = {"Authorization": f"Bearer {(await answer.json())['token']}", "Connection": "close"}
+    async with world.http.post(f"{site}api/enter", json={"code": code}) as response:
+        headers = {"Authorization": f"Bearer {(await response.json())['token']}", "Connection": "close"}
 
     async def probe() -> bool:
         site, _ = (await world.ben.ui()).split("#")
-        async with world.http.post(f"{site}api/do/client.limits", json={}, headers=headers) as answer:
-            return {200: True, 401: False}[answer.status]
+        async with world.http.post(f"{site}api/do/client.limits", json={}, headers=headers) as response:
+            return {200: True, 401: False}[response.status]
 
     return probe
 
@@ -249,7 +251,7 @@ async def operator(world: World) -> Probe:
 
 
 async def _new_operator(world: World, name: str) -> TrackerClient:
-    """Return the client of a new operator, whom the act "revoke" revokes."""
+    """Return the client of a new operator, whose certificate the action "revoke" revokes."""
     certificate, key = world.folder / f"{name}.pem", world.folder / f"{name}.key"
     node = world.trackers.nodes["n1"].config.folder
     request = certificates.make_request(certificates.load_or_make_key(key), name)
@@ -270,16 +272,16 @@ KINDS: dict[str, Callable[[World], Awaitable[Probe]]] = {
     "token": token,
     "group invite": group_invite,
     "access key": access_key,
-    "key's session": keys_session,
-    "key's token": keys_token,
+    "key's session": key_session,
+    "key's token": key_token,
     "writing": writing,
     "device invite": device_invite,
-    "computer's password": computers_password,
+    "device password": device_password,
     "tracker invite": tracker_invite,
     "account invite": account_invite,
-    "guest link": guest_link,
+    "public link": public_link,
     "relay connection": relay_connection,
-    "page's token": pages_token,
+    "web UI token": web_ui_token,
     "operator": operator,
     "serving": serving,
 }

@@ -1,7 +1,7 @@
-"""The table of access: all that gives access, against all that ends it.
+"""The access matrix: every kind of access (rows) against every action that can revoke it (columns).
 
-`test_access.py` tries it, and `docs/concepts/rights.md` prints it. Run this file to get the text for that page.
-A new kind of access needs a row here and a function in `access_kinds.py`. A new act needs a case in `access_world.py`.
+The access tests verify the matrix, and the documentation of permissions includes it. Run this file to print the
+Markdown. A new kind of access needs a row here and a probe in `KINDS`. A new action needs a case in `World.act`.
 """
 
 from __future__ import annotations
@@ -9,35 +9,36 @@ from __future__ import annotations
 from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
-SIGN_IN = ("disable", "password change", "password reset", "peer remove", "operator's link")
+SIGN_IN = ("disable", "password change", "password reset", "peer remove", "account recovery")
 ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke", "made reader")
-OF_AN_ADMIN = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")  # ends what an admin has made
+# These revoke whatever an admin has created.
+REVOKES_ADMIN_GRANTS = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")
 
-# Of the peers that serve, at the time of the act.
+# The state of the serving peers at the time of the action.
 STATES = ("running", "off", "signed out")
 
 
 class Row(NamedTuple):
-    """Each field names acts, and states that have this effect by themselves. All others leave the access as it is."""
+    """The actions and peer states that affect one kind of access. All others must leave the access intact."""
 
-    ends: tuple[str, ...]  # for good, even if the act is undone
-    pauses: tuple[str, ...] = ()  # until the act is undone
+    ends: tuple[str, ...]  # Permanently, even if the action is undone.
+    pauses: tuple[str, ...] = ()  # Until the action is undone.
 
 
 TABLE = {
     "session": Row(ends=(*SIGN_IN, "revoke")),
     "announcing": Row(ends=(*SIGN_IN, "revoke")),
     "token": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke"), pauses=("file removed", "signed out")),
-    "group invite": Row(ends=OF_AN_ADMIN),
-    "access key": Row(ends=OF_AN_ADMIN),
-    "key's session": Row(ends=OF_AN_ADMIN),
-    "key's token": Row(ends=OF_AN_ADMIN, pauses=("file removed", "signed out")),
+    "group invite": Row(ends=REVOKES_ADMIN_GRANTS),
+    "access key": Row(ends=REVOKES_ADMIN_GRANTS),
+    "key's session": Row(ends=REVOKES_ADMIN_GRANTS),
+    "key's token": Row(ends=REVOKES_ADMIN_GRANTS, pauses=("file removed", "signed out")),
     "writing": Row(ends=(*SIGN_IN, "revoke"), pauses=(*MEMBERSHIP, "made reader")),
     "device invite": Row(ends=(*SIGN_IN, "CA rotation", "revoke")),
-    "computer's password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
+    "device password": Row(ends=SIGN_IN[1:], pauses=("disable",)),
     "tracker invite": Row(ends=("CA rotation", "revoke")),
     "account invite": Row(ends=("CA rotation", "revoke")),
-    "guest link": Row(
+    "public link": Row(
         ends=(
             *MEMBERSHIP,
             *SIGN_IN,
@@ -50,7 +51,7 @@ TABLE = {
         )
     ),
     "relay connection": Row(ends=(*MEMBERSHIP, *SIGN_IN, "revoke")),
-    "page's token": Row(ends=(*SIGN_IN, "off", "signed out")),
+    "web UI token": Row(ends=(*SIGN_IN, "off", "signed out")),
     "operator": Row(ends=("revoke",)),
     "serving": Row(ends=("group deleted", "file removed"), pauses=("kick", "leave", *SIGN_IN, "signed out")),
 }

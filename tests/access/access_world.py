@@ -1,7 +1,8 @@
-"""The columns of the table of access: a real tracker and two real peers with TLS, the acts, and how each is undone.
+"""The fixture for the access matrix: a real tracker and two real peers with TLS, the actions, and how to undo them.
 
-ana owns the group, and ben is an admin. Both have a peer that serves the same file. The acts are against ben, or against
-what he uses. ben also has a laptop, which goes on asking after its rights have ended. cho is a member who loses nothing.
+Ana owns the group, and Ben is an admin. Each has a peer that serves the same file. The actions target Ben or
+something that he uses. Ben also has a laptop, which keeps sending requests after it has lost access. Cho is an
+unaffected member.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ QUICK_HASHES = {"TRIMARAN_SERVICE_HASH_MEMORY_KIB": "8", "TRIMARAN_SERVICE_HASH_
 
 
 async def is_accepted(request: Awaitable[object]) -> bool:
-    """Whether the tracker accepts a request. Any failure but a refusal of access is raised."""
+    """Return whether the tracker accepts a request. Errors other than 401 and 403 are raised."""
     try:
         await request
     except ApiProblem as error:
@@ -48,24 +49,24 @@ async def is_accepted(request: Awaitable[object]) -> bool:
 
 
 class ServingPeer(Device):
-    """A device with TLS. Its ports stay the same across restarts. `password` is the user's current one."""
+    """A device with TLS, whose ports stay the same across restarts. `password` is the user's current password."""
 
     def __init__(self, user: str, folder: Path, tracker: str, ca: Path) -> None:
-        home, (port, guest_port) = folder / user, free_ports(2)
+        home, (port, public_port) = folder / user, free_ports(2)
         home.mkdir()
         settings = PeerSettings(
             home=home,
             trackers=(tracker,),
             ca=Path(shutil.copy(ca, home)),
             listen=f"127.0.0.1:{port}",
-            guests=GuestAddress(listen=f"127.0.0.1:{guest_port}"),
+            guests=GuestAddress(listen=f"127.0.0.1:{public_port}"),
         )
         super().__init__(settings, user, PASSWORD, user)
         self.password = PASSWORD
 
 
 class World:
-    """`stack` ends all that `start` begins."""
+    """The tracker, peers and users of one test. `stack` tears down everything that `start` creates."""
 
     def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
         self.folder, self.stack = folder, stack
@@ -75,7 +76,7 @@ class World:
         self.peers = self.ana, self.ben = [
             ServingPeer(user, folder, self.url, self.ca) for user in ("ana", "ben")
         ]
-        # What the act "revoke" does: each kind of access adds its own way to take it back.
+        # The action "revoke" calls these. Each kind of access adds its own revocation.
         self.revokers: list[Callable[[], Awaitable[Any]]] = []
 
     async def start(self) -> None:
@@ -128,7 +129,7 @@ class World:
         await self.owner.publish_file(msgspec.convert(self.file, PublishVersion, from_attributes=True))
 
     def client_of(self, peer: ServingPeer) -> TrackerClient:
-        """A client with the session of a peer, which does not notice its use."""
+        """Return a tracker client that borrows a peer's session, without the peer's knowledge."""
         sign_in = load_sign_in(peer.home)
         assert sign_in is not None
         return self.stranger.as_session(sign_in.session)
@@ -153,7 +154,7 @@ class World:
             case "peer remove":
                 for peer in (await bens_phone.list_peers()).peers:
                     await bens_phone.remove_peer(peer.peer_id)
-            case "operator's link":
+            case "account recovery":
                 await self.operator.recover_user("ben", "0" * 64, 60)
             case "links off":
                 await self.owner.update_group_settings(GROUP, public_links=False)
@@ -175,7 +176,7 @@ class World:
                 raise NotImplementedError(act)
 
     async def undo(self, act: str) -> None:
-        """Restore at the tracker what can be restored. The caller signs the peers in again."""
+        """Undo an action at the tracker as far as possible. The caller signs the peers in again."""
         match act:
             case "kick" | "leave":
                 await self._admit_ben()
@@ -187,7 +188,7 @@ class World:
                 await self.owner.promote_member(GROUP, "ben")
             case "disable":
                 await self.operator.enable_user("ben")
-            case "operator's link":
+            case "account recovery":
                 await self.operator.reset_password("ben", self.ben.password)
             case "links off":
                 await self.owner.update_group_settings(GROUP, public_links=True)

@@ -1,6 +1,6 @@
-"""The table of access holds. One case tries a whole column, with the serving peers in one state.
+"""Verifies the access matrix. Each case tests one action against all kinds of access, with the peers in one state.
 
-The suite runs each column in one state. `make campaign NAME=revocation` runs each in all states.
+The suite runs each action in one state. `make campaign NAME=revocation` runs each in all states.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ from trimaran_cli.common_options import CommonOptions
 
 ALL = list(itertools.product(ACTS, STATES))
 SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
-# A tracker refuses at once. These kinds end a moment later: a running peer must hear of the act first.
-BY_PEERS = {"token", "key's token", "serving", "guest link"}
-BY_NEWS = {"page's token", "relay connection"}  # even if the peer has just started
+# A tracker denies access at once. Peers enforce these kinds, so a running peer must first receive the event.
+ENFORCED_BY_PEERS = {"token", "key's token", "serving", "public link"}
+# These wait for an event even on a peer that has just started.
+EVENT_DRIVEN = {"web UI token", "relay connection"}
 
 
 @pytest.fixture
@@ -44,26 +45,28 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
         yield world
 
 
-async def expect(probes: dict[str, Probe], refused: set[str], when: str, *, at_once: bool = False) -> None:
-    """Wait until exactly these kinds are refused. With `at_once`, peers must refuse the very first request."""
+async def expect(probes: dict[str, Probe], denied: set[str], when: str, *, at_once: bool = False) -> None:
+    """Wait until exactly these kinds are denied. With `at_once`, peers must deny the very first request."""
 
     async def is_right(kind: str) -> bool:
         deadline = asyncio.get_running_loop().time() + WAIT_SECONDS
-        while (works := await probes[kind]()) is not (kind not in refused):
-            is_too_late = works and kind not in (BY_NEWS if at_once else BY_NEWS | BY_PEERS)
+        while (works := await probes[kind]()) is not (kind not in denied):
+            is_too_late = works and kind not in (
+                EVENT_DRIVEN if at_once else EVENT_DRIVEN | ENFORCED_BY_PEERS
+            )
             if is_too_late or asyncio.get_running_loop().time() > deadline:
                 return False
             await asyncio.sleep(0.1)
         return True
 
-    for kinds, fault in ((sorted(refused), "not refused"), (sorted(probes.keys() - refused), "not working")):
+    for kinds, fault in ((sorted(denied), "not denied"), (sorted(probes.keys() - denied), "not working")):
         results = await asyncio.gather(*map(is_right, kinds))
         wrong = [kind for kind, right in zip(kinds, results, strict=True) if not right]
         assert not wrong, f"{fault} {when}: {wrong}"
 
 
 @pytest.mark.parametrize(("act", "state"), ALL if os.environ.get("TRIMARAN_FULL") else SAMPLE)
-async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, act: str, state: str) -> None:
+async def test_an_action_revokes_exactly_what_the_matrix_says(world: World, act: str, state: str) -> None:
     ended = {kind for kind, row in TABLE.items() if {act, state} & set(row.ends)}
     paused = {kind for kind, row in TABLE.items() if {act, state} & set(row.pauses)}
     probes = {kind: await KINDS[kind](world) for kind in TABLE}
@@ -74,15 +77,16 @@ async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, ac
             await peer.stop()
         elif state == "signed out":
             await world.client_of(peer).logout()
-            await world.laptop.renew(GROUP)  # signing out voids all tokens of a user
+            await world.laptop.renew(GROUP)  # Signing out revokes all of a user's tokens.
     await world.act(act)
     if state == "off":
         for peer in reversed(world.peers):
             shutil.copytree(peer.home, peer.home.with_suffix(".unaware"))
             await peer.start()
-    await expect(probes, ended | paused, "after the act", at_once=state == "off")
+    await expect(probes, ended | paused, "after the action", at_once=state == "off")
 
-    if state == "off":  # once more, as peers that were off until the act was undone
+    # Restore the stale homes, as if the peers had been offline until the action was undone.
+    if state == "off":
         for peer in world.peers:
             await peer.stop()
             shutil.rmtree(peer.home)
@@ -94,37 +98,37 @@ async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, ac
             await peer.start()
         if not is_signed_in:
             await peer.login(peer.password)
-    await world.ana.share(world.folder / FILE, "boats")  # so that a new group has the file, too
-    await expect(probes, ended, "after the act was undone", at_once=True)
+    await world.ana.share(world.folder / FILE, "boats")  # A recreated group needs the file again.
+    await expect(probes, ended, "after the action was undone", at_once=True)
 
 
-def test_the_documents_print_the_table() -> None:
+def test_the_documentation_includes_the_matrix() -> None:
     page = (Path(__file__).parents[2] / "docs/concepts/rights.md").read_text(encoding="utf-8")
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
     assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTS, *STATES[1:]}
 
 
-async def test_a_refused_peer_cuts_its_running_transfers(world: World) -> None:
+async def test_a_disabled_users_peer_aborts_its_running_transfers(world: World) -> None:
     ben = world.ben
     link = await ben.links.create(f"{GROUP}/{FILE}", valid_seconds=3600)
     await ben.limit(upload=1024)
     member = PieceRequester(ben.address, world.file.manifest_id, 1, lambda: world.cho.token, world.cho.tls())
     world.stack.push_async_callback(member.stop)
-    async with world.http.get(link.url) as guest:
+    async with world.http.get(link.url) as download:
         await until(lambda: member.bytes, WAIT_SECONDS)
         await world.act("disable")
         with pytest.raises(aiohttp.ClientError):
-            await asyncio.wait_for(guest.read(), WAIT_SECONDS)
+            await asyncio.wait_for(download.read(), WAIT_SECONDS)
     await until(lambda: member.cut and member.refused, WAIT_SECONDS)
 
 
-async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world: World) -> None:
-    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "guest link")}
+async def test_a_signed_out_peer_serves_nothing_after_starting_without_trackers(world: World) -> None:
+    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "public link")}
     await expect(probes, set(), "at first")
     await world.client_of(world.ben).logout()
     await world.laptop.renew(GROUP)
-    await expect(probes, {"serving", "guest link"}, "after the refusal")
+    await expect(probes, {"serving", "public link"}, "after the sign-out")
     await until(lambda: (sign_in := load_sign_in(world.ben.home)) and sign_in.is_refused, WAIT_SECONDS)
     for peer in world.peers:
         await peer.stop()
@@ -137,19 +141,21 @@ async def test_a_refused_peer_serves_nobody_after_a_start_without_trackers(world
         assert not status.signed_in
         rows = dict(await asyncio.to_thread(status_rows, status, client))
         assert "trimaran login" in rows["User"] or "TRIMARAN_KEY" in rows["User"]
-    await expect(probes, {"serving", "guest link"}, "without trackers", at_once=True)
+    await expect(probes, {"serving", "public link"}, "without trackers", at_once=True)
 
 
 async def test_a_peer_that_starts_with_the_new_ca_serves_members_of_the_old_one(world: World) -> None:
     await world.act("CA rotation")
-    await world.ben.call(lambda client: client.trackers())  # replaces the home's copy of the CA
+    await world.ben.call(lambda client: client.trackers())  # This replaces the home's copy of the CA.
     await world.ben.stop()
     await world.ben.start()
     await expect({"serving": await KINDS["serving"](world)}, set(), "after the start")
 
 
-async def test_without_trackers_guests_keep_half_an_hour_and_members_the_offline_time(world: World) -> None:
-    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "guest link")}
+async def test_without_trackers_public_links_last_half_an_hour_and_tokens_their_lifetime(
+    world: World,
+) -> None:
+    probes = {kind: await KINDS[kind](world) for kind in ("token", "serving", "public link")}
     await expect(probes, set(), "at first")
     await world.tracker.aclose()
 
@@ -164,22 +170,21 @@ async def test_without_trackers_guests_keep_half_an_hour_and_members_the_offline
     assert await works_after(72 * 60 + 1) == set()
 
 
-async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without_trackers(
+async def test_only_peers_listed_as_unaware_of_a_kick_serve_the_member_without_trackers(
     world: World,
 ) -> None:
-    """Ben's peer is off during the kick. Ana's hears of it, and must still know it after a restart."""
+    """Ben's peer is offline during the kick. Ana's peer learns of the kick, and must remember it across a restart."""
     probes = {peer.user: partial(is_served, world, peer, world.cho) for peer in world.peers}
     assert [await probe() for probe in probes.values()] == [True, True]
     await world.ben.stop()
-    await world.owner.update_group_settings(
-        GROUP, token_lifetime_seconds=60
-    )  # cho's token still has three days
+    # Cho's existing token is still valid for three days.
+    await world.owner.update_group_settings(GROUP, token_lifetime_seconds=60)
     await world.owner.kick_member(GROUP, "cho")
 
     async def is_named(peer: ServingPeer) -> bool:
-        answer = await world.owner.list_unaware_peers(GROUP, "cho")
-        assert datetime.fromisoformat(answer.until or "") > datetime.now(UTC) + timedelta(days=3)
-        return peer.peer_id in [each.peer_id for each in answer.peers]
+        response = await world.owner.list_unaware_peers(GROUP, "cho")
+        assert datetime.fromisoformat(response.until or "") > datetime.now(UTC) + timedelta(days=3)
+        return peer.peer_id in [unaware.peer_id for unaware in response.peers]
 
     async def has_ana_confirmed() -> bool:
         return not await is_named(world.ana)
@@ -193,7 +198,7 @@ async def test_only_the_peers_that_a_kick_names_serve_the_removed_member_without
     assert {user: await probe() for user, probe in probes.items()} == {"ana": False, "ben": True}
 
 
-async def test_a_member_who_removes_a_computer_learns_which_peers_have_not_heard_of_it(world: World) -> None:
+async def test_removing_a_device_lists_the_peers_that_are_unaware_of_it(world: World) -> None:
     phone = world.stranger.as_session((await world.stranger.login("cho", PASSWORD)).session)
     await world.ben.stop()
     await phone.remove_peer(world.cho.peer_id)

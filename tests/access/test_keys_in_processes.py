@@ -1,4 +1,4 @@
-"""Access keys and readers as people type them: a real tracker, and real peers on empty computers."""
+"""Access keys through the CLI, with a real tracker and real peers on fresh devices."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def ana(tmp_path: Path) -> Iterator[Person]:
-    """She has the tracker, and shares `model` with crew."""
+    """Ana runs the tracker, and shares `model` with the group crew."""
     ana = Person(tmp_path / "ana")
     (tmp_path / "model").write_bytes(os.urandom(2_000_000))
 
@@ -36,7 +36,7 @@ def ana(tmp_path: Path) -> Iterator[Person]:
 
 
 @pytest.mark.parametrize("variable", ["TRIMARAN_KEY", "TRIMARAN_KEY_FILE"])
-def test_an_empty_key_is_refused(variable: str, tmp_path: Path) -> None:
+def test_an_empty_key_is_rejected(variable: str, tmp_path: Path) -> None:
     job = Person(tmp_path / "job", variables={variable: ""})
     assert job.refusal("stop") == (Exit.USAGE, f"{variable} is set, but empty. Nothing was done.")
     assert job.refusal("start", "--name", "job")[0] == Exit.USAGE
@@ -44,14 +44,15 @@ def test_an_empty_key_is_refused(variable: str, tmp_path: Path) -> None:
         trimaran.connect(job.home, key="")
 
 
-def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path: Path) -> None:
+def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path: Path) -> None:
     key, model = ana.answer("key", "create", "crew", "--name", "ci")["key"], tmp_path / "model"
     job, pod = (Person(tmp_path / name, variables={"TRIMARAN_KEY": key}) for name in ("job", "pod"))
-    followed = tmp_path / "followed/model"
+    synced = tmp_path / "followed/model"
     with ExitStack() as stack:
         owner = stack.enter_context(trimaran.connect(ana.home))
         stack.callback(job.run, "stop")
-        with ThreadPoolExecutor(2) as jobs:  # at once, in one empty home
+        # Two concurrent commands in one empty home.
+        with ThreadPoolExecutor(2) as jobs:
             list(jobs.map(lambda to: job.answer("get", "crew/model@1", "--output", to), ("one", "two")))
         assert {(tmp_path / to / "model").read_bytes() for to in ("one", "two")} == {model.read_bytes()}
         read_only = "This access key may only read in crew. Nothing was shared."
@@ -59,9 +60,9 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         assert Person(ana.home, variables=job.variables).refusal("ls", "crew")[0] == Exit.CONFLICT
         assert job.run("login", "ana", "--password-stdin", stdin="any password\n").returncode == Exit.CONFLICT
 
-        # Revoking ends a transfer that would take half an hour, and the peer of a follower.
-        job.answer("sync", "add", "crew", str(followed.parent))
-        wait_until(followed.exists, 60, "the followed file")
+        # Revoking the key aborts a transfer that would take half an hour, and stops a syncing daemon.
+        job.answer("sync", "add", "crew", str(synced.parent))
+        wait_until(synced.exists, 60, "the synced file")
         label = "{user}/{computer}".format(**job.answer("status"))
         wait_until(lambda: label in ana.run("ls", "--peers", "crew/model").stdout, 60, "its name in `info`")
         assert "trimaran replica list" not in job.run("status").stdout
@@ -74,9 +75,9 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         slow = pod.start("get", "crew/model@1", "--output", str(tmp_path / "three"))
         stack.callback(slow.stop)
         wait_until((pod.home / "config.toml").exists, 60, "its sign-in", [slow])
-        with trimaran.connect(pod.home) as its_peer:
+        with trimaran.connect(pod.home) as pod_client:
             wait_until(
-                lambda: any(row.peers for row in its_peer.transfers.list()), 60, "the transfer", [slow]
+                lambda: any(row.peers for row in pod_client.transfers.list()), 60, "the transfer", [slow]
             )
         wait_until(
             lambda: [key.running for key in owner.keys.list("crew") if key.name == "ci"] == [2],
@@ -90,17 +91,17 @@ def test_a_key_serves_empty_computers_until_it_is_revoked(ana: Person, tmp_path:
         assert pod.refusal("ls", "crew") == (Exit.DENIED, ended)
         assert "TRIMARAN_KEY" in Person(job.home).run("status").stdout
 
-        # With a new key, the follower goes on with its files. A program publishes the next version with that key.
+        # With a new key, the sync resumes. A program publishes the next version with the same key.
         owner.limits(up_bytes_per_second=0)
         (secret := tmp_path / "secret").write_text(f"{owner.keys.create('crew', 'ci', write=True).key}\n")
         rotated = Person(job.home, variables={"TRIMARAN_KEY_FILE": str(secret)})
-        assert [each["group"] for each in rotated.answer("sync", "list")] == ["crew"]
+        assert [folder["group"] for folder in rotated.answer("sync", "list")] == ["crew"]
         program = stack.enter_context(trimaran.connect(pod.home, key=secret.read_text()))
         stack.callback(program.stop)
         (tmp_path / "next").write_bytes(b"the next version")
         assert program.share(tmp_path / "next", "crew", name="model", replace=True).version == 2
         assert program.status().groups == ["crew"]
-        wait_until(lambda: followed.read_bytes() == b"the next version", 60, "the next version")
+        wait_until(lambda: synced.read_bytes() == b"the next version", 60, "the next version")
     assert not [
         log for log in tmp_path.rglob("*.log") if key.split("/")[-2] in log.read_text(errors="replace")
     ]
