@@ -1,4 +1,4 @@
-"""Trimaran from Python: all that a member of a group can do. `docs/reference/python.md` explains it.
+"""The Python API of Trimaran, which offers every operation of a group member.
 
     import trimaran
 
@@ -8,11 +8,11 @@
     with trimaran.connect() as client:
         names = [file.name for file in client.ls("crew")]
 
-The library is a thin client of the peer's process, and imports nothing else of the project. The command line, the menu
-and the page call the same verbs.
+The library is a thin RPC client of the local daemon, and imports no other package of the project. The CLI and the web
+UI call the same RPC methods.
 
-This module imports nothing until a name is used: `python -m trimaran` loads it while the current folder, where
-downloaded files may be, is still in the module path.
+All names are imported lazily. `python -m trimaran` loads this module while `sys.path` still contains the working
+directory, where a downloaded file could shadow a real module.
 """
 
 __version__ = "0.2.0"

@@ -1,6 +1,7 @@
-"""The beginning of the `trimaran` command and of `python -m trimaran`. It makes the module path safe, and calls the program.
+"""The entry point of the `trimaran` command and of `python -m trimaran`.
 
-Until then it imports only what Python has loaded already: any other name could be that of a downloaded file.
+It sanitizes `sys.path`, and then runs the CLI or the daemon. Before that it may import only modules that Python has
+already loaded, because a downloaded file in the working directory could shadow any other module.
 """
 # ruff: noqa: PTH100, PTH117, PTH120
 
@@ -10,7 +11,7 @@ import sys
 
 def main() -> None:
     _prefer_installed_modules()
-    if sys.argv[1:] == ["--on-demand-daemon"]:  # It needs none of the command line's modules.
+    if sys.argv[1:] == ["--on-demand-daemon"]:  # The daemon skips the CLI's imports.
         from peer.process.on_demand import main as run_daemon  # noqa: PLC0415
 
         run_daemon()
@@ -22,21 +23,23 @@ def main() -> None:
 
 
 def _prefer_installed_modules() -> None:
-    """Take the current folder out of the module path, and move the folders of PYTHONPATH to its end.
+    """Remove the working directory from `sys.path`, and move the entries of PYTHONPATH to the end.
 
-    `python -m` adds the current folder, and so does the empty entry that `PYTHONPATH=$PYTHONPATH:...` often leaves.
+    `python -m` adds the working directory, and so does the empty entry that `PYTHONPATH=$PYTHONPATH:...` often
+    leaves.
     """
-    ours = os.path.dirname(os.path.dirname(__file__))
+    package_root = os.path.dirname(os.path.dirname(__file__))
     libraries = tuple(os.path.join(prefix, "lib") for prefix in (sys.prefix, sys.base_prefix))
-    named = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     try:
-        current = {os.path.abspath(entry) for entry in (".", *named) if not os.path.isabs(entry)}
-    except OSError:  # the current folder was deleted
+        current = {os.path.abspath(entry) for entry in (".", *python_path) if not os.path.isabs(entry)}
+    except OSError:  # The working directory was deleted.
         current = set()
-    foreign = {entry for entry in sys.path if entry != ours and not entry.startswith(libraries)}
-    dropped, last = foreign & current, foreign & set(map(os.path.normpath, named))
+    foreign = {entry for entry in sys.path if entry != package_root and not entry.startswith(libraries)}
+    dropped = foreign & current
+    deferred = foreign & set(map(os.path.normpath, python_path))
     sys.path[:] = sorted(
-        (entry for entry in sys.path if entry not in dropped), key=lambda entry: entry in last
+        (entry for entry in sys.path if entry not in dropped), key=lambda entry: entry in deferred
     )
 
 

@@ -1,7 +1,7 @@
-"""Starting the daemon when the user signs in to the machine: a systemd user unit, or a launchd agent on macOS.
+"""Autostart of the daemon at login, with a systemd user unit or, on macOS, a launchd agent.
 
-`trimaran start --at-login` writes the file, and `trimaran stop` removes it. Both services read such files at the next
-login, so no command of theirs is called here.
+`trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
+the file at the next login, so this module never runs `systemctl` or `launchctl`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import plistlib
 import sys
 from pathlib import Path
 
-# A service starts in the user's folder, where downloads may be. With -E and -P, Python imports only what is installed.
+# A service starts in the user's home directory, which may contain downloads. With -E and -P, Python imports only
+# installed modules.
 _ARGUMENTS = ("-E", "-P", "-m", "trimaran", "start", "--foreground")
 _UNIT = """\
 [Unit]
@@ -32,8 +33,8 @@ WantedBy=default.target
 
 
 def start_at_login(home: Path) -> Path:
-    """Write the service file for the peer of this home. Returns the file."""
-    file = _file(home)
+    """Install and enable the service for this home's daemon, and return the path of the service file."""
+    file = _service_file(home)
     file.parent.mkdir(parents=True, exist_ok=True)
     if sys.platform == "darwin":
         agent = {
@@ -48,25 +49,26 @@ def start_at_login(home: Path) -> Path:
     file.write_text(
         _UNIT.format(home=home_text, python=f'"{python}"', arguments=" ".join(_ARGUMENTS)), encoding="utf-8"
     )
-    wanted = _wanted(file)  # what `systemctl --user enable` creates
-    wanted.parent.mkdir(exist_ok=True)
-    wanted.unlink(missing_ok=True)
-    wanted.symlink_to(file)
+    link = _enable_link(file)  # `systemctl --user enable` creates the same link.
+    link.parent.mkdir(exist_ok=True)
+    link.unlink(missing_ok=True)
+    link.symlink_to(file)
     return file
 
 
 def do_not_start_at_login(home: Path) -> None:
-    file = _file(home)
-    _wanted(file).unlink(missing_ok=True)
+    """Remove the service of this home, if it is installed."""
+    file = _service_file(home)
+    _enable_link(file).unlink(missing_ok=True)
     file.unlink(missing_ok=True)
 
 
-def _file(home: Path) -> Path:
-    """Each home has a file of its own."""
-    return _folder() / f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}{_suffix()}"
+def _service_file(home: Path) -> Path:
+    """Return the path of the service file. A hash in its name lets several homes coexist."""
+    return _service_directory() / f"trimaran-{hashlib.sha256(os.fsencode(home)).hexdigest()[:8]}{_suffix()}"
 
 
-def _folder() -> Path:
+def _service_directory() -> Path:
     if sys.platform == "darwin":
         return Path.home() / "Library" / "LaunchAgents"
     return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
@@ -76,10 +78,10 @@ def _suffix() -> str:
     return ".plist" if sys.platform == "darwin" else ".service"
 
 
-def _wanted(file: Path) -> Path:
+def _enable_link(file: Path) -> Path:
     return file.parent / "default.target.wants" / file.name
 
 
 def _escaped(text: str) -> str:
-    """A text between quotes in a unit file, where `%` begins a specifier and `$` a variable."""
+    """Escape a quoted value of a systemd unit, in which `%` starts a specifier and `$` a variable."""
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")

@@ -1,7 +1,8 @@
-"""How Trimaran starts its own modules as processes: the daemon, local trackers and BitTorrent.
+"""The command line and environment with which Trimaran spawns its daemon, local trackers and BitTorrent client.
 
-Python imports from the current folder first, and that is where `get` puts files whose names other people chose. So a
-child has neither that folder in its module path, nor as its own current folder. All paths that it gets must be absolute.
+Python imports from the working directory first, and `get` saves files there whose names other people chose. To
+prevent module hijacking, a child runs in `/` and without the working directory in `sys.path`. Every path that is
+passed to a child must therefore be absolute.
 """
 
 from __future__ import annotations
@@ -21,29 +22,29 @@ class ChildOptions(TypedDict):
 
 
 def module_command(module: str, *arguments: str) -> list[str]:
-    """Return the words that run a module with this Python. `-P` leaves the current folder out of the module path."""
+    """Return the argv that runs a module with this interpreter. `-P` keeps the working directory out of `sys.path`."""
     return [sys.executable, "-P", "-m", module, *arguments]
 
 
 def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
-    """Return the options of `subprocess.Popen` for a `module_command`.
+    """Return the keyword arguments of `subprocess.Popen` for a `module_command`.
 
-    Of the variables `TRIMARAN_...`, which may hold secrets, the child gets only those in `environment`, and the name of
-    this computer. It has a session of its own,
-    so that Ctrl-C reaches only this process, which ends the child in order.
+    `TRIMARAN_*` variables may hold secrets, so the child gets only the device name and those in `environment`. The
+    child runs in its own session, so that Ctrl-C reaches only the parent, which then stops the child cleanly.
     """
     variables = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
-    if computer := os.environ.get("TRIMARAN_MACHINE"):
-        variables["TRIMARAN_MACHINE"] = computer
+    if device_name := os.environ.get("TRIMARAN_MACHINE"):
+        variables["TRIMARAN_MACHINE"] = device_name
     variables.update(environment or {})
-    if named := variables.get("PYTHONPATH"):
-        # What is installed comes first. The folder of a user's script, which is in `sys.path` too, is left out.
-        ours = str(Path(__file__).parents[1])
+    if python_path := variables.get("PYTHONPATH"):
+        # Installed packages take precedence. The directory of a user's script is in `sys.path` too, but is not passed
+        # on.
+        package_root = str(Path(__file__).parents[1])
         libraries = (
             *(str(Path(prefix, "lib")) for prefix in (sys.prefix, sys.base_prefix)),
             site.getusersitepackages(),
         )
-        installed = [entry for entry in sys.path if entry == ours or entry.startswith(libraries)]
-        absolute = [entry for entry in named.split(os.pathsep) if entry.startswith("/")]
-        variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, ours, *absolute]))
+        installed = [entry for entry in sys.path if entry == package_root or entry.startswith(libraries)]
+        absolute = [entry for entry in python_path.split(os.pathsep) if entry.startswith("/")]
+        variables["PYTHONPATH"] = os.pathsep.join(dict.fromkeys([*installed, package_root, *absolute]))
     return ChildOptions(cwd="/", env=variables, start_new_session=True)

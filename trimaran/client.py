@@ -1,4 +1,8 @@
-"""`connect`, and the `Client` that it returns: the most common verbs, and the subjects that have the others."""
+"""The library's entry point: `connect`, and the `Client` that it returns.
+
+A method decorated with `@rpc` has no body, because calling it sends the arguments to the daemon. `Client` declares
+the most common methods. The others are grouped in namespaces, such as `client.members`.
+"""
 
 from __future__ import annotations
 
@@ -40,10 +44,10 @@ R = TypeVar("R")
 
 
 class Client(Subject):
-    """All that a member can do, in all clusters of a home. Make one with `connect`.
+    """A client for all clusters of a home, the directory with this device's keys and state. Create it with `connect`.
 
-    Methods block, never print or ask, and raise `TrimaranError`. Ctrl-C cancels a call, and keeps what is complete.
-    Callbacks run in the calling thread. Threads and forked processes may share a client.
+    Methods block, never print or prompt, and raise `TrimaranError`. Ctrl-C cancels a call and keeps its completed
+    work. Callbacks run in the calling thread. Threads and forked processes may share a client.
     """
 
     def __init__(self, clusters: Clusters) -> None:
@@ -70,14 +74,14 @@ class Client(Subject):
         self.close()
 
     def close(self) -> None:
-        """Cancel the calls of other threads, and all later ones. The daemon stays while it shares or syncs something."""
+        """Cancel running and future calls in all threads. The daemon keeps running while it shares or syncs anything."""
         self._clusters.close()
 
     def clusters(self) -> list[Client]:
-        """Return a client for each cluster of the home, which knows no other. Closing this client closes them."""
+        """Return one single-cluster client for each cluster of the home. Closing this client closes them too."""
         return [
-            Client(Clusters(each, has_others=False))
-            for each in (self._clusters.first, *self._clusters.others())
+            Client(Clusters(connection, has_others=False))
+            for connection in (self._clusters.first, *self._clusters.others())
         ]
 
     # --- files ----------------------------------------------------------------------------------
@@ -101,27 +105,28 @@ class Client(Subject):
         timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.ShareReport:
-        """Share a file or a folder with a group, which may be left out if you are in only one.
+        """Share a file or a folder with a group. `group` is optional if you are in only one.
 
-        Files that match a pattern of `exclude` (as in `.gitignore`) are left out. A folder with files that look secret
-        is rejected (`secrets`), unless patterns of `allow_secrets` match them all. Each detail of that error is
-        `PATTERN: REASON`. A `path` that is a single file is checked only if `allow_secrets` is not None.
+        Files that match a pattern of `exclude` (as in `.gitignore`) are ignored. A folder with files that look secret
+        is rejected (`secrets`), unless patterns of `allow_secrets` match them all. Each detail of that error has the
+        form `PATTERN: REASON`. A single file is checked only if `allow_secrets` is not None.
 
-        With `watch`, the peer shares the folder again when it has changed. With `replace`, it is
-        the new version of its name, and keeps the choices of the earlier one: None leaves a choice as it is. `message` is
-        one line about this version. A copy that lacks a newer version of another member is refused (`stale-copy`), because
-        it would undo that; `force` replaces it anyway.
+        With `watch`, the daemon publishes the folder again after each change. With `replace`, the content becomes a
+        new version of an existing share, and an option that is None keeps its saved value. `message` is one line for
+        the history. A working copy that lacks another member's newer version is rejected (`stale-copy`), unless
+        `force` is set.
 
-        A symbolic link that leads out of the folder is refused; with `dereference`, what it points to is shared.
+        A symbolic link that points outside the folder is rejected, unless `dereference` is set to share its target.
 
-        A group that does not exist is created. Without `creates_group` that is refused (`new-group`), unless it is your
-        first one.
+        A missing group is created. If `creates_group` is False, only your first group is created, and any other
+        raises `new-group`.
 
-        With `wait`, return when as many keepers hold the version as the group wants. Without a keeper on another computer
-        nothing is shared (`no-keeper`). After `timeout_seconds` of waiting it raises `UnfinishedError`, and stays shared.
+        With `wait`, the call returns when the version is fully replicated. If no other device has a replica, nothing
+        is shared (`no-replica`). After `timeout_seconds` the call raises `UnfinishedError`, but the version stays
+        shared.
 
-        While no tracker answers, the report says `is_waiting`, and the peer shares the path when one is back. With `wait`,
-        the call waits for that, too, and only then learns whether there is a keeper.
+        While no tracker is reachable, the share is queued and the result has `is_waiting` set. With `wait`, the call
+        first waits for a tracker, and only then checks for a replica.
         """
 
     def share_stream(
@@ -137,11 +142,11 @@ class Client(Subject):
         timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.ShareReport:
-        """Share all that can be read from `source`, such as a pipe. The options are those of `share`.
+        """Read `source`, such as a pipe, to its end and share the content. The options are those of `share`.
 
-        It is saved in `~/Trimaran/GROUP`, as the report's `saved_at` says. The copy of the earlier version there goes to the
-        trash. What can be refused is refused before anything is read. An empty input is refused, too (`empty-input`). After a
-        later error the input stays on the disk, and the error's `details` say where.
+        The content is saved in `~/Trimaran/GROUP`, at the result's `saved_at`, and the previous version's file moves
+        to the trash. The request is validated before anything is read. An empty input is rejected (`empty-input`).
+        After a later error the input stays on disk, and the error's `details` give its path.
         """
         group = group or self._clusters.only_group()
         name = unicodedata.normalize("NFC", name)
@@ -169,16 +174,20 @@ class Client(Subject):
                 on_shared=shared.append,
             )
         except (TrimaranError, KeyboardInterrupt) as error:
+            # A stream cannot be read again, so the error must say what became of the data.
             if shared and not shared[0].is_waiting:
-                fate = f"{group}/{name} is shared. It is saved as {shared[0].saved_at}."
-            elif not path.exists():  # it was shared and moved, or a later input has taken its turn
-                fate = f"To see whether it was shared: {command_line('log', f'{group}/{name}')}"
+                status_note = f"{group}/{name} is shared. It is saved as {shared[0].saved_at}."
+            elif not path.exists():  # The file was shared and moved, or a later input has superseded it.
+                status_note = f"To see whether it was shared: {command_line('log', f'{group}/{name}')}"
             elif shared and (isinstance(error, KeyboardInterrupt) or error.code == "timeout"):
-                fate = f"The input waits in {path}. This peer shares it when a tracker answers."
+                status_note = (
+                    f"The input is queued in {path}, and will be shared when a tracker is reachable."
+                )
             else:
-                again = command_line("share", path, group=group, name=name, replace=replace)
-                fate = f"The input is kept in {path}. To share it from there: {again}"
-            for note in (fate, *(shared[0].warnings if shared else ())):
+                retry_command = command_line("share", path, group=group, name=name, replace=replace)
+                status_note = f"The input is kept in {path}. To share it from there: {retry_command}"
+            warnings = shared[0].warnings if shared else ()
+            for note in (status_note, *warnings):
                 error.add_note(note)
                 if isinstance(error, TrimaranError):
                     error.details += (note,)
@@ -188,7 +197,7 @@ class Client(Subject):
     def _folder_for_copy(
         self, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
     ) -> str:
-        """Refuse all that can be known without the content. Return the folder in which to save it."""
+        """Validate everything that does not depend on the content, and return the folder in which to spool it."""
 
     @verb(asks=Asks.UNAMBIGUOUS_GROUP)
     def _share_copy(
@@ -204,7 +213,7 @@ class Client(Subject):
         on_progress: r.OnProgress | None = None,
         on_shared: Callable[[r.ShareReport], None] | None = None,
     ) -> r.ShareReport:
-        """Share a file that was saved only for this, and move it to its name. `on_shared` comes before the wait."""
+        """Share a spooled file, and move it to its final name. `on_shared` is called before waiting for replicas."""
 
     def get(
         self,
@@ -219,12 +228,14 @@ class Client(Subject):
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> r.GetReport:
-        """Download into the folder `to`, and return when all is there and verified. A second call fetches what is missing.
+        """Download into the folder `to`, and return when all content is verified.
 
-        `shared` is GROUP/NAME, GROUP/NAME@N for a version, GROUP/NAME/PATH for a part of a folder, or a link that `send` made. `include` takes just
-        the files that match these patterns (as in `.gitignore`). `replace` brings what is there to this version; what it
-        replaces goes to the trash, and files that you added stay. `checksum` adds the SHA-256 of a single file. `meeting` says
-        where else the peers of a link look for each other.
+        Calling it again resumes the download.
+
+        `shared` is GROUP/NAME, GROUP/NAME@N for a version, GROUP/NAME/PATH for a part of a folder, or a send link.
+        `include` selects files by pattern (as in `.gitignore`). `replace` updates an existing working copy: replaced
+        files go to the trash, and files that you added stay. `checksum` adds the SHA-256 of a single file to the
+        result. `discovery` enables LAN or DHT discovery for a send link.
         """
         choices = r.GetChoices(
             only=include,
@@ -233,7 +244,9 @@ class Client(Subject):
             down_bytes_per_second=down_bytes_per_second,
             umask=own_umask(),
         )
-        if (source := source_of(shared := str(shared))) is Source.TORRENT:
+        shared = str(shared)
+        source = source_of(shared)
+        if source is Source.TORRENT:
             raise usage_error("That is a magnet link or a torrent file.", "Download it with `get_torrent`.")
         if source is Source.FILE_LINK:
             return self.receive(
@@ -252,13 +265,14 @@ class Client(Subject):
     def _get(
         self, group: str, name: str, to: AnyPath, choices: r.GetChoices, on_progress: r.OnProgress | None
     ) -> r.GetReport:
-        """`get` from a group."""
+        """Download a share of a group."""
 
     def open(self, shared: str | r.Entry) -> OpenFile:
-        """Open GROUP/NAME[@N][/PATH] or an entry as a binary file that can seek. Only what is read is fetched, and verified.
+        """Open GROUP/NAME[@N][/PATH] or an entry as a seekable binary file, whose content is fetched and verified on
+        demand.
 
-        The file stays at its version, which its `entry` names. Symbolic links within the share are followed. A read is
-        short only at the end of the file. If it fails, it raises `TrimaranError`, and can be repeated.
+        The file is pinned to the version in its `entry`. Symbolic links within the share are followed. A read is
+        short only at the end of the file. A failed read raises `TrimaranError`, and can be retried.
         """
         return OpenFile(self.files, self.files.find_file(shared))
 
@@ -329,16 +343,17 @@ class Client(Subject):
         timeout_seconds: float | None = None,
         on_progress: Callable[[r.Rollout], None] | None = None,
     ) -> r.Rollout:
-        """Show how far the followers are with GROUP/NAME, or with GROUP/NAME@N. A later version counts, too.
+        """Report which syncing devices have GROUP/NAME or GROUP/NAME@N. A later version also counts.
 
-        With `key`, only the computers of the access key with that name count.
+        With `key`, only the devices that use the access key of that name are counted.
 
-        With `wait`, return when all are done, but for those that do not want it or have been off for an hour. It raises
-        `ConflictError` (`rollout-failed`) when one has failed and none is fetching, `NotFoundError` (`no-followers`) when
-        there is none, and `UnfinishedError` after `timeout_seconds`. Their `details` name the computers.
+        With `wait`, return when all devices are done, except those that exclude the share or have been offline for an
+        hour. The call then raises `ConflictError` (`rollout-failed`) if a device has failed and none is downloading,
+        `NotFoundError` (`no-followers`) if no device syncs the group, and `UnfinishedError` after `timeout_seconds`.
+        The error's `details` name the devices.
         """
 
-    # --- files for people without an account ----------------------------------------------------
+    # --- send links and torrents, which need no account -----------------------------------------
 
     @verb()
     def send(
@@ -360,12 +375,13 @@ class Client(Subject):
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> None:
-        """Serve a file or a folder to everyone with its link, for `valid_seconds` or until Ctrl-C. `on_ready` gets the link.
+        """Serve a file or a folder to anyone with its send link, for `valid_seconds` or until Ctrl-C.
 
-        `name` is what the receivers get; else the path's own name. `up_bytes_per_second` overrides `limit_upload`.
+        `on_ready` receives the link. After that, `on_progress` reports each recipient, with its address as `name`.
 
-        The same path has the same link next time, unless `new_link`. `addresses` (HOST:PORT) replace those of this
-        computer in the link. After `on_ready`, `on_progress` reports each receiver, with its address as `name`.
+        `name` is the name that recipients see, by default that of the path. Sending the same path again reuses its
+        link, unless `new_link` is set. `addresses` (HOST:PORT) replace this device's addresses in the link.
+        `up_bytes_per_second` overrides the setting `limit_upload`.
         """
 
     @verb()
@@ -381,8 +397,10 @@ class Client(Subject):
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> r.GetReport:
-        """`get` for a link that `send` made. Calls `on_ready` when the file is complete, and then passes it on while
-        others download it; with `seed`, until Ctrl-C."""
+        """Download from a send link, and call `on_ready` when the content is complete.
+
+        The call then keeps uploading while other recipients are downloading or, with `seed`, until Ctrl-C.
+        """
 
     @verb()
     def read_link(
@@ -393,7 +411,7 @@ class Client(Subject):
         on_ready: Callable[[r.Entry], None] | None = None,
         meeting: r.Meeting = r.NO_MEETING,
     ) -> None:
-        """`files.read` for a link that `send` made of one file. `on_ready` gets its name and size first."""
+        """Stream the single file of a send link, like `files.read`. `on_ready` first receives its name and size."""
 
     def get_torrent(
         self,
@@ -403,9 +421,12 @@ class Client(Subject):
         down_bytes_per_second: int = 0,
         on_progress: r.OnProgress | None = None,
     ) -> r.TorrentReport:
-        """Download a magnet link or a torrent file. Everyone who takes part sees this computer's address. Needs the extra
-        `torrent`."""
-        if not (text := os.fspath(source)).startswith("magnet:"):
+        """Download a magnet link or a torrent file. Requires the extra `torrent`.
+
+        This uses public BitTorrent, so every peer in the swarm sees this device's address.
+        """
+        text = os.fspath(source)
+        if not text.startswith("magnet:"):
             text = str(Path(text).expanduser().absolute())
         return self._get_torrent(text, to, down_bytes_per_second, on_progress)
 
@@ -413,9 +434,9 @@ class Client(Subject):
     def _get_torrent(
         self, source: str, to: AnyPath, down_bytes_per_second: int, on_progress: r.OnProgress | None
     ) -> r.TorrentReport:
-        """`get_torrent`, for a source that does not depend on the current folder."""
+        """Download a magnet link, or a torrent file given by its absolute path."""
 
-    # --- this machine ---------------------------------------------------------------------------
+    # --- this device ----------------------------------------------------------------------------
 
     def start(
         self,
@@ -426,10 +447,10 @@ class Client(Subject):
         on_note: r.OnNote | None = None,
         **settings: str | bool | None,
     ) -> r.StartReport:
-        """Keep the daemons of the home running until `stop`. `settings`, such as `listen=`, are saved if they work.
+        """Keep the home's daemons running until `stop`. `settings`, such as `listen=`, are saved if they work.
 
-        A home without an account needs your `name` (`name-needed`). If it knows no cluster, it gets a tracker too.
-        `at_login` installs a service of the user that starts the daemon.
+        A home without an account needs your `name` (`name-needed`). If the home has no cluster, a tracker is created
+        too. `at_login` installs a user service that starts the daemon at each login.
         """
         report = self._start(
             self._clusters.first.options.with_flags(**settings).overrides, name, tracker_port, on_note
@@ -448,7 +469,7 @@ class Client(Subject):
         tracker_port: int | None,
         on_note: r.OnNote | None,
     ) -> r.StartReport:
-        """The part of `start` that runs in the daemon."""
+        """Run the daemon's part of `start`."""
 
     def stop(self) -> bool:
         """Stop the daemons of the home, and its tracker if it has one. Return whether any was running."""
@@ -468,19 +489,20 @@ class Client(Subject):
         tracker_port: int | None = None,
         on_note: r.OnNote | None = None,
     ) -> r.JoinReport:
-        """Use a link: enter a group, sign in on this computer, or get a tracker. Then the peer runs until `stop`.
+        """Redeem an invite to join a group, add this device or add a tracker. The daemon then runs until `stop`.
 
-        A cluster in which the home has no account needs your `name` (`name-needed`). A link takes its name from a group of
-        another cluster only with `takes_group_name` (`group-name-taken`). Without `name`, a tracker link signs in as its maker.
+        If the home has no account in the invite's cluster, pass your `name` (`name-needed`). Without `name`, a
+        tracker invite logs in as its creator. If the group's name already refers to another cluster, the call fails
+        (`group-name-taken`) unless `takes_group_name` is set.
         """
 
     @verb()
     def status(self) -> r.Status:
-        """Show what runs, whether others reach this peer, and who asks to join."""
+        """Return the status of this device, its trackers and its groups."""
 
     @verb()
     def trackers(self) -> r.Trackers:
-        """Show the trackers of the cluster. Needs no account."""
+        """Return the status of the cluster's trackers. Needs no account."""
 
     def config(self, key: str | None = None, value: str | None = None) -> list[ConfigEntry]:
         """Return all settings, or only `key`, each with its value and source. With `value`, change the setting first.
@@ -492,7 +514,7 @@ class Client(Subject):
 
     @verb()
     def _config(self, key: str | None, value: str | None) -> list[ConfigEntry]:
-        """`config`, for a value that does not depend on the working directory."""
+        """Read or change a setting. A path in `value` must be absolute."""
 
     @verb(page=True)
     def limits(
@@ -510,9 +532,10 @@ class Client(Subject):
 
 
 def own_umask() -> int:
-    """Return the umask of this process. `os.umask` would change it for a moment, also for other threads."""
+    """Return the process's umask by probing a file. `os.umask` would briefly change it for all threads."""
     with tempfile.TemporaryDirectory() as folder:
-        (probe := Path(folder, "probe")).touch(0o777)
+        probe = Path(folder, "probe")
+        probe.touch(0o777)
         return 0o777 & ~stat.S_IMODE(probe.stat().st_mode)
 
 
@@ -523,27 +546,29 @@ def connect(
     ca: AnyPath | None = None,
     key: str | None = None,
 ) -> Client:
-    """Return a client for a home; by default for that of the `trimaran` command. Raises `UsageError` for bad settings.
+    """Return a client for a home, by default that of the `trimaran` command. Raises `UsageError` for invalid settings.
 
-    `trackers` (URLs) and `ca` (a PEM file) name a cluster for a home that has none yet. What is not given comes from the
-    environment (`TRIMARAN_HOME`, `TRIMARAN_TRACKERS`, `TRIMARAN_CA`), and then from the home's settings.
+    `trackers` (URLs) and `ca` (a PEM file) select a cluster for a home that has none yet. Omitted values come from
+    the environment (`TRIMARAN_HOME`, `TRIMARAN_TRACKERS`, `TRIMARAN_CA`), and then from the home's settings.
 
-    With an access `key` (or `TRIMARAN_KEY`, `TRIMARAN_KEY_FILE`), the home signs in first: see `Account.use_key`.
+    With an access `key` (or `TRIMARAN_KEY`, `TRIMARAN_KEY_FILE`), the home logs in first; see `Account.use_key`.
     """
     urls = trackers if isinstance(trackers, str) else ",".join(trackers or ())
     try:
         options = HomeOptions(home=os.fspath(home or ""), trackers=urls, ca=os.fspath(ca or "")).resolved()
-    except (RuntimeError, ValueError) as error:  # such as ~nobody
-        raise usage_error(f"That is no path of a home or a CA: {error}") from None
+    except (RuntimeError, ValueError) as error:  # For example, `~user` names an unknown user.
+        raise usage_error(f"Invalid path for the home or the CA: {error}") from None
     if key is not None and not key.strip():
         raise usage_error("`key` is empty. Nothing was done.", "Pass an access key, or None.")
     if key := key or key_in_environment():
         Account(Connection(options)).use_key(key)
-        options = options.reloaded()  # The home knows its cluster now.
+        options = options.reloaded()  # Logging in has saved the cluster in the home's settings.
     return Client(Clusters(Connection(options)))
 
 
 def _in_default_home(method: Callable[Concatenate[Client, P], R]) -> Callable[P, R]:
+    """Turn a `Client` method into a module-level function that connects to the default home for each call."""
+
     @functools.wraps(functools.partial(method, None), assigned=())  # type: ignore[arg-type]
     def call(*positional: P.args, **named: P.kwargs) -> R:
         with connect() as client:
@@ -559,5 +584,5 @@ get = _in_default_home(Client.get)
 
 
 def open(shared: str | r.Entry) -> OpenFile:
-    """`Client.open`, in the default home."""
-    return connect().open(shared)  # a client holds nothing between its calls, so it needs no `close`
+    """Open a shared file through the default home; see `Client.open`."""
+    return connect().open(shared)  # A client holds no resources between calls, so it needs no `close`.

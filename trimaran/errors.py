@@ -1,16 +1,16 @@
-"""The errors of all verbs, and the one document in which they travel: to a client, to the page, and to `--json`.
+"""The library's exceptions, and their serialized form for RPC clients, the web UI and `--json`.
 
-    TrimaranError            anything unexpected, too (exit code 1)
+    TrimaranError            the base class, and unexpected errors (exit code 1)
     ├── UsageError           an argument or a setting is wrong (2)
     ├── NotFoundError        no such group, file or user (3)
-    ├── DeniedError          not signed in, or no right to do that (4)
-    ├── ConflictError        something else is in the way (5)
-    ├── UnavailableError     the trackers cannot answer now (6)
-    ├── UnfinishedError      the work stopped, and the same call continues it (7)
-    ├── IntegrityError       the bytes are not the right ones (8)
+    ├── DeniedError          not logged in, or permission denied (4)
+    ├── ConflictError        the request conflicts with the current state (5)
+    ├── UnavailableError     the trackers are unreachable or have no quorum (6)
+    ├── UnfinishedError      the work stopped, and repeating the call resumes it (7)
+    ├── IntegrityError       the content failed verification (8)
     └── NoSpaceError         a disk is full (9)
 
-Programs decide by the class or by `code`. The words of `message` and `hint` are for people, and may change.
+Programs should branch on the class or on `code`. The wording of `message` and `hint` may change.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Outcome = Literal["definite", "indefinite"]
 
 
 class Exit(IntEnum):
-    """Exit codes, as `docs/reference/exit-codes.md` documents them."""
+    """The exit codes of the CLI."""
 
     DONE = 0
     UNEXPECTED = 1
@@ -40,10 +40,12 @@ class Exit(IntEnum):
 
 
 class TrimaranError(Exception):
-    """An error that the user can act on. Given an `exit_code`, the constructor returns its subclass, as `OSError` does.
+    """The base class of all errors.
 
-    `message` says what happened, `outcome` whether the call may have taken effect ("indefinite"), and `hint` what to do
-    next. `details` are further lines, for example the names of all files that the error is about.
+    Given an `exit_code`, the constructor returns the matching subclass, like `OSError`.
+
+    `code` is a stable identifier, `message` says what happened, and `hint` suggests a next step. `outcome` is
+    "indefinite" if it is unknown whether the call took effect. `details` are extra lines, such as the affected files.
     """
 
     exit_code = Exit.UNEXPECTED
@@ -71,7 +73,7 @@ class TrimaranError(Exception):
         self.details = details
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Let a worker of `multiprocessing` pass the error to its parent."""
+        """Support pickling, so that a `multiprocessing` worker can pass the error to its parent."""
         return ErrorDocument.to_error, (ErrorDocument.of(self), self.exit_code)
 
 
@@ -111,7 +113,10 @@ _SUBCLASSES: Final = {subclass.exit_code: subclass for subclass in TrimaranError
 
 
 class ErrorDocument(Struct, frozen=True, omit_defaults=True):
-    """A `TrimaranError` as data, without its exit code. Clients of all versions read it, so its fields stay."""
+    """A serialized `TrimaranError`, without its exit code.
+
+    Clients of all versions decode it, so never change its fields.
+    """
 
     code: str
     message: str
@@ -121,7 +126,7 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
 
     @classmethod
     def of(cls, error: TrimaranError) -> Self:
-        texts = (error.message, error.hint, *error.details)  # paths in them may not be UTF-8
+        texts = (error.message, error.hint, *error.details)  # Paths in these texts may be invalid UTF-8.
         message, hint, *details = (text.encode("utf-8", "backslashreplace").decode() for text in texts)
         return cls(error.code, message, error.outcome, hint, tuple(details))
 
@@ -135,12 +140,12 @@ class ErrorDocument(Struct, frozen=True, omit_defaults=True):
             details=self.details,
         )
         for line in filter(None, (*self.details, self.hint)):
-            error.add_note(line)  # a traceback shows them
+            error.add_note(line)  # Notes appear in tracebacks.
         return error
 
 
 def usage_error(message: str, hint: str = "", *, code: str = "usage") -> TrimaranError:
-    """An argument or setting is wrong, and nothing was done."""
+    """Return the error for an invalid argument or setting. It implies that nothing was changed."""
     return UsageError(message, code=code, hint=hint)
 
 

@@ -1,11 +1,11 @@
-"""`trimaran://GROUP/NAME[@N]/PATH` for fsspec, read-only. `docs/reference/fsspec.md` explains it.
+"""A read-only fsspec file system for URLs of the form `trimaran://GROUP/NAME[@N]/PATH`.
 
-fsspec finds this module by an entry point, and nothing else imports it. It keeps no listings and reads nothing ahead:
-the peer does both.
+fsspec loads this module through an entry point. Caching and read-ahead are left to the daemon. To give readers a
+consistent snapshot, a file system can pin each share to one version.
 
-fsspec and its users take any `OSError` for "not there": `walk` skips the folder, and zarr fills the chunk with zeros. So
-only a path that is known not to exist raises `FileNotFoundError`. Every failure to read raises `TrimaranError`, which is no
-`OSError`.
+fsspec and its users treat any `OSError` as "missing": `walk` skips the folder, and zarr fills the chunk with zeros.
+So only a path that is known not to exist raises `FileNotFoundError`. Every read failure raises `TrimaranError`, which
+is not an `OSError`.
 """
 
 from __future__ import annotations
@@ -41,26 +41,28 @@ except ModuleNotFoundError as missing:
 
 T = TypeVar("T")
 Info = dict[str, Any]
-# Links to folders can multiply a listing without end. This is about 200,000 entries behind them, in one share.
+# Symbolic links to folders can expand a listing exponentially. This memory limit allows about 200,000 entries behind
+# links in one share.
 LINKED_BYTES_MAX: Final = 128 << 20
+# The estimated size of one `Info` in memory.
 _INFO_BYTES: Final = 500
 
-# These two are by URL. See `_generation_of`.
+# Both are keyed by URL; see `_generation_of`.
 _generations: Final[Counter[str]] = Counter()
 _live_file_systems: Final[WeakValueDictionary[tuple[str, int], TrimaranFileSystem]] = WeakValueDictionary()
 
 
 class TrimaranFileSystem(AbstractFileSystem):
-    """The groups of a home as folders. `home` and `key` are those of `trimaran.connect`.
+    """Presents a home's groups as top-level directories. `home` and `key` are as in `trimaran.connect`.
 
-    A pickle has them only if they were given here. So a worker on another computer reads through the peer there.
+    A pickle contains them only if they were passed explicitly, so a remote worker normally uses its own daemon.
 
-    With `one_version`, each share stays at the version in which it was first seen, also in a pickle, until
-    `invalidate_cache`. That is the default for a file system that fsspec makes from a URL, which is then in `url`.
+    With `one_version`, each share is pinned to the version that was first seen, until `invalidate_cache`. Pins
+    survive pickling. This is the default for a file system that fsspec creates from a URL, which it passes as `url`.
     """
 
     protocol = "trimaran"
-    cachable = False  # the next use of a URL must see the current version
+    cachable = False  # The next use of a URL must see the current version.
 
     def __init__(
         self,
@@ -72,7 +74,8 @@ class TrimaranFileSystem(AbstractFileSystem):
     ) -> None:
         super().__init__(**options)
         self._home, self._key = home, key
-        self._pins: dict[str, str] | None = {} if one_version else None  # GROUP/NAME@N by GROUP/NAME
+        # Maps GROUP/NAME to GROUP/NAME@N. None disables pinning.
+        self._pins: dict[str, str] | None = {} if one_version else None
         self._url = url
         self._is_ready_for_workers = False
         if url and one_version:
@@ -87,9 +90,9 @@ class TrimaranFileSystem(AbstractFileSystem):
         }
 
     def _pin_for_workers(self) -> None:
-        """Dask may pickle a file system before any use, and each task would then choose a version of its own.
+        """Pin versions before pickling. Otherwise each Dask task could resolve a different version.
 
-        Of a list of URLs, fsspec tells only the first. So all folders of its group get their versions now.
+        fsspec passes only the first of a list of URLs, so all folder shares of its group are pinned.
         """
         group, _, rest = self._url.partition("/")
         name = unicodedata.normalize("NFC", rest.partition("/")[0])
@@ -105,11 +108,11 @@ class TrimaranFileSystem(AbstractFileSystem):
     @classmethod
     def _get_kwargs_from_urls(cls, path: str) -> dict[str, Any]:
         url = cls._strip_protocol(path)
-        # A chain asks twice and fails if a value differs, so the generation is in the name of an unused option.
+        # A chained URL calls this twice and fails if a value differs, so the generation goes into an option's name.
         return {"one_version": True, "url": url, f"generation_{_generation_of(url)}": True}
 
     def _is_outdated(self) -> bool:
-        """Whether a share that this file system has pinned has another current version now, or may have."""
+        """Return whether a pinned share has a newer version, or whether that cannot be checked."""
         pins = {pin for share, pin in (self._pins or {}).copy().items() if split_version(share)[1] is None}
         try:
             for group in {pin.partition("/")[0] for pin in pins}:
@@ -121,7 +124,7 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        """The rest is no URL: `@`, `#`, `?` and `%` are parts of names."""
+        """Strip the scheme. The rest is a literal path, in which `@`, `#`, `?` and `%` need no escaping."""
         stripped = super()._strip_protocol(path)
         return stripped.lstrip("/") if isinstance(stripped, str) else stripped
 
@@ -132,23 +135,24 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     @functools.cached_property
     def _client(self) -> Client:
-        variables = frozenset(each for each in os.environ.items() if each[0].startswith("TRIMARAN_"))
+        variables = frozenset(item for item in os.environ.items() if item[0].startswith("TRIMARAN_"))
         return _connect(
             Path(self._home).expanduser().absolute() if self._home else None, self._key, variables
         )
 
-    def _at_one_version(self) -> Self:
+    def _pinned(self) -> Self:
+        """Return a file system with pinning enabled, so that an operation with several steps sees one version."""
         return self if self._pins is not None else type(self)(self._home, self._key, one_version=True)
 
-    def _look_up(self, path: str, look: Callable[[str], T]) -> T:
-        """Call `look` with a path in a share, in the version at which that stays."""
+    def _look_up(self, path: str, lookup: Callable[[str], T]) -> T:
+        """Call `lookup` with the path, rewritten to its share's pinned version if pinning is enabled."""
         if self._pins is None:
-            return look(path)
+            return lookup(path)
         share = "/".join(path.split("/")[:2])
         key = unicodedata.normalize("NFC", share)
         pin = self._pins.get(key) or self._pins.setdefault(key, self._client.files.stat(share).shared)
         try:
-            return look(pin + path.removeprefix(share))
+            return lookup(pin + path.removeprefix(share))
         except NotFoundError as error:
             if error.code == "no-such-path":
                 raise
@@ -178,14 +182,17 @@ class TrimaranFileSystem(AbstractFileSystem):
         return found if detail else [info["name"] for info in found]
 
     def _list_top(self, group: str) -> list[Info]:
+        """List a group's shares or, if `group` is empty, the user's groups."""
         if not group:
-            own = (each for client in self._client.clusters() for each in client.groups.list(own=True))
-            names = {each.name for each in own if each.role}
+            own = (
+                own_group for client in self._client.clusters() for own_group in client.groups.list(own=True)
+            )
+            names = {own_group.name for own_group in own if own_group.role}
             return [{"name": name, "size": 0, "type": "directory"} for name in names]
         files = self._client.ls(group)
-        if any(file.as_of for file in files):  # what this peer remembers may be only a part
+        if any(file.as_of for file in files):  # The daemon's cached listing may be incomplete.
             raise UnavailableError(
-                f"No tracker answers, so the list of {group} may lack files.",
+                f"No tracker is reachable, so the listing of {group} may be incomplete.",
                 code="unavailable",
                 hint="Name the file or folder itself, or try again later.",
             )
@@ -200,14 +207,14 @@ class TrimaranFileSystem(AbstractFileSystem):
         ]
 
     def _list(self, path: str, depth: int | None) -> tuple[Info, list[Info]]:
-        """Describe a path in a share, and what is below it, all in one version. A file lists itself."""
+        """Return the info of a path in a share and of its descendants, all from one version. A file lists itself."""
         first = self._reach(path, depth)
-        info, top, steps = _describe(path, first.top), _end_of(first.top), first.steps
+        info, top, steps = _describe(path, first.top), _target_of(first.top), first.steps
         if top.kind != "folder":
             return info, [info]
         for offset in range(ENTRIES_MAX, first.total, ENTRIES_MAX):
             steps += self._client.files._reach(top.shared, depth, offset, ENTRIES_MAX).steps
-        return info, list(_unfold(path, top.path, steps, depth))
+        return info, list(_expand_links(path, top.path, steps, depth))
 
     def find(
         self, path: str, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **_: Any
@@ -229,7 +236,10 @@ class TrimaranFileSystem(AbstractFileSystem):
             found = [{"name": path, "size": 0, "type": "directory"}]
             for info in self._list_top(path):
                 is_leaf = depth == 1 or info["type"] != "directory"
-                found += [info] if is_leaf else self._find(info["name"], depth and depth - 1)
+                if is_leaf:
+                    found.append(info)
+                else:
+                    found += self._find(info["name"], depth and depth - 1)
             return found
         return []
 
@@ -241,7 +251,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         on_error: Any = "omit",
         **more: Any,
     ) -> Any:
-        fs = _Walk(self, maxdepth) if "/" in self._strip_protocol(path) else self._at_one_version()
+        fs = _Walk(self, maxdepth) if "/" in self._strip_protocol(path) else self._pinned()
         return AbstractFileSystem.walk(fs, self._strip_protocol(path), maxdepth, topdown, on_error, **more)
 
     def du(
@@ -266,7 +276,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         return self._type_of(path) == "file"
 
     def ukey(self, path: str) -> str:
-        """Files with equal content have the same key."""
+        """Return a key that is equal for files with equal content."""
         return self.info(path).get("file_hash") or hashlib.sha256(str(self.ls(path)).encode()).hexdigest()
 
     def checksum(self, path: str) -> int:
@@ -274,13 +284,15 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def modified(self, path: str) -> datetime:
         return datetime.fromisoformat(
-            self._in_share(path, lambda path: _end_of(self._reach(path, 0).top)).modified_at
+            self._in_share(path, lambda path: _target_of(self._reach(path, 0).top)).modified_at
         )
 
     # --- reading --------------------------------------------------------------------------------
 
     def _in_share(self, path: str, find: Callable[[str], Entry]) -> Entry:
-        if "/" not in (path := self._strip_protocol(path)):
+        """Return `find(path)` with translated errors. Raises IsADirectoryError for the root or a group."""
+        path = self._strip_protocol(path)
+        if "/" not in path:
             self.info(path)
             raise IsADirectoryError(errno.EISDIR, "Name a file: trimaran://GROUP/NAME.", path)
         with _translated_errors(path, may_name_a_share=True):
@@ -291,7 +303,7 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def _open(self, path: str, mode: str = "rb", **_: Any) -> TrimaranFile:
         if mode != "rb":
-            self._refuse_to_write()
+            self._reject_write()
         return TrimaranFile(self, path, self._file(path))
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
@@ -301,9 +313,12 @@ class TrimaranFileSystem(AbstractFileSystem):
             return self._client.files.read_bytes(entry, start, end)
 
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **options: Any) -> Any:
-        """`on_error` applies only to missing files and folders, because a mapper omits each error that it gets back."""
+        """Read files.
+
+        `on_error` applies only to missing files and to folders, because a mapper omits any returned error.
+        """
         mode = "raise" if on_error == "raise" else "return"
-        found = AbstractFileSystem.cat(self._at_one_version(), path, recursive, mode, **options)
+        found = AbstractFileSystem.cat(self._pinned(), path, recursive, mode, **options)
         if not isinstance(found, dict):
             return found
         for name, result in list(found.items()):
@@ -315,21 +330,21 @@ class TrimaranFileSystem(AbstractFileSystem):
         return found
 
     def cat_ranges(self, *arguments: Any, **options: Any) -> Any:
-        return AbstractFileSystem.cat_ranges(self._at_one_version(), *arguments, **options)
+        return AbstractFileSystem.cat_ranges(self._pinned(), *arguments, **options)
 
     def get(self, *arguments: Any, **options: Any) -> Any:
-        return AbstractFileSystem.get(self._at_one_version(), *arguments, **options)
+        return AbstractFileSystem.get(self._pinned(), *arguments, **options)
 
-    def _refuse_to_write(self, *_: Any, **__: Any) -> NoReturn:
+    def _reject_write(self, *_: Any, **__: Any) -> NoReturn:
         how = command_line("share", "PATH", group="GROUP")
         raise OSError(errno.EROFS, f"trimaran:// is read-only. Write to a local path, and share that: {how}")
 
-    mkdir = makedirs = rmdir = rm = rm_file = mv = copy = cp_file = _refuse_to_write
-    put = put_file = pipe_file = touch = _refuse_to_write
+    mkdir = makedirs = rmdir = rm = rm_file = mv = copy = cp_file = _reject_write
+    put = put_file = pipe_file = touch = _reject_write
 
 
 class _Walk(AbstractFileSystem):
-    """Gives `walk` the folders of a share from one listing, which has the limits for links."""
+    """Serves `walk` from a single recursive listing, so that the limits on symbolic links apply to the whole walk."""
 
     cachable = False
 
@@ -355,17 +370,18 @@ class _Walk(AbstractFileSystem):
 
 
 class TrimaranFile(OpenFile):
-    """An open file. A pickle has its version and its position. A read that fails raises `TrimaranError`."""
+    """An open file that pickles with its version and position. A failed read raises `TrimaranError`."""
 
     def __init__(self, fs: TrimaranFileSystem, path: str, entry: Entry, position: int = 0) -> None:
-        super().__init__(_Reads(fs), entry)
+        super().__init__(_LazyFiles(fs), entry)
         self.fs, self.path, self.size = fs, path, entry.size_bytes
         self.seek(position)
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         return type(self), (self.fs, self.path, self.entry, 0 if self.closed else self.tell())
 
-    # `blockcache::` needs these three. The cache that it attaches is not used: it could mix the blocks of two versions.
+    # `blockcache::` requires `blocksize`, `_fetch_range` and a settable `closed`. The cache that it attaches is
+    # ignored, because it could mix blocks of two versions.
     blocksize = FETCH_BYTES_MIN
     _fetch_range = None
 
@@ -378,8 +394,8 @@ class TrimaranFile(OpenFile):
         pass
 
 
-class _Reads(Files):
-    """Connects at the first read, and not where a pickle only passes through."""
+class _LazyFiles(Files):
+    """Connects lazily on the first read, so that unpickling a file does not contact a daemon."""
 
     def __init__(self, fs: TrimaranFileSystem) -> None:
         self._fs = fs
@@ -390,13 +406,14 @@ class _Reads(Files):
         self._fs._client.files.read(entry, start, end, on_data=on_data)
 
 
-def _end_of(step: Step) -> Entry:
+def _target_of(step: Step) -> Entry:
     return step.leads_to or step.entry
 
 
 def _describe(name: str, step: Step) -> Info:
+    """Return the fsspec info of an entry. A symbolic link takes the type and size of its target."""
     link = {"islink": True, "destination": step.entry.target} if step.entry.kind == "link" else {}
-    entry = _end_of(step)
+    entry = _target_of(step)
     return link | {
         "name": name,
         "size": entry.size_bytes if entry.kind == "file" else 0,
@@ -407,49 +424,54 @@ def _describe(name: str, step: Step) -> Info:
     }
 
 
-def _unfold(top_name: str, top_path: str, steps: list[Step], depth: int | None) -> Iterator[Info]:
-    """Describe the entries below a folder under each name that leads to them. Raises rather than leave any out."""
+def _expand_links(top_name: str, top_path: str, steps: list[Step], depth: int | None) -> Iterator[Info]:
+    """Yield the info of each entry below a folder, under every name by which symbolic links reach it.
+
+    Raises ConflictError (`link-loop`) rather than return an incomplete listing.
+    """
     children = defaultdict(list)
     for step in steps:
         folder, _, name = step.entry.path.rpartition("/")
         children[folder].append((name, step))
-    waiting: list[tuple[str, str, int, tuple[str, ...]]] = [(top_name, top_path, 1, ())]
+    # Each item is a folder's listed name, its real path, its depth, and the links followed to reach it.
+    pending: list[tuple[str, str, int, tuple[str, ...]]] = [(top_name, top_path, 1, ())]
     linked_bytes = 0
-    while waiting:
-        folder_name, folder, level, links = waiting.pop()  # `links` are on the way to the folder
+    while pending:
+        folder_name, folder, level, links = pending.pop()
         for last_name, step in children[folder]:
             name = f"{folder_name}/{last_name}"
-            linked_bytes += _INFO_BYTES + sys.getsizeof(name) if links else 0
-            is_circle = depth is None and step.entry.path in links
-            if is_circle or len(links) > LINKS_MAX or linked_bytes > LINKED_BYTES_MAX:
-                why = "in a circle" if is_circle else "to too many entries"
+            if links:
+                linked_bytes += _INFO_BYTES + sys.getsizeof(name)
+            is_cycle = depth is None and step.entry.path in links
+            if is_cycle or len(links) > LINKS_MAX or linked_bytes > LINKED_BYTES_MAX:
+                why = "in a cycle" if is_cycle else "to too many entries"
                 raise ConflictError(
                     f"In {top_name}, symbolic links such as {links[-1]} lead {why}.",
                     code="link-loop",
                     hint="Name a smaller folder, or give a maxdepth.",
                 )
             yield _describe(name, step)
-            if level != depth and (end := _end_of(step)).kind == "folder":
-                waiting.append(
-                    (name, end.path, level + 1, (*links, step.entry.path) if step.leads_to else links)
-                )
+            target = _target_of(step)
+            if level != depth and target.kind == "folder":
+                followed_links = (*links, step.entry.path) if step.leads_to else links
+                pending.append((name, target.path, level + 1, followed_links))
 
 
 @functools.lru_cache(maxsize=8)
 def _connect(home: Path | None, key: str | None, _variables: object) -> Client:
-    """A worker unpickles a file system for each task, and should sign in with its key only once."""
+    """Return a cached client. A worker unpickles a file system for each task, but should log in only once."""
     return connect(home, key=key)
 
 
 def _generation_of(url: str) -> int:
-    """Return a number that rises when a file system that was made for this URL has become outdated.
+    """Return a counter that increases whenever a file system created for this URL has become outdated.
 
-    fsspec reuses a wrapper such as `filecache::` for equal options, and with it the file system inside, which stays at its
-    versions. With this number in the options, a new version leads to a new wrapper, and earlier uses keep theirs.
+    fsspec reuses a wrapper such as `filecache::` for equal options, together with the pinned file system inside it.
+    With this counter in the options, a new version gets a new wrapper, while existing users keep the old one.
     """
     keys = [key for key in _live_file_systems.copy() if key[0] == url]
     file_systems = filter(None, map(_live_file_systems.get, keys))
-    # Many file systems have the same pins, so the peer is asked only once for each set of them.
+    # Many file systems have the same pins, so query the daemon only once for each distinct set.
     distinct = {(fs._home, fs._key, str(fs._pins)): fs for fs in file_systems}
     if any(fs._is_outdated() for fs in distinct.values()):
         _generations[url] += 1
@@ -460,10 +482,10 @@ def _generation_of(url: str) -> int:
 
 @contextmanager
 def _translated_errors(path: str, *, may_name_a_share: bool = False) -> Iterator[None]:
-    """Raise `FileNotFoundError` or `IsADirectoryError` where that is certain, and `TrimaranError` for all other failures.
+    """Raise `FileNotFoundError` or `IsADirectoryError` where that is certain, and `TrimaranError` for other failures.
 
-    A share that the group does not have counts as missing only with `may_name_a_share`, and only if `path` is the share
-    itself. It may have been renamed, so nothing is known of the paths inside it.
+    An unknown share counts as missing only with `may_name_a_share`, and only if `path` is the share itself. The share
+    may have been renamed, so nothing is known about the paths inside it.
     """
     try:
         yield
@@ -474,5 +496,5 @@ def _translated_errors(path: str, *, may_name_a_share: bool = False) -> Iterator
         if error.code == "is-folder":
             raise IsADirectoryError(errno.EISDIR, f"{error} {error.hint}".strip(), path) from error
         raise
-    except OSError as error:  # This concerns the home or the peer's socket, and not the path.
+    except OSError as error:  # This error concerns the home or the daemon's socket, not the path.
         raise TrimaranError(f"{path} cannot be read: {error}", code="unreadable") from error

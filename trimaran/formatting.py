@@ -1,4 +1,4 @@
-"""Text for sizes, rates, durations and counts, and names that are safe to print. `peer/page/static/parts.js` has the same for the page."""
+"""Human-readable formatting of sizes, rates, times and counts. The web UI has equivalents in JavaScript."""
 
 from __future__ import annotations
 
@@ -7,23 +7,25 @@ from datetime import datetime
 
 
 def format_size(size_bytes: float) -> str:
-    """`1.4 GiB`"""
-    unit = sum(size_bytes >= 1024**power for power in (1, 2, 3, 4))
-    return f"{size_bytes / 1024**unit:.1f} {' KMGT'[unit]}iB" if unit else f"{size_bytes:.0f} B"
+    """Format a size with a binary unit, such as `1.4 GiB`."""
+    exponent = sum(1 for power in (1, 2, 3, 4) if size_bytes >= 1024**power)
+    if exponent == 0:
+        return f"{size_bytes:.0f} B"
+    return f"{size_bytes / 1024**exponent:.1f} {'KMGT'[exponent - 1]}iB"
 
 
 def format_rate(bytes_per_second: float) -> str:
-    """`1.4 MiB/s`"""
+    """Format a rate, such as `1.4 MiB/s`."""
     return f"{format_size(bytes_per_second)}/s"
 
 
 def format_count(count: int, noun: str) -> str:
-    """`1 piece`, `20 pieces`"""
-    return f"{count} {noun}{'s' * (count != 1)}"
+    """Format a count with a regular plural, such as `1 piece` or `20 pieces`."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def format_duration(seconds: float | None) -> str:
-    """`1:02:03` or `4:05`; `-` when the duration is unknown or longer than 99 hours."""
+    """Format a duration as `1:02:03` or `4:05`, or as `-` if it is unknown or longer than 99 hours."""
     if seconds is None or seconds < 0 or seconds > 99 * 3600:
         return "-"
     minutes, second = divmod(round(seconds), 60)
@@ -32,13 +34,13 @@ def format_duration(seconds: float | None) -> str:
 
 
 def format_period(seconds: int) -> str:
-    """`3 days`, `90 minutes`: in the largest unit that divides it."""
+    """Format a period in the largest unit that divides it, such as `3 days` or `90 minutes`."""
     units = {"day": 86_400, "hour": 3600, "minute": 60, "second": 1}
     return next(format_count(seconds // size, unit) for unit, size in units.items() if seconds % size == 0)
 
 
 def printable(text: str) -> str:
-    """The text with control characters as escapes, so that a name cannot move the cursor or reverse the line."""
+    """Escape unprintable characters, so that an untrusted name cannot move the cursor or reverse the line."""
     if text.isprintable():
         return text
     return "".join(
@@ -52,12 +54,12 @@ def format_parameters(parameters: Mapping[str, str | int]) -> str:
 
 
 def format_time(time: str | datetime) -> str:
-    """`25 Dec 2026, 14:03` in the local time zone. A text is in the form of RFC 3339."""
+    """Format a datetime or an RFC 3339 string in the local time zone, such as `25 Dec 2026, 14:03`."""
     local = (datetime.fromisoformat(time) if isinstance(time, str) else time).astimezone()
     return f"{local.day} {local:%b %Y, %H:%M}"
 
 
 def format_names(names: Sequence[str], shown: int = 3) -> str:
-    """Such as "a, b, c and 4 more"."""
+    """Format an abridged list, such as "a, b, c and 4 more"."""
     more = f" and {len(names) - shown} more" if len(names) > shown else ""
     return ", ".join(names[:shown]) + more

@@ -1,8 +1,8 @@
-"""Commands in hints. Every message that advises a command makes it here, from its words.
+"""Shell quoting for the commands that messages suggest.
 
-People paste these commands into a shell, and other people choose the names in them. So a command is never put together
-as text. A word in capitals, such as GROUP, is one that the reader fills in. The command ends its message, or stands
-between backticks, so that no full stop is pasted with it.
+Users paste these commands into a shell, and other users choose the names in them. To prevent shell injection, always
+build a command with `command_line`, never by concatenation. An uppercase word such as GROUP is a placeholder. Put the
+command at the end of its message or between backticks, so that no punctuation is pasted with it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _NEEDS_NO_QUOTES: Final = re.compile(r"[\w@+:,./-][\w@%+=:,./-]*")
 
 
 def command_line(command: str, /, *arguments: object, **options: object) -> str:
-    """Return a `trimaran` command as a line for a shell. No argument can become an option, or shell code.
+    """Return a quoted `trimaran` command line, in which no argument can be read as an option or as shell code.
 
     `command` is fixed text, such as "member accept". Options are as in `option_words`.
 
@@ -31,7 +31,10 @@ def command_line(command: str, /, *arguments: object, **options: object) -> str:
 
 
 def option_words(**options: object) -> list[str]:
-    """Return the words of these options: `data_dir="x"` is `--data-dir x`. True is a flag. False and None are left out."""
+    """Convert keywords to CLI options: `data_dir="x"` becomes `--data-dir x`.
+
+    True is a flag; False and None are omitted.
+    """
     words = []
     for name, value in options.items():
         option = f"--{name.replace('_', '-')}"
@@ -43,7 +46,7 @@ def option_words(**options: object) -> list[str]:
 
 
 def shell_line(*words: object) -> str:
-    """Return a line from which sh, bash, zsh and fish read these words.
+    """Quote and join words for sh, bash, zsh and fish.
 
     `shlex.join` is not enough: fish reads a backslash inside single quotes as an escape, and a terminal must not get
     control characters. Those are written as `$'\\xNN'` (POSIX.1-2024, 2.2.4), which bash and zsh read.
@@ -67,12 +70,14 @@ def _quoted(word: str) -> str:
 
 
 def _kind_of(char: str) -> str:
-    return "escaped" if char in "'\\" else "plain" if char.isprintable() else "invisible"
+    if char in "'\\":
+        return "escaped"
+    return "plain" if char.isprintable() else "invisible"
 
 
 NEXT_COMPUTER: Final = (
-    f"Make it on your other computer with `{command_line('invite create', device=True)}`, or ask an operator for one if you "
-    f"have lost that computer. Then type here: {command_line('join')}"
+    f"Create it on your other device with `{command_line('invite create', device=True)}`, or ask an operator if you "
+    f"have lost that device. Then run here: {command_line('join')}"
 )
-"""The end of a hint that has said that a link signs this computer in."""
+"""Explains how to get a device invite. It follows a sentence that mentions the invite."""
 NEW_KEY = "Ask an admin of the group for a new key, and put it into TRIMARAN_KEY."

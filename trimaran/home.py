@@ -1,7 +1,7 @@
-"""A home as a client sees it: where it is, which process runs its peer, and its further clusters. Nothing is written here.
+"""Read-only access to a home: the directory with a device's keys, settings and state.
 
-A home belongs to one cluster. For a link to another cluster, `join` makes a further home in `HOME/clusters`, with its own
-account, keys and peer, and notes the link's group in it. `peer/home/home.py` lists the other files of a home.
+A home belongs to one cluster. For an invite to another cluster, `join` creates a nested home in `HOME/clusters` with
+its own account, keys and daemon, and records there which group names refer to that cluster.
 """
 
 from __future__ import annotations
@@ -18,33 +18,34 @@ from platformdirs import user_data_path
 
 from trimaran.errors import UsageError, usage_error
 
-NO_HOME: Final = Path("/dev/null/no-home")  # cannot be created; trackers and their operators need no home
+# A path that cannot be created, for users without a home directory. Tracker commands work without a home.
+NO_HOME: Final = Path("/dev/null/no-home")
 BACKGROUND_LOG: Final = "background.log"
-CHOSEN_ADDRESS: Final = (
-    "chosen-address"  # where the peer listens, if `start` has chosen that, and not the user
-)
+CHOSEN_ADDRESS: Final = "chosen-address"  # The listen address, if `start` picked it automatically.
 CONFIG_FILE: Final = "config.toml"
 CONTROL_SOCKET: Final = "control.sock"
-GROUPS_FILE: Final = "groups.json"  # in a further home: the names that lead to it
+GROUPS_FILE: Final = "groups.json"  # In a nested home: the group names that refer to its cluster.
 KEEP_RUNNING: Final = "keep-running"  # A marker that `start` creates and `stop` deletes.
 # A marker that exists while an on-demand daemon has work, so that its successor after a crash or an upgrade resumes it.
 RESUME: Final = "resume"
 STATE_FILE: Final = "state.db"
-HOME_FORMAT: Final = 3  # of everything in a home; stored as the `user_version` of the state database
+HOME_FORMAT: Final = 3  # The format version of the whole home, stored as the state database's `user_version`.
 
 
 class LockHolder(NamedTuple):
+    """The process that holds a home's lock."""
+
     pid: int
-    since_seconds: float  # Unix time
+    since_seconds: float  # The Unix time at which the lock file was last written.
 
 
 def home_folder(home: str) -> Path:
-    """The folder that `--home` names, or the user's data folder of this platform."""
+    """Return the given directory as an absolute path or, if it is empty, the platform's user data directory."""
     if home:
         return Path(home).expanduser().absolute()
     try:
         return user_data_path("trimaran", appauthor=False)
-    except RuntimeError:  # no $HOME, as in containers
+    except RuntimeError:  # $HOME is not set, as in some containers.
         return NO_HOME
 
 
@@ -72,7 +73,7 @@ def check_home_format(state_file: Path) -> None:
 
 
 def chosen_address(home: Path) -> str | None:
-    """The address that `start` has chosen for the peer; None if it has chosen none."""
+    """Return the listen address that `start` picked automatically, or None."""
     try:
         return (home / CHOSEN_ADDRESS).read_text(encoding="utf-8")
     except OSError:
@@ -80,7 +81,7 @@ def chosen_address(home: Path) -> str | None:
 
 
 def kept_ca(home: Path) -> Path:
-    """The home's copy of the certificate of the cluster's CA, so that nobody has to keep the original."""
+    """Return the path of the home's own copy of the cluster's CA certificate."""
     return home / "ca.pem"
 
 
@@ -93,12 +94,12 @@ def has_tracker(home: Path) -> bool:
 
 
 def is_kept_running(home: Path) -> bool:
-    """Whether the daemon was started with `start`, and has not been stopped with `stop` since."""
+    """Return whether `start` has been run, and `stop` has not been run since."""
     return (home / KEEP_RUNNING).exists()
 
 
 def lock_holder(home: Path) -> LockHolder | None:
-    """The process that has locked this home; None if there is none."""
+    """Return the process that holds this home's lock, or None."""
     try:
         descriptor = os.open(home / "lock", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -109,29 +110,33 @@ def lock_holder(home: Path) -> LockHolder | None:
         holder = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
         return LockHolder(int(holder), os.fstat(descriptor).st_mtime) if holder.isdecimal() else None
     else:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # closing is not enough if another thread has forked meanwhile
+        # Closing would not release the lock if another thread has forked meanwhile.
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
         return None
     finally:
         os.close(descriptor)
 
 
 def other_homes(home: Path) -> list[Path]:
+    """Return the nested homes, one for each additional cluster."""
     return sorted(settings.parent for settings in home.glob("clusters/*/config.toml"))
 
 
 def first_home(home: Path) -> Path:
-    """The home that has `home` among its further homes; else `home` itself."""
+    """Return the enclosing home of a nested home. Any other home is returned unchanged."""
     return (
         home.parents[1] if home.parent.name == "clusters" and home in other_homes(home.parents[1]) else home
     )
 
 
 def groups_of(other_home: Path) -> list[str]:
+    """Return the group names that refer to a nested home. Raises UsageError if their file is unreadable."""
     try:
         return msgspec.json.decode((other_home / GROUPS_FILE).read_bytes(), type=list[str])
     except FileNotFoundError:
         return []
-    except (OSError, msgspec.DecodeError) as error:  # without it, files could go to the wrong cluster
+    # Ignoring this error could send files to the wrong cluster.
+    except (OSError, msgspec.DecodeError) as error:
         raise usage_error(
             f"{other_home / GROUPS_FILE} cannot be read: {error}.",
             "Delete it, and join that cluster's groups again.",
@@ -139,4 +144,5 @@ def groups_of(other_home: Path) -> list[str]:
 
 
 def home_of_group(home: Path, group: str) -> Path:
+    """Return the nested home that claims this group name, or else `home`."""
     return next((other for other in other_homes(home) if group in groups_of(other)), home)

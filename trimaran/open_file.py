@@ -1,10 +1,10 @@
-"""The file that `Client.open` returns.
+"""A seekable, buffered file object for reading a shared file on demand. `Client.open` returns it.
 
-It holds an entry and a position, and nothing in the peer: each fetch is a call of its own. So it outlives the peer's
-process, and a forked process has a file of its own.
+Each fetch is a separate RPC call, and the daemon keeps no handle. The file therefore survives a restart of the daemon
+and a fork. Sequential reads increase the size of each fetch.
 
-It is no `io.BufferedReader`. That would fetch the last bytes of a large read in a second call, which looks like a reader in
-order and starts the read-ahead. It would also lose bytes at an error.
+`io.BufferedReader` is unsuitable. It fetches the tail of a large read in a second call, which looks sequential and
+triggers read-ahead, and it loses buffered bytes on an error.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ AHEAD_BYTES_MAX: Final = 4 << 20
 
 
 class OpenFile(io.BufferedIOBase):
-    """A file of a group in one version, which `entry` describes. For one thread at a time.
+    """One version of a shared file, described by `entry`. Not thread-safe.
 
-    A read that fails leaves the position as it was. It raises `TrimaranError`, never `OSError`: readers such as `zipfile`
-    take an `OSError` for the end or for a bad format.
+    A failed read leaves the position unchanged. It raises `TrimaranError`, never `OSError`, which readers such as
+    `zipfile` would mistake for the end of the file or for a bad format.
     """
 
     mode = "rb"
@@ -36,9 +36,9 @@ class OpenFile(io.BufferedIOBase):
         self.name = f"{entry.group}/{entry.name}@{entry.version}/{entry.path}".removesuffix("/")
         self._files = files
         self._position = 0
-        self._block = b""  # the latest fetch
-        self._block_start = 0
-        self._run_start = 0  # the fetches since this position were in order
+        self._buffer = b""  # The result of the latest fetch.
+        self._buffer_start = 0
+        self._run_start = 0  # The offset at which the current run of sequential fetches began.
 
     def readable(self) -> bool:
         return True
@@ -54,35 +54,37 @@ class OpenFile(io.BufferedIOBase):
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         origins = {os.SEEK_SET: 0, os.SEEK_CUR: self.tell(), os.SEEK_END: self.entry.size_bytes}
         if whence not in origins or origins[whence] + offset < 0:
-            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))  # as a local file does; `zipfile` needs it
+            # `zipfile` expects the same error as from a local file.
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
         self._position = origins[whence] + offset
         return self._position
 
     def read(self, size: int | None = -1, /) -> bytes:
-        at, end, parts = self.tell(), self._end_of(size), []
-        while at < end:
-            offset = self._fetch(at, end)
-            parts.append(self._block[offset : offset + end - at])
-            at += len(parts[-1])
-        self._position = at
-        if len(self._block) > AHEAD_BYTES_MAX:  # all of it was asked for, and is not needed again
-            self._block, self._block_start = b"", at
+        position, end, parts = self.tell(), self._end_of(size), []
+        while position < end:
+            offset = self._fetch(position, end)
+            parts.append(self._buffer[offset : offset + end - position])
+            position += len(parts[-1])
+        self._position = position
+        if len(self._buffer) > AHEAD_BYTES_MAX:  # Such a large block holds no read-ahead, so it can be freed.
+            self._buffer, self._buffer_start = b"", position
         return b"".join(parts)
 
     def read1(self, size: int | None = -1, /) -> bytes:
         return self.read(FETCH_BYTES_MIN if size is None or size < 0 else size)
 
     def readline(self, size: int | None = -1, /) -> bytes:
-        at, end, line = self.tell(), self._end_of(size), bytearray()
-        while at + len(line) < end and not line.endswith(b"\n"):
-            offset = self._fetch(at + len(line), 0)
-            limit = end - self._block_start
-            line += self._block[offset : self._block.find(b"\n", offset, limit) + 1 or limit]
+        position, end, line = self.tell(), self._end_of(size), bytearray()
+        while position + len(line) < end and not line.endswith(b"\n"):
+            offset = self._fetch(position + len(line), 0)
+            limit = end - self._buffer_start
+            newline_end = self._buffer.find(b"\n", offset, limit) + 1  # This is 0 if there is no newline.
+            line += self._buffer[offset : newline_end or limit]
         self._position += len(line)
         return bytes(line)
 
     def close(self) -> None:
-        self._block = b""
+        self._buffer = b""
         super().close()
 
     def _end_of(self, size: int | None) -> int:
@@ -91,13 +93,13 @@ class OpenFile(io.BufferedIOBase):
         )
 
     def _fetch(self, start: int, end: int) -> int:
-        """Return where `start` is in the block. If it is not there, first fetch a new block that reaches at least to `end`."""
-        block_end = self._block_start + len(self._block)
-        if not self._block_start <= start < block_end:
-            if start != block_end:
+        """Return the offset of `start` in the buffer. On a miss, first fetch a block that reaches at least to `end`."""
+        buffer_end = self._buffer_start + len(self._buffer)
+        if not self._buffer_start <= start < buffer_end:
+            if start != buffer_end:
                 self._run_start = start
-            # A call costs milliseconds. So the longer a reader stays in order, the more it gets at once.
+            # A call costs milliseconds, so the block grows with the length of the sequential run.
             size_bytes = max(FETCH_BYTES_MIN, min((start - self._run_start) // 2, AHEAD_BYTES_MAX))
-            self._block = self._files.read_bytes(self.entry, start, max(end, start + size_bytes))
-            self._block_start = start
-        return start - self._block_start
+            self._buffer = self._files.read_bytes(self.entry, start, max(end, start + size_bytes))
+            self._buffer_start = start
+        return start - self._buffer_start

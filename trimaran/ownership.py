@@ -1,7 +1,7 @@
-"""Who owns a file or folder: keeps out what another user of this machine has put where Trimaran works.
+"""File ownership checks against files that another local user has planted, for example in /tmp.
 
-Commands check the home and the paths of their settings here. Downloads and followed folders make their hidden folders
-here, because others can compute those names. All functions in this module block.
+Commands check the home and the paths in their settings. Downloads and synced folders create their hidden directories
+here, because those names are predictable. All functions block.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from trimaran.errors import DeniedError, TrimaranError, UsageError
 
 
 def is_own(status: os.stat_result, folder: Path) -> bool:
-    """Whether something in `folder` has the owner that this user's files get there. Some file systems show another one
-    than the user, such as FAT, and NFS for root."""
+    """Return whether an entry of `folder` belongs to this user.
+
+    Some file systems report a different owner, such as FAT, or NFS for root. A temporary file reveals which owner.
+    """
     if status.st_uid == os.geteuid():
         return True
     try:
@@ -28,51 +30,60 @@ def is_own(status: os.stat_result, folder: Path) -> bool:
 
 
 def is_trusted(status: os.stat_result, home: Path) -> bool:
-    """Whether a home, or something in it, may be obeyed. Root may use the home of another user. Raises OSError."""
+    """Return whether a home, or an entry in it, has a trusted owner. Root may use another user's home. Raises OSError."""
     is_for_root = os.geteuid() == 0 and status.st_uid == home.stat().st_uid
     return status.st_uid == 0 or is_for_root or is_own(status, home)
 
 
 def make_own_folder(path: Path) -> None:
-    """Make a private folder, unless this user has it already. Raises TrimaranError if anything else has its name, and
-    OSError."""
+    """Create a private directory unless this user already owns it.
+
+    Raises DeniedError if anything else exists at the path, and OSError for other failures.
+    """
     try:
         path.mkdir(mode=0o700)
     except FileExistsError:
         status = path.lstat()
         if not stat.S_ISDIR(status.st_mode) or not is_own(status, path.parent):
             raise DeniedError(
-                f"{path} belongs to another user, or is no folder. Nothing was written there.",
+                f"{path} belongs to another user, or is not a folder. Nothing was written there.",
                 code="foreign-folder",
                 hint="Choose a folder in which only you can write.",
             ) from None
 
 
 def refuse_planted(path: Path) -> None:
-    """Raise TrimaranError if another user put `path`, or a folder above it, into a folder such as /tmp.
+    """Raise UsageError if another user created `path` or an ancestor in a shared sticky directory such as /tmp.
 
-    Elsewhere another owner is usual, as for files that are mounted into a container. Root may use what others made.
+    Elsewhere a different owner is normal, as for files mounted into a container. Root is exempt.
     """
     path = path.expanduser().absolute()
-    for each in (path, *path.parents) if os.geteuid() else ():
-        with suppress(OSError):  # a missing or unreadable path is reported when it is used
-            status, around = each.lstat(), each.parent.stat()
-            is_public = around.st_mode & stat.S_ISVTX and around.st_mode & 0o022
-            if is_public and status.st_uid != around.st_uid and not is_trusted(status, each.parent):
-                raise _not_safe(each, "Choose a place where only you may write.")
+    if os.geteuid() == 0:
+        return
+    for component in (path, *path.parents):
+        with suppress(OSError):  # A missing or unreadable path is reported when it is used.
+            status, parent_status = component.lstat(), component.parent.stat()
+            is_public = parent_status.st_mode & stat.S_ISVTX and parent_status.st_mode & 0o022
+            if (
+                is_public
+                and status.st_uid != parent_status.st_uid
+                and not is_trusted(status, component.parent)
+            ):
+                raise _not_safe(component, "Choose a directory that only you can write to.")
 
 
 def refuse_foreign_home(home: Path) -> None:
-    """Raise TrimaranError if another user owns the home, or put something into it, such as settings or a socket."""
+    """Raise UsageError if another user owns the home, or has put something into it, such as settings or a socket."""
     refuse_planted(home)
-    with suppress(OSError):  # a missing or unreadable home is reported when it is used
-        is_open = home.stat().st_mode & 0o022
-        _refuse_untrusted(home.resolve(), home)
-        for entry in home.iterdir() if is_open else ():
-            _refuse_untrusted(entry, home)
+    with suppress(OSError):  # A missing or unreadable home is reported when it is used.
+        is_writable_by_others = home.stat().st_mode & 0o022
+        _reject_untrusted(home.resolve(), home)
+        if is_writable_by_others:
+            for entry in home.iterdir():
+                _reject_untrusted(entry, home)
 
 
-def _refuse_untrusted(path: Path, home: Path) -> None:
+def _reject_untrusted(path: Path, home: Path) -> None:
     with suppress(FileNotFoundError):
         if not is_trusted(path.lstat(), home):
             raise _not_safe(path, "Choose a folder that only you may write to, with --home.")

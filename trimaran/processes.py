@@ -79,9 +79,8 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
         try:
             yield log
         finally:
-            fcntl.flock(
-                log, fcntl.LOCK_UN
-            )  # Closing is not enough, because the daemon has the file open too.
+            # Closing would not release the lock, because the daemon has the file open too.
+            fcntl.flock(log, fcntl.LOCK_UN)
 
 
 def restart_peer(options: HomeOptions) -> None:
@@ -112,7 +111,7 @@ def wait_for_exit(pid: int) -> None:
 
 
 def _is_running(pid: int) -> bool:
-    """Whether a process runs. A process that has ended keeps its id until its parent collects it (a zombie)."""
+    """Return whether a process is alive. A zombie, which has exited but has not been reaped, counts as dead."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
     if sys.platform == "darwin":

@@ -1,12 +1,12 @@
-"""The messages between a client and the daemon, on the control socket `HOME/control.sock`.
+"""The RPC protocol between a client and the daemon, on the Unix socket `HOME/control.sock`.
 
-A connection carries one call. The client sends a `Call`. The server answers with `Accepted`, then with an `Event` for
-each call of a callback, and last with a `Result` or a `Failure`. Each message is its length (4 bytes), then msgpack. A
-client that closes its side cancels the call. The callback `on_data` gets `Data` instead of an `Event`: none is dropped, and
-the server waits while the client does not read. `connection.py` is the client, `peer/process/control_server.py` the server.
+Each message is a 4-byte big-endian length followed by msgpack. A connection carries one call: the client sends
+`Call`, and the daemon responds with `Accepted`, an `Event` for each callback invocation, and finally `Result` or
+`Failure`. A client cancels the call by closing its side. The callback `on_data` gets `Data` messages instead of
+events; they are never dropped, so a slow client applies backpressure.
 
-Only equal builds work together. Builds of any age understand each other in two things: the call `EXIT`, and the
-`Failure` with the code `other-version`.
+Client and daemon must be the same build. Only the call `EXIT` and the `Failure` with the code `other-version` must
+stay compatible across builds.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from trimaran.errors import ConflictError, ErrorDocument, Exit, TrimaranError, U
 EXIT: Final = "exit"
 LENGTH: Final = struct.Struct(">I")
 MESSAGE_BYTES_MAX: Final = 256 << 20
-_PATH_BYTES_MAX: Final = 100  # for the path of a socket, Linux allows 107 bytes, and macOS 103
+_PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and macOS to 103.
 
 
 class Call(Struct, frozen=True):
@@ -42,16 +42,16 @@ class Call(Struct, frozen=True):
 
 
 class Accepted(Struct, frozen=True, tag="accepted"):
-    """The call has begun. A connection that ends before this message has had no effect."""
+    """The daemon has started the call. A connection that closes before this message has had no effect."""
 
 
 class Event(Struct, frozen=True, tag="event"):
-    callback: str  # the name of the parameter
+    callback: str  # The name of the callback parameter.
     value: Any
 
 
 class Data(Struct, frozen=True, tag="data"):
-    """So many bytes for `on_data` follow, as they are. That spares both sides a copy."""
+    """Announces raw bytes for `on_data`, which follow outside msgpack to save a copy on both sides."""
 
     size_bytes: int
 
@@ -65,13 +65,14 @@ class Failure(ErrorDocument, frozen=True, tag="error", kw_only=True):
 
 
 def encode_message(message: Struct) -> bytes:
+    """Return the message with its length prefix."""
     body = msgspec.msgpack.encode(message, enc_hook=os.fspath)
     return LENGTH.pack(len(body)) + body
 
 
 @functools.cache
 def build() -> str:
-    """The version, and a checksum of the declarations of verbs and reports, which also change between versions."""
+    """Return the build id: the version, and a checksum of the source that declares RPC methods and result types."""
     folder = Path(__file__).parent
     files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("verbs/*.py"))]
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
@@ -96,12 +97,11 @@ def peer_stopped() -> TrimaranError:
 
 @contextlib.contextmanager
 def short_path(path: Path) -> Iterator[str]:
-    """Context manager for a path of a socket that is short enough for the kernel. A long path is replaced by one that
-    goes through a temporary link to its folder."""
+    """Yield a path to the socket that fits the kernel's length limit, through a temporary symbolic link if necessary."""
     if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
         yield str(path)
         return
-    # Not in $TMPDIR, whose path may be long, too.
+    # $TMPDIR is avoided, because its path may be too long as well.
     with tempfile.TemporaryDirectory(prefix="trimaran-", dir="/tmp") as folder:
         link = Path(folder, "home")
         link.symlink_to(path.parent.absolute())

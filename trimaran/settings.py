@@ -1,7 +1,7 @@
-"""The settings of a home, and their sources: a flag, else the environment, else `config.toml`, else the default.
+"""Layered configuration of a home. A flag overrides the environment, which overrides `config.toml` and the defaults.
 
-`SETTINGS` is the complete list. The setting `limit_upload` is `TRIMARAN_LIMIT_UPLOAD` in the environment. Arguments of a
-single command are not settings, and come only from its command line.
+`SETTINGS` lists all settings. The setting `limit_upload` is `TRIMARAN_LIMIT_UPLOAD` in the environment. The arguments
+of a single command are not settings, and come only from its command line.
 """
 
 from __future__ import annotations
@@ -30,12 +30,15 @@ from trimaran.values import (
 
 
 class Setting(NamedTuple):
+    """The definition of a setting. `default` is in command-line form."""
+
     parse: Callable[[str], Any]  # Returns the typed value. Raises `UsageError`.
     default: str
     help: str
 
 
 def absolute_path(text: str) -> str:
+    """Return the absolute path with `~` expanded. An empty string stays empty."""
     return text and str(Path(text).expanduser().absolute())
 
 
@@ -81,7 +84,7 @@ class ConfigEntry(Struct, frozen=True):
 
 
 def find_setting(key: str) -> Setting:
-    """Raises `UsageError` (`unknown-setting`)."""
+    """Return a setting's definition. Raises `UsageError` (`unknown-setting`)."""
     if key in SETTINGS:
         return SETTINGS[key]
     similar = difflib.get_close_matches(key, SETTINGS, n=1)
@@ -94,10 +97,10 @@ class HomeOptions:
     """A home, its cluster, and the settings that override its `config.toml`. An empty string means "not given"."""
 
     home: str = ""
-    trackers: str = ""  # URLs, with commas between them
+    trackers: str = ""  # Comma-separated URLs.
     ca: str = ""
     insecure: bool = False
-    config: str = ""  # A further settings file. Its values are among the overrides.
+    config: str = ""  # An additional settings file, whose values `resolved` puts into `overrides`.
     overrides: dict[str, ConfigEntry] = field(default_factory=dict, hash=False)
 
     @property
@@ -110,7 +113,7 @@ class HomeOptions:
 
     @property
     def ca_file(self) -> Path | None:
-        """The named CA, else the one that the home keeps. None without certificates, or for an authority of the system."""
+        """The configured CA file, or else the home's own copy. None for plain HTTP, or to use the system's CAs."""
         if self.ca:
             return Path(self.ca).expanduser().absolute()
         kept = kept_ca(self.home_folder)
@@ -172,33 +175,36 @@ def options_of_home(home: Path) -> HomeOptions:
 
 
 def uses_cluster_of_home(options: HomeOptions) -> bool:
-    """Whether the options name the cluster as the home's own settings do, and not by another file or other addresses."""
+    """Return whether the options match the home's own cluster settings exactly, and name no other settings file."""
     own = options_of_home(options.home_folder)
-    is_named_alike = (options.tracker_urls, options.ca_file, options.insecure) == (
-        own.tracker_urls,
-        own.ca_file,
-        own.insecure,
+    return (
+        options.tracker_urls == own.tracker_urls
+        and options.ca_file == own.ca_file
+        and options.insecure == own.insecure
+        and not options.config
     )
-    return is_named_alike and not options.config
 
 
 def is_cluster_of_home(options: HomeOptions) -> bool:
-    """Whether the options lead to the cluster in the home's settings, at any address. True if those name none yet."""
+    """Return whether the options refer to the home's cluster, possibly at other addresses. True if the home has none.
+
+    Clusters are compared by their CA certificate or, without one, by their URLs.
+    """
     saved = options_of_home(options.home_folder)
-    own_cas = [Path(each) for each in (saved.ca, kept_ca(options.home_folder)) if each]
-    if own := [each.read_bytes() for each in own_cas if each.exists()]:
+    own_cas = [Path(path) for path in (saved.ca, kept_ca(options.home_folder)) if path]
+    if own := [path.read_bytes() for path in own_cas if path.exists()]:
         return options.ca_file is not None and options.ca_file.read_bytes() in own
     urls = replace(options, trackers=saved.trackers).tracker_urls
     return not urls or set(options.tracker_urls) <= set(urls)
 
 
 def key_in_environment() -> str:
-    """The access key in `TRIMARAN_KEY`, or in the file that `TRIMARAN_KEY_FILE` names; else "". Raises TrimaranError."""
+    """Return the access key from `TRIMARAN_KEY` or `TRIMARAN_KEY_FILE`, or an empty string. Raises `UsageError`."""
     for variable in KEY_VARIABLES:
         if variable in os.environ and not os.environ[variable].strip():
             raise usage_error(
                 f"{variable} is set, but empty. Nothing was done.",
-                "In CI, check the name of the secret, and that this job may read it. To act as a person, unset it.",
+                "In CI, check the name of the secret, and that this job may read it. To use your own account, unset it.",
             )
     key, path = (os.environ.get(variable, "").strip() for variable in KEY_VARIABLES)
     if key or not path:
@@ -206,7 +212,7 @@ def key_in_environment() -> str:
     try:
         with Path(path).expanduser().open(encoding="utf-8", errors="replace") as file:
             key = file.read(_KEY_CHARS_MAX).strip()
-    except OSError as error:  # the name is not repeated, because it may be the key itself
+    except OSError as error:  # The error omits the path, which may be the key itself by mistake.
         raise usage_error(
             f"The file in TRIMARAN_KEY_FILE cannot be read: {error.strerror}.",
             "Name a file that holds the key.",
@@ -256,11 +262,12 @@ def _read_file(path: Path) -> dict[str, ConfigEntry]:
 
 
 def variable_of(key: str) -> str:
+    """Return the name of a setting's environment variable."""
     return f"TRIMARAN_{key.upper()}"
 
 
 def as_text(value: object) -> str:
-    """A TOML value as it would stand on the command line."""
+    """Convert a TOML value to its command-line form."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, list):

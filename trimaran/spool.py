@@ -1,7 +1,8 @@
-"""Spools: files for bytes that can be read only once, from a pipe or from a browser.
+"""Spool files, which store a stream from a pipe or a browser upload on disk.
 
-Content must be hashed before it is offered, and served after that, so it needs a file. A spool is hidden, and locked while
-it is used. One that a killed process has left is deleted when the next is made in its folder. All of this blocks.
+Content is hashed first and served later, so it must be readable more than once. A spool file is hidden, and locked
+while in use. Creating a spool deletes the unlocked ones that killed processes left in the same folder. All functions
+block.
 """
 
 from __future__ import annotations
@@ -26,16 +27,17 @@ _NAME: Final = re.compile(r"\.[0-9a-f]{16}\.spool")
 
 
 class Spool:
-    """A new spool in a folder. `close` deletes it, unless `keep_as` has given it a name. Raises OSError."""
+    """A temporary file in `folder`. `close` deletes it, unless `keep_as` has renamed it. Raises OSError."""
 
     def __init__(self, folder: Path) -> None:
         _delete_abandoned(folder)
         while True:
             self.path = folder / f".{secrets.token_hex(8)}.spool"
             self._file = self.path.open("xb")
-            with suppress(OSError):  # on a disk without locks, no spool is taken for abandoned
+            # Where locks are unsupported, the cleanup cannot lock or delete it either.
+            with suppress(OSError):
                 fcntl.flock(self._file, fcntl.LOCK_EX)
-            if self.path.exists():  # else another process has seen it before it was locked
+            if self.path.exists():  # Another process may have deleted the file before it was locked.
                 return
             self._file.close()
 
@@ -47,7 +49,7 @@ class Spool:
 
     def close(self) -> None:
         self.path.unlink(missing_ok=True)
-        with suppress(OSError):  # on a full disk, it fails to write the rest
+        with suppress(OSError):  # On a full disk, the final flush fails.
             self._file.close()
 
     def write(self, data: bytes) -> None:
@@ -55,7 +57,7 @@ class Spool:
         self._file.flush()
 
     def fill(self, source: BinaryIO, name: str, on_progress: OnProgress | None) -> None:
-        """Write all of `source`. Raises TrimaranError if that is nothing, or if it cannot be saved."""
+        """Copy `source` to the spool. Raises TrimaranError if the input is empty or cannot be saved."""
         report: Callable[[Progress], None] = on_progress or (lambda _: None)
         done_bytes = 0
         try:
@@ -72,53 +74,58 @@ class Spool:
                         message="reading the input",
                     )
                 )
-            if data is None:  # it is not the end
-                raise BlockingIOError(errno.EAGAIN, "it is set not to block")
+            if data is None:  # A non-blocking stream returns None when it has no data yet.
+                raise BlockingIOError(errno.EAGAIN, "the input is non-blocking")
         except OSError as error:
             raise not_saved(error, self.path.parent) from error
         if not done_bytes:
             raise usage_error(
                 "The input is empty, so the program that writes it may have failed. Nothing was done.",
-                "If you do mean an empty file, make one, and name its path.",
+                "To share an empty file, create it and pass its path.",
                 code="empty-input",
             )
 
     def keep_as(self, name: str) -> Path:
-        """Make it last under a name of its own, as in `hull (new 0a1b2c3d).iso`, which is the target of no download."""
+        """Durably rename the spool to a unique name that no download uses, like `hull (new 0a1b2c3d).iso`.
+
+        Return the path.
+        """
         os.fsync(self._file.fileno())
         target = self.path.with_name(_marked(name, f"new {secrets.token_hex(4)}"))
-        target.touch(exist_ok=False)  # no file is replaced
+        target.touch(exist_ok=False)  # This fails rather than replace an existing file.
         self.path.replace(target)
         folder = os.open(target.parent, os.O_RDONLY)
-        with suppress(OSError):  # not all disks can
+        with suppress(OSError):  # Not all file systems can sync a directory.
             os.fsync(folder)
         os.close(folder)
         return target
 
 
 def numbered(name: str, number: int) -> str:
+    """Return `name` for the number 1, and otherwise a variant such as `log (2).txt`."""
     return name if number == 1 else _marked(name, str(number))
 
 
 def is_saved_as(file_name: str, name: str) -> bool:
-    """Whether `keep_as` or `numbered` can make this of a name."""
+    """Return whether `keep_as` or `numbered` could have derived `file_name` from `name`."""
     return file_name == name or any(file_name == _marked(name, mark) for mark in _MARK.findall(file_name))
 
 
 def _marked(name: str, mark: str) -> str:
+    """Insert ` (mark)` before the extension, and shorten the stem so that the name fits in 255 bytes."""
     stem, dot, ending = name.rpartition(".")
     stem, ending = (stem, f" ({mark}).{ending}") if stem and dot else (name, f" ({mark})")
-    return (
-        stem.encode()[: max(0, 255 - len(ending.encode()))].decode(errors="ignore") + ending
-    )  # as disks allow
+    stem_bytes_max = max(0, 255 - len(ending.encode()))
+    return stem.encode()[:stem_bytes_max].decode(errors="ignore") + ending
 
 
 def not_saved(error: OSError, folder: Path) -> TrimaranError:
+    """Convert a failure to write the spool into an error for the user."""
     message = f"The input could not be saved in {folder}: {error.strerror}. Nothing of it is kept or shared."
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-        hint = "Make room there. Or write it into a file on another disk, and name that."
+        hint = "Free disk space, or save the input to a file on another disk and pass its path."
         return NoSpaceError(message, code="no-space", hint=hint)
-    return TrimaranError(message, code="not-saved", hint="Write it into a file, and name that.")
+    return TrimaranError(message, code="not-saved", hint="Save the input to a file, and pass its path.")
 
 
 def _delete_abandoned(folder: Path) -> None:

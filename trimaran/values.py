@@ -1,6 +1,6 @@
-"""Values that people type: rates, URLs, addresses, and names of shared files.
+"""Parsers for user input: rates, sizes, durations, URLs, addresses and the names of shares.
 
-Each function raises a usage error that shows how to write the value.
+Invalid input raises `UsageError`, with a hint that shows the expected form.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 
-RATE_MAX: Final = 1 << 40  # bytes per second
+RATE_MAX: Final = 1 << 40  # In bytes per second.
 _RATE = re.compile(r"(\d+(?:\.\d+)?)\s*([kmg]?)(?:i?b)?(?:/s)?", re.IGNORECASE)
 _RATE_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _TIME = re.compile(r"(\d{1,9})([smhdw])")
@@ -28,7 +28,7 @@ _VERSION = re.compile(r"(.+)@([1-9][0-9]{0,17})")
 
 
 def parse_rate(text: str) -> int:
-    """`20M` in bytes per second. K, M and G are powers of 1024, as in aria2c; 0 is unlimited."""
+    """Parse a rate such as `20M` into bytes per second. K, M and G are powers of 1024, and 0 is unlimited."""
     match = _RATE.fullmatch(text.strip())
     if match is None:
         raise usage_error(
@@ -41,7 +41,7 @@ def parse_rate(text: str) -> int:
 
 
 def parse_size(text: str) -> int:
-    """`20G` in bytes. K, M, G and T are powers of 1024."""
+    """Parse a size such as `20G` into bytes. K, M, G and T are powers of 1024."""
     match = _SIZE.fullmatch(text.strip())
     if match is None:
         raise usage_error(f"“{text}” is not a size.", "Write bytes, like 500M, 20G or 1.5T; 0 is unlimited.")
@@ -49,7 +49,7 @@ def parse_size(text: str) -> int:
 
 
 def parse_time(text: str, what: str) -> int:
-    """`12h` in seconds. `what` is the option that was typed, for the error."""
+    """Parse a duration such as `12h` into seconds. `what` names the option in the error message."""
     match = _TIME.fullmatch(text.strip().lower())
     seconds = int(match[1]) * _TIME_UNITS[match[2]] if match else 0
     if not 0 < seconds <= 365 * 86_400:
@@ -60,16 +60,16 @@ def parse_time(text: str, what: str) -> int:
 
 
 def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
-    """The distinct URLs in `host:7000,https://other:7000/`, without trailing slashes."""
+    """Parse `host:7000,https://other:7000/` into distinct URLs with a scheme and without trailing slashes."""
     urls: list[str] = []
-    for part in (each.strip().rstrip("/") for each in text.split(",")):
+    for part in (item.strip().rstrip("/") for item in text.split(",")):
         if not part:
             continue
         url = part if "://" in part else f"{'http' if insecure else 'https'}://{part}"
         try:
             split = urlsplit(url)
             is_valid = split.scheme in ("http", "https") and bool(split.hostname)
-            _ = split.port  # raises ValueError when it is too high
+            _ = split.port  # This raises ValueError if the port is out of range.
         except ValueError:
             is_valid = False
         if not is_valid:
@@ -83,7 +83,7 @@ def parse_urls(text: str, *, insecure: bool = False) -> tuple[str, ...]:
 
 
 def parse_host_port(text: str, option: str) -> tuple[str, int]:
-    """Host and port of `host:7000` or `[::1]:7000`."""
+    """Split `host:7000` or `[::1]:7000` into host and port. `option` is named in the error message."""
     host, colon, port = text.rpartition(":")
     if not colon or not host or not port.isdecimal() or int(port) > 65535:
         raise usage_error(
@@ -119,7 +119,7 @@ def parse_compression(text: str) -> str:
 
 
 def parse_shared_name(text: str) -> tuple[str, str]:
-    """Group and name of `GROUP/NAME`, in the Unicode form in which the trackers store names."""
+    """Split `GROUP/NAME` into group and name, normalized to NFC as the trackers store them."""
     text = unicodedata.normalize("NFC", text)
     group, _, name = text.partition("/")
     top_name, slash, _ = name.partition("/")
@@ -143,7 +143,7 @@ def split_version(name: str) -> tuple[str, int | None]:
 
 
 def parse_path_in_group(text: str) -> tuple[str, str, str]:
-    """Group, name and path of `GROUP/FOLDER/PATH`; the path is empty for a whole file or folder."""
+    """Split `GROUP/NAME/PATH` into its three parts. The path is empty for a whole share."""
     group, slash, rest = text.partition("/")
     name, _, path = rest.partition("/")
     return *parse_shared_name(f"{group}{slash}{name}"), path.strip("/")
@@ -155,19 +155,19 @@ def pattern_of(path: str) -> str:
 
 
 class Source(Enum):
-    """What `get` can download."""
+    """The kinds of source that `get` can download."""
 
     IN_GROUP = auto()  # GROUP/NAME
-    FILE_LINK = auto()  # a link that `send` made
-    TORRENT = auto()  # a magnet link or a torrent file
+    FILE_LINK = auto()  # A send link.
+    TORRENT = auto()  # A magnet link or a torrent file.
 
 
 def source_of(text: str) -> Source:
-    """The kind of an argument of `get`. `DIR/x.torrent` is a file in a group, `./DIR/x.torrent` is not."""
+    """Classify an argument of `get`. `DIR/x.torrent` is a share of the group DIR, but `./DIR/x.torrent` is a torrent."""
     if text.lstrip(" <\"'").startswith("trimaran-join:"):
         raise usage_error(
-            "That is a link to a group, not to a file.",
-            f"To get its files, first enter the group: {command_line('join')}",
+            "That is a group invite, not a download link.",
+            f"To get its files, first join the group: {command_line('join')}",
         )
     if text.lstrip(" <\"'").startswith("trimaran:"):
         return Source.FILE_LINK

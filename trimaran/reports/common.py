@@ -1,4 +1,4 @@
-"""Types that the results of many methods share."""
+"""Result types that many RPC methods share."""
 
 from __future__ import annotations
 
@@ -13,11 +13,13 @@ Role = Literal["owner", "admin", "member", "reader"]
 Kind = Literal["file", "folder"]
 
 
-OnNote = Callable[[str], None]  # gets a sentence for people
+OnNote = Callable[[str], None]  # Receives a human-readable message.
 
 
 class Done(Struct, frozen=True, kw_only=True):
-    # Of the trackers' state; None if the change concerns only this peer, and none answers.
+    """The result of a change that returns no other data."""
+
+    # The revision of the trackers' state. None if the change is local and no tracker is reachable.
     revision: int | None
 
 
@@ -26,8 +28,11 @@ class InvitesRevoked(Done, frozen=True, kw_only=True):
 
 
 class Computer(Struct, frozen=True, kw_only=True):
+    """A user's device. One physical machine can have several, one for each home."""
+
     peer_id: str
     user: str
-    computer: str  # its name
-    machine: str  # an id that all peers on one computer share
+    computer: str  # The device's name.
+    machine: str  # An id that all peers on one physical machine share.
+    # None while the device is online.
     off_since: str | None

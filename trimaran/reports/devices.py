@@ -1,4 +1,4 @@
-"""The user's account and devices, and the status of this device."""
+"""Result types for the user's account and devices, and for the status of this device."""
 
 from __future__ import annotations
 
@@ -25,43 +25,50 @@ class WhoReport(Struct, frozen=True, kw_only=True):
 
 
 class OwnPeer(Struct, frozen=True, kw_only=True):
+    """One of the user's devices."""
+
     peer_id: str
     since: str
     running: bool
-    current: bool  # it is the peer of this home
+    current: bool  # Whether this is the calling device.
     addresses: list[str]
-    name: str | None = None  # of its computer; None if it signed in without one
-    copy_of: str | None = None  # the id of the peer from whose home this one's was copied
-    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
-    added_through: str | None = None  # the name of a removed computer from which it came
+    name: str | None = None  # None if the device logged in without a name.
+    copy_of: str | None = None  # The peer id of the device whose home was copied to create this one.
+    # The peer id of the device whose invite added this one, or added `added_through`.
+    added_by: str | None = None
+    added_through: str | None = None  # The name of a removed device that added this one.
 
 
 class AfterRemoval(Struct, frozen=True, kw_only=True):
-    unaware: UnawarePeers  # of all your groups
-    trackers: dict[
-        str, str
-    ]  # the URLs of the trackers in your other homes, by id; it may have had one of them
+    """The access that a removed device may still have."""
+
+    unaware: UnawarePeers  # The peers in all your groups that have not confirmed the removal.
+    # The URLs of the trackers in your other homes, by node id. The removed device may have run one of them.
+    trackers: dict[str, str]
 
 
 class Tracker(Struct, frozen=True, kw_only=True):
+    """One node of the tracker cluster."""
+
     id: str
     address: str
     role: str
     reachable: bool
-    applied: int  # entries of the log
+    applied: int  # The index of the last applied Raft log entry.
     committed: int
 
 
 class Trackers(Struct, frozen=True, kw_only=True):
-    quorum: bool  # most of them answer, so changes are possible
+    quorum: bool  # Whether a majority is reachable, so that changes are possible.
     leader: str | None
     version: str
     nodes: list[Tracker]
 
 
 class SavedAccount(Struct, frozen=True, kw_only=True):
-    user: str | None  # who is signed in
-    keeps_password: bool  # `start` or `join` chose the password, and the user does not know it
+    user: str | None  # None if nobody is logged in.
+    # Whether the home stores a random password from `start` or `join`, which the user does not know.
+    keeps_password: bool
 
 
 class TrackerCount(Struct, frozen=True, kw_only=True):
@@ -78,53 +85,63 @@ class WaitingRequest(Struct, frozen=True, kw_only=True):
 
 
 class Status(Struct, frozen=True, kw_only=True):
-    """`pid`, `since` and `page` are None while the daemon is not serving; `groups` and `trackers` while no tracker answers."""
+    """The status of this device.
+
+    `pid`, `since` and `page` (the web UI's URL) are None while the daemon is not serving. `groups` and `trackers` are
+    None while no tracker is reachable.
+    """
 
     user: str
-    signed_in: bool  # False: the session has ended
+    signed_in: bool  # False if the session has expired or was revoked.
     peer_id: str
-    computer: str | None = None  # the name in `devices.list`; None while no tracker answers
-    copied_home: str | None = None  # in words, if this home is a copy or has copies
+    computer: str | None = None  # The name in `devices.list`. None while no tracker is reachable.
+    copied_home: str | None = None  # A warning if this home is a copy or has been copied.
     pid: int | None
     since: str | None
     listen: str | None
     page: str | None
     groups: list[str] | None
-    reachable: bool | None  # by other peers, directly or by relay; None while that is not known
-    reachability: str  # the same in words
+    reachable: bool | None  # Whether other peers can connect, directly or by relay. None if unknown.
+    reachability: str  # A human-readable form of `reachable`.
     trackers: TrackerCount | None
-    trackers_health: str  # in words: what works, and what another failure would do
+    trackers_health: str  # Describes the quorum, and the effect of another failure.
     requests: list[WaitingRequest]
-    safety: list[Safety] = []  # of your first 50 groups in which you are neither a reader nor a key
-    key_warnings: list[str] = []  # in words: the access keys that expire soon, or have expired
-    tracker_reached_at: str | None = None  # when another member last reached the tracker of this home
-    own_tracker: str = ""  # the same in words, and what keeps members from it
-    followed: list[FollowReport] = []  # with failed commands, and what is held back
+    # Covers your first 50 groups, except where you are a reader or use an access key.
+    safety: list[Safety] = []
+    key_warnings: list[str] = []  # Describes access keys that have expired or expire soon.
+    tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
+    own_tracker: str = ""  # Describes whether members can reach this home's tracker.
+    followed: list[FollowReport] = []  # The synced folders, with their failed hooks and skipped shares.
 
 
 class StartReport(Struct, frozen=True, kw_only=True):
+    """The result of `start`."""
+
     user: str
     peer_id: str
-    pid: int  # of the daemon
+    pid: int  # The daemon's process id.
     listen: str  # HOST:PORT
     started: bool  # False if the daemon had been started already.
     has_tracker: bool
-    outside_url: str | None  # at which the router forwards to that tracker
-    login_file: str | None = None  # with `at_login`: the service that starts the peer
+    outside_url: str | None  # The tracker's external URL, if the router forwards a port to it.
+    login_file: str | None = None  # The service file that `at_login` installed.
 
 
 class NewTracker(Struct, frozen=True, kw_only=True):
-    tracker: str  # its id
+    """The tracker that `join` created for a tracker invite."""
+
+    tracker: str  # The node id.
     address: str
-    raft: str  # HOST:PORT at which the other trackers must reach it
+    raft: str  # The HOST:PORT at which the other trackers must reach this node.
     admitted: bool
     health: str
 
 
 class JoinReport(Struct, frozen=True, kw_only=True):
-    """After a link to a group: what it has.
+    """The result of `join`.
 
-    After a device link: only `user`, `computer` and `groups`. After a tracker link: those, and `tracker`.
+    A group invite sets `group` and the fields that describe it. A device invite sets only `user`, `device` and
+    `groups`. A tracker invite sets those three and `tracker`.
     """
 
     user: str
@@ -132,8 +149,9 @@ class JoinReport(Struct, frozen=True, kw_only=True):
     groups: list[str] = []
     group: str | None = None
     role: Role | None = None
-    asked: bool = False  # an admin must accept you first
+    asked: bool = False  # Whether you only requested to join, so that an admin must accept you.
     members: int | None = None
     files: list[SharedFile] = []
-    home: str | None = None  # that calls must name, because the group's name leads to another cluster
+    # The home that later calls must use, if the group's name refers to another cluster.
+    home: str | None = None
     tracker: NewTracker | None = None

@@ -1,4 +1,4 @@
-"""Shares, their versions and their contents."""
+"""Result types for shares, their versions and their contents."""
 
 from __future__ import annotations
 
@@ -10,36 +10,36 @@ from .common import Computer, Kind
 
 
 class Entry(Struct, frozen=True, kw_only=True):
-    """A file, a folder or a symbolic link in one version of a share. What is read with it stays at that version."""
+    """A file, folder or symbolic link in one version of a share. Reads through an entry are pinned to that version."""
 
     group: str
     group_id: int
-    name: str  # of the share
+    name: str  # The share's name.
     version: int
     manifest_id: str
-    path: str  # within the share; "" for the share itself
+    path: str  # Relative to the share, and empty for the share itself.
     kind: Literal["file", "folder", "link"]
-    size_bytes: int  # of a folder: of all files below it
+    size_bytes: int  # For a folder, the total size of its files.
     modified_at: str
-    file_hash: str = ""  # of a file; equal content has an equal hash
-    target: str = ""  # of a link
-    file_id: int = 0  # of the share; it stays when the share is renamed
+    file_hash: str = ""  # Set for files. Equal content has an equal hash.
+    target: str = ""  # Set for symbolic links.
+    file_id: int = 0  # The share's id, which survives a rename.
 
     @property
     def shared(self) -> str:
-        """GROUP/NAME@N/PATH: the text that names this entry in this version."""
+        """The entry's versioned name, GROUP/NAME@N/PATH."""
         return f"{self.group}/{self.name}@{self.version}/{self.path}".removesuffix("/")
 
 
 class Step(Struct, frozen=True):
-    """An entry. For a link also the file or folder that it leads to, if there is one."""
+    """An entry and, for a symbolic link that resolves, its final target."""
 
     entry: Entry
     leads_to: Entry | None = None
 
 
 class Reach(Struct, frozen=True, kw_only=True):
-    """A path, and some of the `total` entries that can be reached from it. Each comes once, with its real path."""
+    """A path, and one page of the `total` entries that are reachable from it. Each appears once, under its real path."""
 
     top: Step
     steps: list[Step]
@@ -47,7 +47,7 @@ class Reach(Struct, frozen=True, kw_only=True):
 
 
 class Listing(Struct, frozen=True, kw_only=True):
-    """Some of the entries of a folder. `total` counts all that were found."""
+    """One page of a folder's entries. `total` counts the entries on all pages."""
 
     entries: list[Entry]
     total: int
@@ -60,44 +60,45 @@ class Difference(Struct, frozen=True, kw_only=True):
     change: Literal["added", "removed", "changed", "renamed"]
     old_bytes: int | None = None
     new_bytes: int | None = None
-    old_path: str | None = None  # of a renamed file
+    old_path: str | None = None  # Set for a renamed file.
 
 
 class Trashed(Struct, frozen=True, kw_only=True):
-    """Something in a trash. `path` is where it was, and `stored_at` where it is."""
+    """An item in the trash. `path` is its original location, and `stored_at` its current one."""
 
     id: str
     group: str
     name: str
-    version: int  # that the copy had before
+    version: int  # The version that the working copy had before the update.
     path: str
     stored_at: str
-    # A newer version has replaced or dropped it; or you had changed it, or shared it from here.
+    # "replaced" or "dropped": a newer version changed or deleted the file. "changed": it had local changes. "shared":
+    # it was shared from this device.
     reason: Literal["replaced", "dropped", "changed", "shared"]
     size_bytes: int
     trashed_at: str
-    stays: bool = False  # it was not restored, because its place is taken
+    stays: bool = False  # Whether a restore skipped it, because its original path is in use.
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):
-    """The computers that have all of a version."""
+    """The number of devices that have a complete copy of a version."""
 
-    all: int  # also those that are off
+    all: int  # Includes offline devices.
     online: int
-    kept: int  # by keepers
-    wanted: int  # keepers that should hold it
-    at_risk: bool  # fewer than two of them have been heard of within a day
+    kept: int  # Copies on replicas.
+    wanted: int  # The target number of replicas.
+    at_risk: bool  # Whether fewer than two of the devices were online within the last day.
 
 
 class Holder(Computer, frozen=True, kw_only=True):
-    """A peer that has all of a version."""
+    """A device that has a complete copy of a version."""
 
     counts: bool  # False after a day offline, and while the device is locked out or banned.
-    kept: bool  # by a keeper that counts
+    kept: bool  # Whether the copy is on a replica that counts towards redundancy.
 
 
 class RemovedFile(Struct, frozen=True, kw_only=True):
-    """A file that was removed within the last 30 days."""
+    """A share that was deleted within the last 30 days."""
 
     name: str
     file_id: int
@@ -106,11 +107,11 @@ class RemovedFile(Struct, frozen=True, kw_only=True):
     removed_by: str
     removed_at: str
     kept_until: str
-    keepers: list[Computer]  # that hold it; without any, it cannot be restored
+    keepers: list[Computer]  # The replicas that hold it. Without any, it cannot be restored.
 
 
 class SharedFile(Struct, frozen=True, kw_only=True):
-    """A file or folder of a group, in one version: the current one, unless you ask for others."""
+    """One version of a share, which is a file or folder published to a group."""
 
     group: str
     name: str
@@ -119,50 +120,54 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     pieces: int
     piece_bytes: int
     manifest_id: str
-    seeders: int  # running peers that have all of it
-    leechers: int  # and that have a part
+    seeders: int  # Online peers with a complete copy.
+    leechers: int  # Online peers with a partial copy.
     shared_by: str
     shared_at: str
-    file_id: int  # the same in all versions
-    version: int = 0  # its number, from 1
-    as_of: str | None = None  # only while no tracker answers: when this peer last heard of the group
+    file_id: int  # The share's id, which is the same in all versions.
+    version: int = 0  # Versions are numbered from 1.
+    as_of: str | None = None  # Set only while no tracker is reachable: when this data was cached.
     message: str = ""
-    copies: CopyCount | None = None  # counted for lists of files and of versions, and for `info`
-    owner: str = ""  # who shared it first, and may rename and remove it; "" if that is not known
+    copies: CopyCount | None = None  # Set in lists of shares and of versions, and by `info`.
+    owner: str = ""  # The user who first shared it, and who may rename and delete it. Empty if unknown.
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
+    """A peer in the swarm of a share."""
+
     peer_id: str
     user: str
     addresses: list[str]
     complete: bool
     quarantined: bool = False
-    computer: str = ""  # its name, in `FileInfo`, if `user` is an access key
+    computer: str = ""  # The device's name. Set only in `FileInfo`, if `user` is an access key.
 
 
 class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    witnesses: list[str] = []  # the members who reported it; only admins see them
+    witnesses: list[str] = []  # The members who reported the peer. Only admins see them.
 
 
 class RenamedFile(SharedFile, frozen=True, kw_only=True):
-    """A number never comes back to a name. So versions get new numbers if the new name has had theirs."""
+    """The result of `mv`. Version numbers are never reused under one name, so a rename may renumber versions."""
 
-    renumbered: list[tuple[int, int]] = []  # the old and the new number of each such version
+    renumbered: list[tuple[int, int]] = []  # The old and the new number of each renumbered version.
 
 
 class RestoredFile(SharedFile, frozen=True, kw_only=True):
     """The current version of a share after `restore`."""
 
-    warnings: list[str] = []  # for each send-only folder that could not be updated: why, and what to do
+    warnings: list[str] = []  # One for each send-only folder that could not be updated.
 
 
 class FileInfo(SharedFile, frozen=True, kw_only=True):
+    """A share, with the peers in its swarm and the devices that have a complete copy."""
+
     peers: list[SwarmPeer]
-    holders: list[Holder] = []  # also those that are off
+    holders: list[Holder] = []  # Includes offline devices.
 
 
 class Change(Struct, frozen=True, kw_only=True):
-    """What has changed: a file; without `name`, a group; without `group`, anything."""
+    """A change event. Without `name` it concerns the whole group, and without `group` anything may have changed."""
 
     group: str | None = None
     name: str | None = None

@@ -1,4 +1,4 @@
-"""Groups, members, invites and access keys."""
+"""Result types for groups, members, invites and access keys."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from .files import (
     QuarantinedPeer,
 )
 
+# The changes that support a dry run. "member" and "reader" are role changes, and "unkeep" removes a replica.
 Act = Literal["kick", "member", "reader", "leave", "delete", "unkeep"]
 
 
@@ -18,8 +19,8 @@ class Group(Struct, frozen=True, kw_only=True):
     name: str
     owner: str
     members: int
-    role: Role | None  # yours; None if you are no member
-    requested: bool = False  # you have asked to join
+    role: Role | None  # The caller's role, or None for a non-member.
+    requested: bool = False  # Whether the caller has a pending join request.
 
 
 class Member(Struct, frozen=True, kw_only=True):
@@ -49,11 +50,14 @@ GroupSettings = dict[str, bool | int | str]
 class UnawarePeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
-    running: bool  # as far as the trackers know
+    running: bool  # Whether the trackers consider the peer online.
 
 
 class UnawarePeers(Struct, frozen=True, kw_only=True):
-    """Peers that may send to a removed member until they reach a tracker, at the longest `until` that time."""
+    """Peers that have not confirmed a removal, and may serve the removed member until they reach a tracker.
+
+    `until` is the latest time at which they stop.
+    """
 
     peers: list[UnawarePeer]
     until: str | None
@@ -62,14 +66,16 @@ class UnawarePeers(Struct, frozen=True, kw_only=True):
 class JoinRequest(Struct, frozen=True, kw_only=True):
     user: str
     requested_at: str
-    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
+    role: Literal["member", "reader"]  # The highest role with which the request can be accepted.
 
 
 class LogEntry(Struct, frozen=True, kw_only=True):
+    """An entry of a group's audit log."""
+
     revision: int
     at: str
     actor: str
-    action: str  # a code, such as "kick" or "create_key"
+    action: str  # A code, such as "kick" or "create_key".
     parameters: dict[str, str | int | bool]
 
 
@@ -77,39 +83,39 @@ class Invite(Struct, frozen=True, kw_only=True):
     """An invite to a group, or for a device, a tracker or an account."""
 
     id: str
-    type: str  # "group", "device", "tracker" or "account"
-    link: str | None = None  # the secret text; None in lists, because the trackers store only its hash
+    type: str  # One of "group", "device", "tracker" and "account".
+    link: str | None = None  # The secret. None in lists, because the trackers store only its hash.
     made_by: str
     expires_at: str | None
     uses: int
     used: int
-    group: str  # of a group invite
+    group: str  # Set for a group invite.
     ask: bool  # Its users only request to join.
     read_only: bool  # Its users become readers.
-    user: str  # as whom the invited device signs in
-    node: str  # has redeemed a tracker invite, and is not a member of the cluster yet
-    makes_accounts: bool | None = (
-        None  # whether people without an account can use a group invite; None in lists
-    )
-    warning: str | None = None  # if other devices cannot use it
+    user: str  # The user as whom the invited device logs in.
+    node: str  # The node that has redeemed a tracker invite, but is not yet a member of the cluster.
+    # Whether people without an account can use a group invite. None in lists.
+    makes_accounts: bool | None = None
+    warning: str | None = None  # Set if other devices cannot use the invite.
 
 
 class AccessKey(Struct, frozen=True, kw_only=True):
-    """A secret with which any number of computers sign in to one group."""
+    """A secret with which many devices, such as servers or CI jobs, log in to one group."""
 
-    key: str | None = None  # None in lists: the trackers know only the hash of its secret
+    key: str | None = None  # The secret. None in lists, because the trackers store only its hash.
     name: str
     group: str
-    user: str  # the name under which it acts, as in `shared_by`
+    user: str  # The user name under which the key acts, as in `shared_by`.
     write: bool
     made_by: str
     made_at: str
     expires_at: str | None
-    computers: int  # that run with it, or did so within the last hour
-    running: int = 0  # of these, now
+    computers: int  # The devices that used the key within the last hour.
+    running: int = 0  # The devices that use the key now.
     is_expired: bool = False
-    warning: str | None = None  # if other computers cannot use it
+    warning: str | None = None  # Set if other devices cannot use the key.
 
+    # Both representations omit the secret, so that it stays out of logs and tracebacks.
     def __repr__(self) -> str:
         return f"<access key {self.name} to {self.group}>"
 
@@ -118,9 +124,12 @@ class AccessKey(Struct, frozen=True, kw_only=True):
 
 
 class Consequences(Struct, frozen=True, kw_only=True):
-    """What an act would end. Of another member's last copies, some may be missing: the trackers count by computer."""
+    """The result of a dry run: what a change would revoke or lose.
 
-    links: int = 0  # with which people enter a group
+    For another member, `last_copies` may be incomplete, because the trackers count copies per device.
+    """
+
+    links: int = 0  # The number of group invites.
     keys: list[AccessKey] = []
-    keepers: list[str] = []  # USER/COMPUTER
-    last_copies: list[str] = []  # sentences for people
+    keepers: list[str] = []  # Each is USER/DEVICE.
+    last_copies: list[str] = []  # Human-readable warnings about files that would lose their last copy.

@@ -1,4 +1,4 @@
-"""Public links, send links and torrents."""
+"""Result types for public links, send links and torrents."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .common import Kind
 
 
 class GuestLinkReport(Struct, frozen=True, kw_only=True):
-    """A guest link: a URL under which people outside a group can fetch one of its files."""
+    """A public link: a URL at which anyone can download one share of a group."""
 
     link_id: str = field(name="id")
     url: str
@@ -23,15 +23,15 @@ class GuestLinkReport(Struct, frozen=True, kw_only=True):
     made_by: str
     made_at: str
     expires_at: str
-    encrypted: bool  # on the way to the guest
+    encrypted: bool  # Whether the link is served over TLS.
     fetched_bytes: int = 0
-    reason: str = ""  # why it cannot be used now
-    torrent: str | None = None  # where this file was written
-    info_hash: str | None = None  # of its torrent, in hex
+    reason: str = ""  # Why the link does not work now. Empty if it works.
+    torrent: str | None = None  # The path of the .torrent file, if one was written.
+    info_hash: str | None = None  # The torrent's info hash, in hex.
 
 
 class SendReport(Struct, frozen=True, kw_only=True):
-    """What `send` serves."""
+    """A send link, and the content that it serves."""
 
     link: str
     name: str
@@ -40,8 +40,9 @@ class SendReport(Struct, frozen=True, kw_only=True):
     size_bytes: int
     files: int
     addresses: tuple[str, ...]
+    # The number of files and folders that patterns exclude.
     left_out: int
-    kept: tuple[str, ...]  # choices that were taken from the last time, as options of `send`
+    kept: tuple[str, ...]  # The CLI options that were inherited from the previous `send` of this path.
 
 
 class TorrentReport(Struct, frozen=True, kw_only=True):
@@ -54,11 +55,11 @@ class TorrentReport(Struct, frozen=True, kw_only=True):
 
 
 class Meeting(Struct, frozen=True, kw_only=True):
-    """Where peers without trackers also look for each other."""
+    """The peer discovery mechanisms that a send link uses in addition to its addresses."""
 
-    lan: bool = False  # in the local network; needs the extra `lan`
-    dht: bool = False  # in the public BitTorrent DHT
-    dht_nodes: Sequence[str] = ()  # HOST:PORT at which to enter it; without any, the usual ones
+    lan: bool = False  # Search the local network. Requires the extra `lan`.
+    dht: bool = False  # Search the public BitTorrent DHT (BEP 5).
+    dht_nodes: Sequence[str] = ()  # Bootstrap nodes as HOST:PORT. Empty selects the default ones.
 
 
 NO_MEETING: Final = Meeting()

@@ -1,4 +1,4 @@
-"""Replicas, and the redundancy of a group."""
+"""Result types for replicas, and for the redundancy of a group."""
 
 from __future__ import annotations
 
@@ -9,45 +9,53 @@ from .sync import HeldBack
 
 
 class KeptFile(Struct, frozen=True, kw_only=True):
+    """A share on a local replica, and the path at which it is stored."""
+
     name: str
     path: str
-    versions: list[int] = []  # that the trackers have forgotten
+    versions: list[int] = []  # The orphaned versions, which the trackers no longer know.
 
 
 class KeepReport(Struct, frozen=True, kw_only=True):
-    """A group that this peer keeps."""
+    """The status of a replica on this device."""
 
     group: str
     folder: str
-    room_bytes: int  # 0 is unlimited
+    room_bytes: int  # The quota. 0 is unlimited.
     used_bytes: int = 0
     files: int = 0
+    # The number of shares that are still to be downloaded.
     coming: int = 0
     is_full: bool = False
     held_back: list[HeldBack] = []
-    elsewhere: list[KeptFile] = []  # that have a hidden name, because theirs is taken or programs obey it
-    # What the trackers do not know, as after their restore from a snapshot. It stays until you restore or purge it.
+    elsewhere: list[KeptFile] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
+    # Orphans: shares that the trackers no longer know, as after a restore from a snapshot. They stay until you
+    # restore or purge them.
     forgotten: list[KeptFile] = []
-    reason: str = ""  # why the keeper does not work now
-    # As in `FollowReport`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
+    reason: str = ""  # Why the replica is stopped. Empty while it works.
+    # As in `SyncFolder`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
     reason_code: str = ""
 
 
 class Keeper(Computer, frozen=True, kw_only=True):
+    """A replica of a group, as the trackers see it."""
+
     accepted: bool
-    counts: bool  # False while it waits for an admin, is silent for a day, locked out, or in quarantine
+    counts: bool  # False while it awaits approval, has been offline for a day, or is locked out or banned.
     full: bool
-    files: int  # that it has claimed
+    files: int  # The number of shares that are assigned to it.
 
 
 class Keepers(Struct, frozen=True, kw_only=True):
-    copies: int  # the group's setting
-    wanted: int  # less than that while fewer computers have keepers that count
+    """The replicas of a group."""
+
+    copies: int  # The group's replication factor.
+    wanted: int  # The effective factor, which is lower while too few devices have a replica that counts.
     keepers: list[Keeper]
 
 
 class LastCopies(Struct, frozen=True, kw_only=True):
-    """Files that no other computer has. `names` are the first of them. The other two numbers count such versions and files."""
+    """Counts the shares, earlier versions and deleted shares that no other device has. `names` lists the first shares."""
 
     group: str
     files: int
@@ -57,13 +65,13 @@ class LastCopies(Struct, frozen=True, kw_only=True):
 
 
 class Safety(Struct, frozen=True, kw_only=True):
-    """Whether a group can lose any one computer, with its tracker and its copies."""
+    """Whether a group tolerates the loss of any one device, including that device's tracker and copies."""
 
     group: str
     can_lose_computer: bool
     files: int
     at_risk: int
-    sentence: str  # the same for people, with the cure
-    waiting_keepers: list[str] = []  # USER/COMPUTER of those that no admin has accepted yet
-    reason: str = ""  # the part of the sentence that says why it cannot
-    needs_keeper: bool = False  # the cure is one more keeper
+    sentence: str  # A human-readable summary, with the suggested fix.
+    waiting_keepers: list[str] = []  # The replicas that await an admin's approval, as USER/DEVICE.
+    reason: str = ""  # The part of `sentence` that says why there is no redundancy.
+    needs_keeper: bool = False  # Whether the fix is to add a replica.

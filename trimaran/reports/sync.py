@@ -1,4 +1,4 @@
-"""Synced folders, and the progress of a rollout."""
+"""Result types for synced folders, and for the progress of a rollout."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SyncMode = Literal["receive-only", "mirror", "send-only"]
 
 
 class HeldBack(Struct, frozen=True, kw_only=True):
-    """A share that does not arrive in a synced directory or a replica. `code` is stable, and `why` is for people.
+    """A share that a synced folder or a replica skips. `code` is stable, and `why` is human-readable.
 
     Codes are those of errors (such as "no-space", "no-room" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "changed-locally", "pinned", "paused",
@@ -27,8 +27,8 @@ class HeldBack(Struct, frozen=True, kw_only=True):
     name: str
     code: str
     why: str
-    is_chosen: bool = False  # by the user's own options or acts
-    since: str | None = None  # when the version was shared; None if it is chosen
+    is_chosen: bool = False  # Whether the user's own options or actions caused the skip.
+    since: str | None = None  # When the version was shared. None if `is_chosen`.
 
 
 class FollowReport(Struct, frozen=True, kw_only=True):
@@ -37,28 +37,30 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     group: str
     folder: str
     mode: SyncMode
-    name: str = ""  # of the share, if only one is synced
+    name: str = ""  # The share's name, if only one share is synced.
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0
     quota_bytes: int = 0
+    # The number of shares that are up to date.
     here: int = 0
+    # The number of shares that are still to be downloaded.
     coming: int = 0
     held_back: list[HeldBack] = []
-    behind_since: str | None = None  # when the oldest version was shared that should be here, and is not
+    behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []
-    old_versions: int = 0  # in the trash
+    old_versions: int = 0  # The number of files in the trash.
     old_versions_bytes: int = 0
-    reason: str = ""  # why nothing arrives now
-    reason_code: str = ""  # such as "starting", "directory-missing", "access-lost" or "group-replaced"
-    command: str = ""  # that runs after each version
-    command_runs_for: str | None = None  # the name of a file
-    command_failures: list[HeldBack] = []  # it is tried again for these files
-    why_unlisted: str = ""  # why `rollout` does not show this computer
+    reason: str = ""  # Why syncing is stalled. Empty while it works.
+    reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".
+    command: str = ""  # The hook that runs after each version.
+    command_runs_for: str | None = None  # The share for which the hook is running.
+    command_failures: list[HeldBack] = []  # The shares for which the hook failed and will be retried.
+    why_unlisted: str = ""  # Why `rollout` does not list this device.
 
 
 class FollowerStanding(Computer, frozen=True, kw_only=True):
-    """`why` is text from that computer."""
+    """The sync status of one device in a rollout. `why` is untrusted text from that device."""
 
     standing: Literal["done", "fetching", "failed", "unwanted", "off"]
     why: str
@@ -70,26 +72,31 @@ class FollowerStanding(Computer, frozen=True, kw_only=True):
 
     @property
     def words(self) -> str:
-        standing = "does not want it" if self.standing == "unwanted" else self.standing
+        """The status and its reason, in human-readable form."""
+        standing = "excludes it" if self.standing == "unwanted" else self.standing
         return f"{standing}: {self.why}" if self.why else standing
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
-    """How many followers are how far with a version. `followers` has at most 100: first those that need attention."""
+    """The progress of one version across the syncing devices.
+
+    `followers` lists at most 100 devices, starting with those that need attention. The counts include all devices.
+    """
 
     group: str
     name: str
     version: int
     current_version: int
-    done: int  # they have it or a later one, and their command has succeeded
-    fetching: int  # or their command has not ended
-    failed: int  # or they hold it back
+    done: int  # Devices that have this version or a later one, and whose hook has succeeded.
+    fetching: int  # Devices that are downloading, or whose hook is still running.
+    failed: int  # Devices that have failed, or that skip the version because of a problem.
     off: int
-    long_off: int  # of these, for an hour or more
-    unwanted: int  # their options leave it out
-    is_list_full: bool = False  # so there may be followers that are not counted
+    long_off: int  # The subset of `off` that has been offline for an hour or more.
+    unwanted: int  # Devices whose options exclude the share.
+    # Whether the trackers' device limit is reached, so that the counts may be too low.
+    is_list_full: bool = False
     followers: list[FollowerStanding]
-    key: str = ""  # the name of the access key whose computers were counted; "": all followers were
+    key: str = ""  # The access key whose devices were counted. Empty if all devices were.
 
     @property
     def key_words(self) -> str:
@@ -97,23 +104,26 @@ class Rollout(Struct, frozen=True, kw_only=True):
 
     @property
     def how_to_follow(self) -> str:
+        """A hint for when no device syncs the share."""
         check = "Check the name of the key. " if self.key else ""
-        return f"{check}On each computer that should have it: {command_line('sync add', self.group)}"
+        return f"{check}On each device that should have it: {command_line('sync add', self.group)}"
 
     @property
     def sentence(self) -> str:
+        """A one-line summary, such as "prod/model@3: 8 of 10 done, 2 fetching."."""
         counts = {"fetching": self.fetching, "failed": self.failed, "off": self.off}
         total = self.done + sum(counts.values())
-        parts = [
-            f"{self.done} of {total}{self.key_words} done"
-            if total
-            else f"no follower{self.key_words}{' needs it' * bool(self.unwanted)}"
-        ]
-        parts += [
-            f"{count} {words}"
-            for words, count in (counts | {"not wanting it": self.unwanted}).items()
-            if count
-        ]
-        newer = f" The current version is {self.current_version}." * (self.current_version != self.version)
-        full = " There may be more followers: the trackers have no room for them." * self.is_list_full
-        return f"{self.group}/{self.name}@{self.version}: {', '.join(parts)}.{newer}{full}"
+        if total:
+            parts = [f"{self.done} of {total}{self.key_words} done"]
+        elif self.unwanted:
+            parts = [f"no syncing device{self.key_words} needs it"]
+        else:
+            parts = [f"no syncing device{self.key_words}"]
+        counts["excluding it"] = self.unwanted
+        parts += [f"{count} {label}" for label, count in counts.items() if count]
+        summary = f"{self.group}/{self.name}@{self.version}: {', '.join(parts)}."
+        if self.current_version != self.version:
+            summary += f" The current version is {self.current_version}."
+        if self.is_list_full:
+            summary += " Some devices may be missing, because the trackers' device limit is reached."
+        return summary

@@ -1,4 +1,4 @@
-"""Results of downloads and shares, and their progress."""
+"""Result types for downloads and shares, and for their progress."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from trimaran.values import RATE_MAX
 
 
 class State(StrEnum):
-    """The state of a share or download. `ps` prints [D] while it runs, [C] when it is complete, or else the state."""
+    """The state of a share or download."""
 
     HASHING = "hashing"
     QUEUED = "queued"
     DOWNLOADING = "downloading"
-    WAITING = "waiting"  # for what, the row's `reason` says
+    WAITING = "waiting"  # The transfer's `reason` says what it waits for.
     PAUSED = "paused"
     VERIFYING = "verifying"
-    COMPLETE = "complete"  # and shared, while the peer runs
-    CHANGED = "changed"  # files changed on the disk; the rest is still shared
+    COMPLETE = "complete"  # It is seeded while the daemon runs.
+    CHANGED = "changed"  # Some files changed on disk. The others are still seeded.
     MISSING = "missing"
     FAILED = "failed"
 
@@ -35,25 +35,26 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     size_bytes: int
     pieces: int
     files: int = 1
-    left_out: int = 0  # files and folders that were not shared, because a pattern excludes them
-    kept: tuple[str, ...] = ()  # choices that were taken from the earlier version, as options of `share`
-    warnings: tuple[str, ...] = ()  # sentences for people
-    is_group_new: bool = False  # the group did not exist, and was created
-    version: int = 0  # its number, from 1
-    keepers: int | None = None  # that hold it; only after a wait
-    is_waiting: bool = False  # for a tracker; the peer shares it then. It has no manifest and no pieces yet
-    saved_at: str = ""  # the path of the file that was made of a stream
+    left_out: int = 0  # The number of files and folders that patterns exclude.
+    kept: tuple[str, ...] = ()  # The CLI options that were inherited from the previous version.
+    warnings: tuple[str, ...] = ()
+    is_group_new: bool = False  # Whether this call created the group.
+    version: int = 0  # Versions are numbered from 1.
+    keepers: int | None = None  # The number of replicas that hold it. Set only with `wait`.
+    # Whether the share is queued until a tracker is reachable. It then has no manifest or pieces yet.
+    is_waiting: bool = False
+    saved_at: str = ""  # For `share_stream`, the file in which the input was saved.
 
 
 class SourceReport(Struct, frozen=True, kw_only=True):
-    """What one other peer has sent for a download."""
+    """What one peer has contributed to a download."""
 
     peer_id: str
     bytes: int
     pieces: int
     user: str = ""
-    computer: str = ""  # its name, if `user` is an access key and a tracker has told it
-    address: str = ""  # the first URL at which the peer says that it accepts connections
+    computer: str = ""  # The device's name, if `user` is an access key and a tracker has supplied it.
+    address: str = ""  # The first URL that the peer advertises.
 
 
 class Conflict(Struct, frozen=True, kw_only=True):
@@ -71,34 +72,35 @@ class GetReport(Struct, frozen=True, kw_only=True):
     manifest_id: str
     verified: bool
     seconds: float
-    received_bytes: int  # from other peers, since the download was last started
-    reused_bytes: int  # received earlier, or copied from other files of this peer
+    received_bytes: int  # Received from peers since the download was last started.
+    reused_bytes: int  # Received earlier, or copied from other local files.
     sources: list[SourceReport]
-    sha256: str | None = None  # of a single file, with --checksum
-    kept_path: str | None = None  # where the first of `trashed_changes` is now
-    # It was at `path` already and did not come from the group, so it is not offered.
+    sha256: str | None = None  # Set for a single file, with `checksum`.
+    kept_path: str | None = None  # The trash location of the first of `trashed_changes`.
+    # Whether the content was already at `path` without having been downloaded. Such a copy is not seeded.
     is_own_copy: bool = False
-    group: str = ""  # empty for the file of a link
+    group: str = ""  # Empty for a send link.
     name: str = ""
     version: int = 0
-    trashed: int = 0  # files and links that were replaced or dropped, and are in the trash
-    trashed_changes: list[str] = []  # the paths of those that you had changed or made
-    outdated_files: int = 0  # in the folder, outside the selection, and of another version
-    obeyed: list[str] = []  # up to 10 paths that other programs obey, which it brought into an earlier copy
+    trashed: int = 0  # The number of replaced or deleted files and links that moved to the trash.
+    trashed_changes: list[str] = []  # The paths of the trashed files that had local changes.
+    outdated_files: int = 0  # Files outside the selection that are still at another version.
+    # Up to 10 unsafe paths, such as `.vscode`, that an update added to the working copy.
+    obeyed: list[str] = []
 
 
 class GetChoices(Struct, frozen=True, kw_only=True):
-    """How to download; `Client.get` explains the fields."""
+    """The options of a download, as in `Client.get`, where `only` is called `include`."""
 
     only: Sequence[str] = ()
     replace: bool = False
     checksum: bool = False
     down_bytes_per_second: int = 0
-    umask: int | None = None  # decides who may read the files; None: that of the peer's process
+    umask: int | None = None  # Applied to the downloaded files. None uses the daemon's umask.
 
 
 class PsRow(Struct, frozen=True, kw_only=True):
-    """One row of `ps`: a share or an unfinished download."""
+    """A share or an unfinished download on this device, as listed by `transfers.list`."""
 
     group: str
     name: str
@@ -109,27 +111,30 @@ class PsRow(Struct, frozen=True, kw_only=True):
     peers: int
     manifest_id: str = ""
     path: str = ""
-    # As in `Progress`. For a watched directory with unpublished changes: an error's code, or "unpublished".
-    # For a share that waits for a tracker: "share-pending". For a failed download or share: an error's code.
-    # For a copy that may not be offered: "session-ended" or "quarantined".
+    # As in `Progress`. For a watched folder with unpublished changes: an error code, or "unpublished". For a queued
+    # share: "share-pending". For a failed download or share: an error code. For a copy that may not be seeded:
+    # "session-ended" or "banned".
     reason_code: str = ""
     reason: str = ""
     uploaded_bytes: int = 0
     upload_bytes_per_second: int = 0
-    # Whether other peers can reach this peer, in words; the same in all rows. "" while that is not known.
+    # Describes whether other peers can reach this device. It is the same in all rows, and empty if unknown.
     reachability: str = ""
-    # Of a running download: a digit for each part of the file, from 0 (nothing of it is complete) to 9 (all of it).
+    # For a running download, one digit for each segment of the file, from 0 (empty) to 9 (complete).
     piece_map: str = ""
     version: int = 0
-    has_new_version: bool = False  # in the group, and not on this peer
-    is_source: bool = False  # it was shared from this path
-    is_removed: bool = False  # from its group; a file that has its name now is no version of it
-    is_watched: bool = False  # while it `has_new_version`, its changes are not published
-    is_group_lost: bool = False  # you are no member of its group any more; `files.forget` removes the row
+    has_new_version: bool = False  # Whether the group has a newer version than this device.
+    is_source: bool = False  # Whether it was shared from this path.
+    # Whether it was deleted from its group. A later share of the same name is unrelated.
+    is_removed: bool = False
+    # Whether changes are published automatically, which pauses while `has_new_version`.
+    is_watched: bool = False
+    # Whether you are no longer a member of its group. `files.forget` removes the row.
+    is_group_lost: bool = False
 
 
 class Progress(Struct, frozen=True, kw_only=True):
-    """Reported a few times a second during long work."""
+    """The progress of a long operation, reported a few times per second."""
 
     group: str
     name: str
@@ -141,9 +146,9 @@ class Progress(Struct, frozen=True, kw_only=True):
     peers: int = 0
     sources: list[SourceReport] = []
     message: str = ""
-    arriving_bytes: int = 0  # received of pieces that are not complete yet
+    arriving_bytes: int = 0  # Bytes received for pieces that are still incomplete.
     # Why a download waits: "no-peers", "unreachable", "quarantined", "missing-pieces", "busy", "token-rejected",
-    # "token-expired", "wrong-pieces", "queued" or "directory-missing". `message` says it in words.
+    # "token-expired", "wrong-pieces", "queued" or "directory-missing". `message` is the human-readable form.
     reason_code: str = ""
 
 
@@ -163,5 +168,5 @@ class Limits(Struct, frozen=True, kw_only=True):
                 raise UsageError(
                     f"A rate of {value} bytes per second is out of range.",
                     code="usage",
-                    hint="Take 0 to 1024G.",
+                    hint="Use a rate from 0 to 1024G.",
                 )

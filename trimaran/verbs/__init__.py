@@ -1,1 +1,1 @@
-"""The declarations of the verbs, by subject; `../client.py` has the most common ones. `peer/verbs/` performs them."""
+"""Declarations of the RPC methods, grouped by namespace. The daemon has one handler for each."""

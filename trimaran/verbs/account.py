@@ -1,4 +1,4 @@
-"""The verbs for the user's account."""
+"""RPC methods for the user's account and session."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ class Account(Subject):
     def register(
         self, user: str, password: str, *, invite: str = "", on_note: r.OnNote | None = None
     ) -> r.WhoReport:
-        """Create an account, and sign in with it on this peer. The home keeps the trackers' addresses."""
+        """Create an account, and log in on this device. The trackers' addresses are saved in the home."""
 
     @verb()
     def login(
         self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
     ) -> r.WhoReport:
-        """Sign in on this peer. Without `password`, use the one that the home keeps."""
+        """Log in on this device. Without `password`, use the password that is stored in the home."""
 
     @verb()
     def use_key(self, key: str) -> None:
-        """Sign in with an access key, unless this home has done so. It keeps the key. The home of a person is refused."""
+        """Log in with an access key and store it, unless the home already uses it. Fails in a home with a user account."""
 
     @verb()
     def _sign_in(self, user: str, password: str) -> r.WhoReport:
@@ -33,12 +33,12 @@ class Account(Subject):
 
     @verb()
     def whoami(self) -> r.WhoReport:
-        """Show who is signed in. The trackers confirm it, if they answer."""
+        """Return the logged-in user. The session is checked with the trackers if they are reachable."""
 
     @verb()
     def saved(self) -> r.SavedAccount:
-        """Show what the home has saved of its account. No tracker is asked."""
+        """Return the account information that is stored in the home, without contacting a tracker."""
 
     @verb()
     def change_password(self, new_password: str, *, password: str | None = None) -> r.Done:
-        """Change your password, and end all your other sessions. Without `password`, use the one that the home keeps."""
+        """Change your password, and revoke your other sessions. Without `password`, use the one stored in the home."""

@@ -1,4 +1,4 @@
-"""The verbs for shared files, their downloads, and their guest links. `shared` is always GROUP/NAME."""
+"""RPC methods for shares, transfers, the trash and public links. A `shared` parameter is GROUP/NAME."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 WEEK_SECONDS = 7 * 86_400
 
-RESTARTS_MAX: Final = 3  # of the peer during a read, without a byte between them
-LINKS_MAX: Final = 40  # on the way to one file, as in Linux
-ENTRIES_MAX: Final = 10_000  # in one answer of `browse`
+RESTARTS_MAX: Final = 3  # Consecutive daemon crashes that a read tolerates without receiving any data.
+LINKS_MAX: Final = 40  # Symbolic links that may be followed to resolve one path, as in Linux.
+ENTRIES_MAX: Final = 10_000  # The page size of `browse`.
 
 
 class Files(Subject):
     @verb(page=True)
     def info(self, shared: str) -> r.FileInfo:
-        """Show a shared file and the peers that have it."""
+        """Return a share with the peers that have it."""
 
     @verb(page=True)
     def stat(self, shared: str) -> r.Entry:
@@ -41,59 +41,64 @@ class Files(Subject):
         offset: int = 0,
         limit: int | None = None,
     ) -> r.Listing:
-        """List the entries in the folder GROUP/NAME[@N][/PATH], folders first.
+        """List the entries of the folder GROUP/NAME[@N][/PATH], folders first.
 
-        With `recursive`, list those in its subfolders, too. With `search`, only those whose names contain this text, in
-        any case. IMG_2 comes before img_10. A folder has the size of all files below it, and the time of the newest one.
-        An answer holds at most 10,000 entries (`too-many-entries`). Ask for further ones with the `shared` of the folder's
-        entry, so that all are of one version.
+        `recursive` includes subfolders. `search` keeps the names that contain this text, ignoring case. Names sort
+        naturally, so IMG_2 comes before img_10. A folder has the total size of its files, and the time of the newest.
+
+        A page holds at most 10,000 entries (`too-many-entries`). Request further pages with the `shared` of the
+        folder's entry, so that all pages come from the same version.
         """
 
     def find_file(self, shared: str | r.Entry) -> r.Entry:
-        """Return the file that GROUP/NAME[@N][/PATH] or an entry leads to. Symbolic links within the share are followed.
+        """Resolve GROUP/NAME[@N][/PATH] or an entry to a file, following symbolic links within the share.
 
-        A folder is refused with the code `is-folder`.
+        A folder is rejected with the code `is-folder`.
         """
         if isinstance(shared, r.Entry):
             return shared if shared.kind == "file" else self._follow(shared)
-        if source_of(shared := str(shared)) is Source.FILE_LINK:
+        shared = str(shared)
+        if source_of(shared) is Source.FILE_LINK:
             raise usage_error(
-                "That is a link that `send` made. Only the files of a group can be opened.",
-                f"Download it with `get`, or read it in order: {command_line('cat', 'LINK')}",
+                "A send link cannot be opened for random access.",
+                f"Download it with `get`, or stream it: {command_line('cat', 'LINK')}",
             )
         return self._find_file(shared)
 
     @verb()
     def _find_file(self, shared: str) -> r.Entry:
-        """`find_file` for a name."""
+        """Resolve a name to a file."""
 
     @verb()
     def _follow(self, entry: r.Entry) -> r.Entry:
-        """`find_file` for an entry."""
+        """Resolve an entry to a file."""
 
     @verb()
     def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.Reach:
-        """For fsspec: what a path leads to, and what is up to `depth` levels below that. Links are followed."""
+        """Resolve a path, and return one page of the entries up to `depth` levels below it, following links.
+
+        For fsspec.
+        """
 
     def read(
         self, entry: r.Entry, start: int = 0, end: int | None = None, *, on_data: Callable[[bytes], object]
     ) -> None:
-        """Pass the verified bytes of a file from `start` up to `end` to `on_data`, in order, without downloading the file.
+        """Stream the verified bytes of a file from `start` up to `end` to `on_data`, without saving the file.
 
-        The peer waits while `on_data` is slow. It passes on fewer bytes only if the file ends before `end`, or if it raises.
-        The read goes on if the peer dies, and ends if the user stops it.
+        A slow `on_data` applies backpressure. Unless the call raises, it delivers the whole range, or all of it up to
+        the end of the file. The read resumes if the daemon crashes, but fails if the user stops the daemon.
         """
         entry, restarts = self.find_file(entry), 0
         end = entry.size_bytes if end is None else min(end, entry.size_bytes)
 
-        def take(data: bytes) -> None:
+        def deliver(data: bytes) -> None:
             nonlocal start, restarts
             on_data(data)
             start, restarts = start + len(data), 0
 
         while start < end:
             try:
-                self._read(entry, start, end, take)
+                self._read(entry, start, end, deliver)
                 return
             except UnfinishedError as error:
                 restarts += 1
@@ -102,16 +107,16 @@ class Files(Subject):
 
     @verb()
     def _read(self, entry: r.Entry, start: int, end: int, on_data: Callable[[bytes], None]) -> None:
-        """`read`, for as long as the peer runs."""
+        """Stream a range once, without resuming after a crash of the daemon."""
 
     def read_bytes(self, entry: r.Entry, start: int = 0, end: int | None = None) -> bytes:
         """Return the verified bytes of a file from `start` up to `end`, or up to its end. See `read`."""
-        data = io.BytesIO()  # its `getvalue` makes no second copy
+        data = io.BytesIO()  # `getvalue` avoids a second copy.
         self.read(entry, start, end, on_data=data.write)
         return data.getvalue()
 
     def entries(self, folder: r.Entry, *, recursive: bool = False) -> Iterator[r.Entry]:
-        """Yield all entries of a folder that `stat` or `browse` has described, however many they are."""
+        """Yield all entries of a folder from `stat` or `browse`, fetching further pages as needed."""
         offset, total = 0, 1
         while offset < total:
             found = self.browse(folder.shared, recursive=recursive, offset=offset, limit=ENTRIES_MAX)
@@ -120,13 +125,17 @@ class Files(Subject):
 
     @verb(page=True)
     def deleted(self, group: str) -> list[r.RemovedFile]:
-        """List the removed files of a group with the keepers that hold them, the oldest first. A plain member sees
-        only those that were removed since they joined."""
+        """List a group's deleted shares with the replicas that hold them, oldest first.
+
+        Members who are not admins see only the shares that were deleted after they joined.
+        """
 
     @verb(page=True)
     def forget(self, group: str) -> int:
-        """Remove the shares, downloads and following of a group that was deleted, or that you are no member of any
-        more. Complete files stay. Return how many were removed."""
+        """Remove the local shares, downloads and sync state of a group that was deleted or that you have left.
+
+        Complete files stay on disk. Returns the number of removed items.
+        """
 
 
 class Transfers(Subject):
@@ -148,20 +157,23 @@ class Transfers(Subject):
 
 
 class Trash(Subject):
-    """What new versions have replaced or dropped on this computer. It stays for 30 days."""
+    """Files on this device that an update has replaced or deleted. They are retained for 30 days."""
 
     @verb(asks=Asks.EACH_CLUSTER)
     def list(self, below: AnyPath | None = None) -> list[r.Trashed]:
-        """List the trash, the oldest first; with `below`, what was at or below that path."""
+        """List the trash, oldest first. `below` selects the items that were at or below that path."""
 
     @verb(asks=Asks.ANY_CLUSTER)
     def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.Trashed]:
-        """Move the thing with this id out of the trash, or the newest of each file at or below this path. It goes where it
-        was, or into the folder `to`. Nothing is overwritten. `stored_at` says where each is now."""
+        """Restore the item with this id, or the newest copy of each file at or below this path.
+
+        Items return to their original paths, or go into the folder `to`. Nothing is overwritten. In the result,
+        `stored_at` is each item's current location.
+        """
 
     @verb(asks=Asks.EACH_CLUSTER)
     def empty(self, below: AnyPath | None = None) -> builtins.list[r.Trashed]:
-        """Delete what is in the trash for good, and return it."""
+        """Permanently delete the items in the trash, and return them."""
 
 
 class Links(Subject):
@@ -174,9 +186,9 @@ class Links(Subject):
         torrent: AnyPath | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.GuestLinkReport:
-        """Make a guest link: a URL under which anybody can fetch a file from this peer. The owner must allow that.
+        """Create a public link, at which anyone can download a share from this device. The group's owner must allow it.
 
-        `torrent` is the path of a new .torrent file to write, which has the link as its web seed.
+        `torrent` is the path of a new .torrent file to write, with the link as its web seed (BEP 19).
         """
 
     @verb(page=True, asks=Asks.ANY_CLUSTER)

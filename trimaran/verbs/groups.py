@@ -1,4 +1,4 @@
-"""The verbs for groups and their people. Brackets name who may call a verb."""
+"""RPC methods for groups, invites and access keys. Parentheses name who may call a method."""
 
 from __future__ import annotations
 
@@ -46,12 +46,14 @@ class Groups(Subject):
 
     @verb()
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
-        """Report the changes of your groups in the home's first cluster, until Ctrl-C, or until `on_change` raises."""
+        """Call `on_change` for each change to your groups in the primary cluster, until Ctrl-C or until it raises."""
 
     @verb(asks=Asks.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
-        """List all groups. With `own`, only those that you are in, or ask to join; while no tracker answers, those that
-        the peer knew."""
+        """List all groups or, with `own`, those that you are in or have asked to join.
+
+        While no tracker is reachable, `own` returns the daemon's cached list.
+        """
 
 
 class Invites(Subject):

@@ -1,8 +1,8 @@
-"""`@verb` declares something that a user can do: its parameters with their defaults, its report, and its marks.
+"""The `@rpc` decorator, which turns a method's signature into an RPC declaration and a client stub.
 
-The declared method has only a docstring. Calling it sends the call to the peer (`trimaran/connection.py`). Parameters and
-reports must be paths, or types that msgspec converts. A parameter named `on_...` is a callback with one argument.
-A parameter `group`, `entry`, or `shared` for GROUP/NAME, chooses the cluster.
+A declared method has only a docstring, and calling it sends the arguments to the daemon. Parameters and results must
+be paths or types that msgspec can convert. A parameter named `on_...` is a callback with one argument. A parameter
+named `group`, `entry` or `shared` (GROUP/NAME) selects the cluster.
 """
 
 from __future__ import annotations
@@ -27,41 +27,44 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 class Asks(Enum):
-    """The cluster that gets a call, when the home has several."""
+    """How a call is routed when the home belongs to several clusters."""
 
-    GROUP = auto()  # that of the group which the call names; else the first
-    # The same, but refused if two have a group of that name: the verb gives access.
+    GROUP = auto()  # To the cluster of the named group, or else to the primary cluster.
+    # Like GROUP, but fails if two clusters have a group of that name. For methods that grant access.
     UNAMBIGUOUS_GROUP = auto()
-    EACH_CLUSTER = auto()  # their lists are joined
-    ANY_CLUSTER = auto()  # the one that finds what the call names
+    EACH_CLUSTER = auto()  # To all clusters. The resulting lists are concatenated.
+    ANY_CLUSTER = auto()  # To each cluster in turn, until one does not raise NotFoundError.
 
 
 @dataclass(frozen=True)
 class Verb:
-    name: str  # such as "members.remove"
+    """The declaration of an RPC method, which the client and the daemon share."""
+
+    name: str  # For example "members.remove".
     method: Callable[..., Any]
+    # Whether the web UI may call it.
     is_for_page: bool
     asks: Asks
 
     @functools.cached_property
     def types(self) -> dict[str, Any]:
-        """The type of each parameter, and of the report as "return"."""
+        """The type of each parameter by name, and the result's type under "return"."""
         return get_type_hints(self.method)
 
     def bind(self, *positional: Any, **named: Any) -> dict[str, Any]:
-        """Return all arguments of a call by name, with the defaults. Raises TypeError, as any function does."""
+        """Return a call's arguments by name, including defaults. Raises TypeError if they do not match the signature."""
         bound = inspect.signature(self.method).bind(None, *positional, **named)
         bound.apply_defaults()
         return {name: value for name, value in bound.arguments.items() if name != "self"}
 
     def encode(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Return the arguments as data, without the callbacks. Paths become absolute. Raises TrimaranError."""
+        """Return the serializable arguments, without callbacks and with absolute paths. Raises `UsageError`."""
         data = {name: value for name, value in arguments.items() if not name.startswith("on_")}
         try:
             for name, value in data.items():
                 kinds = get_args(self.types[name])
                 if os.PathLike[str] in kinds and (value is not None or NoneType not in kinds):
-                    if not os.fspath(value):  # Python would take the current folder
+                    if not os.fspath(value):  # `Path("")` would mean the working directory.
                         raise usage_error(f"The path `{name}` is empty.", "Name a file or a folder.")
                     data[name] = str(Path(value).expanduser().absolute())
             msgspec.msgpack.encode(data)
@@ -72,31 +75,35 @@ class Verb:
         return data
 
     def decode_event(self, callback: str, value: Any) -> Any:
-        function = get_args(self.types[callback])[0]  # of `Callable[[Value], None] | None`
+        """Convert an event's payload to the argument type of the named callback."""
+        function = get_args(self.types[callback])[0]  # The annotation is `Callable[[Value], None] | None`.
         (value_type,), _ = get_args(function)
         return msgspec.convert(value, value_type)
 
 
 class Caller(Protocol):
+    """A transport that sends a call to a daemon and returns the result."""
+
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any: ...
 
 
 class Subject:
-    """A class whose methods are verbs. Its name begins theirs, as in `invites.create`."""
+    """The base class for a group of RPC methods. Its name is their prefix, as in `invites.create`."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
 
 
-VERBS: Final[dict[str, Verb]] = {}  # by name
+VERBS: Final[dict[str, Verb]] = {}  # All declared methods, by name.
 
 
 def name_of(method: Callable[..., Any]) -> str:
+    """Return a method's RPC name: its qualified name in snake case, without the underscore of a private method."""
     return re.sub(r"(?<=.)(?=[A-Z])", "_", method.__qualname__).lower().replace("._", ".")
 
 
 def verb(*, page: bool = False, asks: Asks = Asks.GROUP) -> Callable[[Method], Method]:
-    """Declare a method of a `Subject` as a verb. With `page`, the web UI may call it."""
+    """Declare a method of an `RpcNamespace` as an RPC method. With `page`, the web UI may call it."""
 
     def declare(method: Method) -> Method:
         declared = Verb(name_of(method), method, page, asks)
