@@ -1,1 +1,1 @@
-"""The `trimaran` program: its commands, its menu and its demo. They parse, ask and print, and call the library."""
+"""The `trimaran` program: commands, interactive menu and demo. They parse, prompt and print, and call the library."""

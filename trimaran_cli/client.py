@@ -1,4 +1,4 @@
-"""The library's client, as commands use it."""
+"""The client that commands use, and helpers for running a command on several clusters."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _used_homes: set[Path] = set()
 
 
 def release_daemons() -> None:
-    """Let the daemons that this process has called exit now if they are idle, and wait for that.
+    """Ask the daemons that this process has used to exit if they are idle, and wait for them.
 
-    They would exit by themselves a little later, but a command in a CI job must leave no process behind.
+    They would exit automatically a little later, but a command in a CI job must leave no process behind.
     """
     while _used_homes:
         first = _used_homes.pop()
@@ -34,6 +34,8 @@ def release_daemons() -> None:
 
 
 class CommandClient(Client):
+    """A `Client` that records its home for `release_daemons`."""
+
     def __init__(self, options: HomeOptions) -> None:
         super().__init__(Clusters(Connection(options)))
         _used_homes.add(self.home)
@@ -42,15 +44,16 @@ class CommandClient(Client):
         return self._clusters.only_group()
 
     def home_of(self, group: str | None) -> Path:
+        """Return the home, possibly a nested one, for the group's cluster."""
         return self._clusters.of_group(group).options.home_folder
 
 
 def show_each_cluster(
     options: HomeOptions, out: Output, read: Callable[[Client], R], show: Callable[[R], None]
 ) -> int:
-    """Print an overview of each cluster of the home, also if some cannot be read. Return the exit code.
+    """Call `read` and `show` for each cluster of the home, continuing after errors. Return the first error's exit code.
 
-    With `--json`, lists are joined. Any other report has those of the further clusters in `other_clusters`.
+    With `--json`, lists are concatenated. Any other result gets those of the additional clusters in `other_clusters`.
     """
     reports, exit_code = [], 0
     with CommandClient(options) as client:
@@ -61,7 +64,7 @@ def show_each_cluster(
                 reports.append(read(cluster))
             except TrimaranError as error:
                 if len(client.clusters()) == 1:
-                    raise  # so that its hint is completed
+                    raise  # The top-level handler adds context to the hint.
                 out.error(error)
                 exit_code = exit_code or error.exit_code
                 continue

@@ -1,4 +1,4 @@
-"""The options that every command takes. Every command has a parameter `common` of the type `CommonOptions`."""
+"""The global options, which every command receives in its `common` parameter."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ _GROUP = Group("Global options", show=False)
 @Parameter(name="*", group=_GROUP, negative="")
 @dataclass(frozen=True, kw_only=True)
 class CommonOptions(HomeOptions):
+    """The home and cluster options, plus the options that control the output."""
+
     overrides: Annotated[dict[str, ConfigEntry], Parameter(parse=False)] = field(
         default_factory=dict, hash=False
     )
@@ -28,8 +30,8 @@ DEFAULTS = CommonOptions()
 
 
 def login_name() -> str:
-    """The user's name on this machine, which commands propose as a name."""
+    """Return the operating system's user name, which is the default name for a new account or operator."""
     try:
         return getuser()
-    except (KeyError, OSError):  # the system knows only a number
+    except (KeyError, OSError):  # The user id has no entry in the password database.
         return "user"

@@ -1,4 +1,4 @@
-"""Runs the daemon in the command's own process, for `--foreground`. Import it late, because it loads the engine."""
+"""Runs the daemon in the command's own process, for `--foreground`. Import it lazily, because it loads the engine."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def run_in_foreground(
 ) -> None:
     """Run the daemon until Ctrl-C or SIGTERM, and call `begin` in a thread once it accepts calls.
 
-    An error of `begin` ends the daemon. If no tracker answers, the daemon serves what it has, and `begin` is retried.
+    An error in `begin` stops the daemon. If no tracker is reachable, the daemon serves what it has, and `begin` is retried.
     """
 
     async def begin_with_retries() -> None:

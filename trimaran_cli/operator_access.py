@@ -1,8 +1,8 @@
-"""An operator's access to the cluster: its addresses, and the operator's certificate.
+"""Connects to the cluster as an operator, with a client certificate that is renewed automatically.
 
-The commands in `commands/operating/` open it with `operator_client`. The addresses and the
-certificate are in the data folder of a node. Commands that create such a folder note that folder in
-`HOME/tracker-folder`, so that operators need no options on the machine where they created the cluster.
+The certificate and the trackers' addresses are in a node's data directory. Commands that create such a directory
+remember its path in `HOME/tracker-folder`, so that an operator needs no options on the machine where the cluster was
+created.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ from .common_options import CommonOptions, login_name
 from .output import Output
 
 _NEW_OPERATOR = (
-    f"Make a new one on a computer with a tracker: {command_line('cluster operator add', data_dir='DIR')}"
+    f"Issue a new one on a device with a tracker: {command_line('cluster operator add', data_dir='DIR')}"
 )
-RENEWAL = timedelta(days=365)  # before its end, a certificate is renewed when it is used
+RENEWAL = timedelta(days=365)  # A certificate is renewed on use if it expires within this period.
 WARNING = timedelta(days=90)
 
 
 @asynccontextmanager
 async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[TrackerClient]:
-    """A client of the trackers with the operator's certificate from `folder`, or from the noted folder.
+    """Yield a tracker client that uses the operator's certificate in `folder`, or in the remembered directory.
 
-    A home's tracker that came by a link has no operator at first. Its owner becomes one here, as any member node's may.
+    A home's tracker that joined by invite has no operator certificate at first, so one is issued here.
     """
     data_dir = operator_folder(common, folder)
     is_of_home = not folder and data_dir == tracker_folder(common.home_folder).absolute()
@@ -60,14 +60,14 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
 async def make_operator(
     common: CommonOptions, node_folder: Path, name: str, output: Path | None
 ) -> OperatorAnswer:
-    """Make an operator with the certificate of the node in `node_folder`, which must be a member of the cluster.
+    """Issue an operator certificate, authorized by the member node in `node_folder`.
 
-    The certificate and a new key are written to `output`, or else to the node's folder.
+    The certificate and a new key are written to `output`, or else to the node's directory.
     """
     config = load_config(node_folder, environment={})
     if config.insecure:
         raise usage_error(
-            "This cluster has no certificates: every program on a node's computer is an operator."
+            "This cluster has no certificates: every program on a node's machine is an operator."
         )
     node = config.folder
     folder = output or node.operator.parent
@@ -81,72 +81,76 @@ async def make_operator(
     )
     common = with_cluster_of(common, node_folder)
     async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
-        answer = await client.send(operation)
+        response = await client.send(operation)
         trackers = client.trackers
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(folder / node.operator_key.name, certificates.key_pem(key), mode=0o600)
-    write_durably(folder / node.operator.name, answer.certificate_pem.encode())
+    write_durably(folder / node.operator.name, response.certificate_pem.encode())
     if output is not None:
         write_durably(output / node.ca.name, node.ca.read_bytes())
         write_durably(output / node.trackers.name, "\n".join(trackers).encode())
-    return answer
+    return response
 
 
 async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificate: Path, key: Path) -> None:
-    """Renew the operator's certificate in its last year. Say so if that fails and the certificate ends soon."""
-    present = certificates.load_certificate(certificate)
-    ends, now = present.not_valid_after_utc, datetime.now(UTC)
-    if ends < now:
+    """Renew the certificate in its last year, and warn if that fails close to expiry.
+
+    Raises DeniedError if it has expired.
+    """
+    current = certificates.load_certificate(certificate)
+    expires_at, now = current.not_valid_after_utc, datetime.now(UTC)
+    if expires_at < now:
         raise DeniedError(
-            f"The operator's certificate {certificate} ended on {format_time(ends)}.",
+            f"The operator's certificate {certificate} expired on {format_time(expires_at)}.",
             code="operators-only",
             hint=_NEW_OPERATOR,
         )
-    if ends - now > RENEWAL:
+    if expires_at - now > RENEWAL:
         return
-    name = certificates.identity_of(present, certificates.OPERATOR_URI) or "operator"
+    name = certificates.identity_of(current, certificates.OPERATOR_URI) or "operator"
     try:
         request = certificates.make_request(certificates.load_key(key), name)
-        answer = await client.create_operator(name, request)
-        write_durably(certificate, answer.certificate_pem.encode())
+        response = await client.create_operator(name, request)
+        write_durably(certificate, response.certificate_pem.encode())
     except (TrackerError, OSError) as error:
-        if ends - now < WARNING:
+        if expires_at - now < WARNING:
             Output.of(common).note(
-                f"The operator's certificate ends on {format_time(ends)}, and could not be renewed: {error}"
+                f"The operator's certificate expires on {format_time(expires_at)}, and could not be renewed: {error}"
             )
 
 
 def given_flags(**options: Any) -> dict[str, Any]:
-    """The options of a node that have a value. The others come from the environment, the node's file, and the defaults."""
+    """Return the node options that have a value. The others come from the environment, `node.toml` or the defaults."""
     return {name: value for name, value in options.items() if value}
 
 
 def given_or_own_node_folder(common: CommonOptions, data_dir: str) -> Path:
-    """The data folder of a node: `data_dir`, or that of the home's tracker."""
+    """Return `data_dir`, or else the data directory of the home's tracker. Raises UsageError if there is neither."""
     if not data_dir and not has_tracker(common.home_folder):
         raise usage_error("This home has no tracker.", "Name the node's data folder with --data-dir.")
     return Path(data_dir or tracker_folder(common.home_folder)).expanduser().absolute()
 
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:
-    """The folder with the operator's certificate: `folder`, or the noted one."""
+    """Return `folder`, or else the remembered directory. Raises UsageError if there is neither."""
     data_dir = Path(folder).expanduser() if folder else noted_folder(common)
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
-            "Type this on a computer with a tracker. "
+            "Run this on a device with a tracker. "
             "If you have an operator's folder here, name it with --operator DIR (or TRIMARAN_OPERATOR).",
         )
     return data_dir
 
 
 def with_noted_cluster(common: CommonOptions) -> CommonOptions:
-    """The options with the trackers of the noted folder, unless the options name trackers."""
+    """Return the options with the trackers of the remembered directory, unless they already name trackers."""
     data_dir = noted_folder(common)
     return common if data_dir is None else with_cluster_of(common, data_dir)
 
 
 def noted_folder(common: CommonOptions) -> Path | None:
+    """Return the data directory that `tracker init` or a similar command remembered in the home, or None."""
     try:
         return Path((common.home_folder / FOLDER_NOTE).read_text(encoding="utf-8").strip())
     except OSError:
@@ -154,10 +158,10 @@ def noted_folder(common: CommonOptions) -> Path | None:
 
 
 def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
-    """The options with trackers and CA from the node's or operator's folder `data_dir`, unless they name trackers."""
+    """Return the options with the trackers and CA from a node's or operator's directory, unless they name trackers."""
     if common.tracker_urls:
         return common
-    for folder in (data_dir, data_dir / "n1"):  # `tracker local` has a folder for each node
+    for folder in (data_dir, data_dir / "n1"):  # `tracker local` creates a subdirectory for each node.
         if not (folder / "node.toml").exists():
             continue
         try:
@@ -169,7 +173,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
         others = noted.read_text(encoding="utf-8").split() if noted.exists() else []
         urls = ",".join(dict.fromkeys([config.http, *others]))
         return replace(common, trackers=urls, ca=common.ca or ca, insecure=config.insecure)
-    own = DataFolder(data_dir)  # of an operator without a node
+    own = DataFolder(data_dir)  # An operator's directory without a node lists the trackers in a file.
     if own.trackers.exists():
         urls = ",".join(own.trackers.read_text(encoding="utf-8").split())
         return replace(common, trackers=urls, ca=common.ca or str(own.ca))
@@ -177,7 +181,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
 
 
 def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path] | None:
-    """The operator's certificate and key. None if the cluster runs without certificates."""
+    """Return the paths of the operator's certificate and key, or None for a cluster without TLS."""
     for folder in (data_dir, data_dir / "operator"):
         certificate, key = folder / "operator.pem", folder / "operator.key"
         if certificate.exists() and key.exists():

@@ -1,10 +1,7 @@
-"""Printing: answers on stdout; notes and errors on stderr. Every command prints through `Output`.
+"""Terminal and JSON output. Every command prints through `Output`: results on stdout, notes and errors on stderr.
 
-Owned here: JSON documents, lines, tables, notes and errors. Left to others: live progress (`progress.py`), and the
-text of sizes and times (`trimaran/formatting.py`).
-
-With `--json` stdout carries JSON documents, one a line, and nothing else; an error is one JSON document on stderr.
-Everything printed for people has its control characters escaped, because names come from other users.
+With `--json`, stdout carries only JSON documents, one per line, and an error is one JSON document on stderr.
+Human-readable output has its control characters escaped, because names come from other users.
 """
 
 from __future__ import annotations
@@ -26,7 +23,7 @@ from trimaran.formatting import printable
 
 from .common_options import CommonOptions
 
-_WRAPPED_COLUMNS = frozenset({"NAME", "PATH"})  # wrapped over several lines when the terminal is too narrow
+_WRAPPED_COLUMNS = frozenset({"NAME", "PATH"})  # These columns wrap if the terminal is too narrow.
 _WRAPPED_WIDTH_MIN = 16
 _UNLIMITED_WIDTH = 4096
 _NUMBER = re.compile(r"\d+(\.\d+)?( ?([KMGT]i)?B(/s)?|%)?")
@@ -35,7 +32,7 @@ _recorded: ContextVar[list[TrimaranError]] = ContextVar("recorded")
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """The way in which one command prints."""
+    """Prints a command's output according to `--json` and `--quiet`."""
 
     json: bool = False
     quiet: bool = False
@@ -44,23 +41,23 @@ class Output:
     def of(cls, common: CommonOptions) -> Output:
         return cls(json=common.json, quiet=common.quiet)
 
-    def answer(self, document: object, for_people: Callable[[], None] | str) -> None:
-        """Print the command's answer: `document` with `--json`, else the line or the function `for_people`."""
+    def answer(self, document: object, text: Callable[[], None] | str) -> None:
+        """Print the result: `document` with `--json`, and otherwise `text`, a line or a function that prints."""
         if self.json:
             _write(_json_line(document))
-        elif callable(for_people):
-            for_people()
+        elif callable(text):
+            text()
         else:
-            self.lines(for_people)
+            self.lines(text)
 
     def answer_table(
         self, document: object, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str
     ) -> None:
-        """Print an answer that people get as a `table`."""
+        """Print the result: `document` with `--json`, and otherwise a table."""
         self.answer(document, lambda: self.table(heads, rows, empty=empty))
 
     def lines(self, *lines: str) -> None:
-        """Print lines of an answer for people."""
+        """Print human-readable lines on stdout."""
         _write_lines(printable(line) for line in lines)
 
     def labelled(self, rows: Sequence[tuple[str, str]]) -> None:
@@ -72,7 +69,7 @@ class Output:
             previous = label
 
     def note(self, text: str) -> None:
-        """Print a line on stderr that is not part of the answer. `--quiet` hides it."""
+        """Print an informational line on stderr, unless `--quiet` is set."""
         if not self.quiet:
             print(printable(text), file=sys.stderr, flush=True)
 
@@ -87,7 +84,7 @@ class Output:
         _write_lines(fit(heads, cells, numeric))
 
     def error(self, error: TrimaranError) -> None:
-        """Print an error on stderr: one JSON document, or a line that says what happened and one that says what to do."""
+        """Print an error on stderr, as one JSON document or as a message with its details and hint."""
         _recorded.get([]).append(error)
         if self.json:
             sys.stderr.flush()
@@ -111,7 +108,7 @@ def abridged(lines: list[str], count_max: int, hint: str) -> list[str]:
 
 @contextmanager
 def recorded_errors() -> Iterator[list[TrimaranError]]:
-    """Collects the errors that are printed inside the `with` block."""
+    """Collect the errors that are printed inside the `with` block."""
     errors: list[TrimaranError] = []
     before = _recorded.set(errors)
     try:
@@ -132,12 +129,12 @@ def _write(data: bytes) -> None:
 
 
 def _json_line(document: object) -> bytes:
-    """One JSON document, from plain values and msgspec structs."""
+    """Serialize plain values and msgspec structs as one line of JSON."""
     return orjson.dumps(msgspec.to_builtins(document), option=orjson.OPT_APPEND_NEWLINE)
 
 
 def _aligned_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
-    """A table of any width, for pipes and files. Rich's table takes seconds for thousands of rows."""
+    """Format a table of unlimited width, for pipes and files. Rich would take seconds for thousands of rows."""
     widths = [max(map(cell_len, column)) for column in zip(heads, *rows, strict=True)]
     lines = []
     for row in (heads, *rows):
@@ -150,7 +147,7 @@ def _aligned_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric:
 
 
 def _fitted_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:
-    """A table that fits the terminal: names and paths are wrapped where it is too narrow."""
+    """Format a table for the terminal's width, wrapping names and paths if necessary."""
     from rich.console import Console  # noqa: PLC0415 - slow to load, and pipes need none of it
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -1,8 +1,7 @@
-"""Live progress of downloads and of hashing, on stderr.
+"""Live progress of transfers and hashing, on stderr.
 
-The commands `share`, `get`, `send` and `link`, and the demo show it. On a terminal it is a progress bar for each file.
-Elsewhere it is a line whenever a download begins to wait, and when it continues. `--quiet` hides both, `--json` the
-lines.
+A terminal gets a progress bar for each file. Otherwise a line is printed when a download starts or stops waiting.
+`--quiet` hides both, and `--json` hides the lines.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ if TYPE_CHECKING:
     from rich.progress import Progress as Bars
     from rich.progress import TaskID
 
-WAIT_SECONDS_MIN = 1.0  # shorter waits are not reported
+WAIT_SECONDS_MIN = 1.0  # Shorter waits are not reported.
 
 
 class ProgressDisplay:
-    """`with ProgressDisplay(out) as display: work(on_progress=display.update)`."""
+    """Displays progress. Use it as `with ProgressDisplay(out) as display: work(on_progress=display.update)`."""
 
     def __init__(self, out: Output, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._has_bars = sys.stderr.isatty() and not out.quiet
@@ -68,7 +67,7 @@ class ProgressDisplay:
 
     @contextmanager
     def hidden(self) -> Iterator[None]:
-        """Take the bars off the terminal inside the `with` block, in which the caller prints. They would erase it."""
+        """Hide the bars inside the `with` block, so that they do not overwrite what the caller prints."""
         if self._bars is not None:
             self._bars.stop()
         try:
@@ -85,7 +84,7 @@ class ProgressDisplay:
         key = progress.group, progress.name
         if key not in self._tasks:
             self._tasks[key] = self._bars.add_task(printable(progress.name), status="")
-            self._bars.start()  # again, if all earlier bars were finished
+            self._bars.start()  # `hidden` leaves the display stopped if all earlier bars were finished.
         self._bars.update(
             self._tasks[key],
             total=progress.size_bytes or None,
@@ -102,7 +101,8 @@ class _WaitNotes:
     def __init__(self, out: Output, clock: Callable[[], float]) -> None:
         self._out = out
         self._clock = clock
-        self._current: dict[tuple[str, str], tuple[str, float]] = {}  # reason, and since when
+        # The current reason for waiting, and when it began.
+        self._current: dict[tuple[str, str], tuple[str, float]] = {}
         self._printed: dict[tuple[str, str], str] = {}
 
     def update(self, progress: Progress) -> None:
@@ -113,5 +113,5 @@ class _WaitNotes:
         if now - self._current[key][1] < WAIT_SECONDS_MIN or self._printed.get(key, "") == reason:
             return
         self._printed[key] = reason
-        name = "/".join(part for part in key if part)  # a download from outside has no group
+        name = "/".join(part for part in key if part)  # Send links and torrents have no group.
         self._out.note(f"{name} waits: {reason}" if reason else f"{name} continues")

@@ -1,4 +1,4 @@
-"""Signals: Ctrl-C, SIGTERM and a closed terminal end a command in an orderly way."""
+"""Signal handling, so that Ctrl-C, SIGTERM and SIGHUP stop a command cleanly."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 @contextmanager
 def signal_handlers(handlers: Mapping[signal.Signals, Callable[..., Any]]) -> Iterator[None]:
-    """Installs the handlers inside the `with` block, and restores the former ones after it."""
+    """Install the handlers for the `with` block, and restore the previous ones afterwards."""
     before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         yield
@@ -20,20 +20,23 @@ def signal_handlers(handlers: Mapping[signal.Signals, Callable[..., Any]]) -> It
 
 
 def treat_signals_as_ctrl_c() -> None:
-    """From now on SIGTERM and SIGHUP do what Ctrl-C does: they raise `KeyboardInterrupt`, or cancel an async command."""
+    """Make SIGTERM and SIGHUP act like Ctrl-C, which raises `KeyboardInterrupt` or cancels an async command."""
 
     def interrupt(number: int, frame: Any) -> None:
-        # Supervisors repeat SIGTERM, and a second one must not interrupt the cleaning up.
+        # Supervisors repeat SIGTERM, and a second one must not interrupt the cleanup.
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         signal.raise_signal(signal.SIGINT)
 
-    # Shells start `trimaran ... &` in a script with SIGINT ignored. `kill -INT` must end the command all the same.
+    # A script starts background commands with SIGINT ignored, but `kill -INT` must still stop them.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, interrupt)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # `nohup` ignores it
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # Respect `nohup`.
         signal.signal(signal.SIGHUP, interrupt)
 
 
 def while_typing() -> AbstractContextManager[None]:
-    """Let Ctrl-C end a question at once. In an async command it would only cancel a task, and the question would stay."""
+    """Let Ctrl-C abort a prompt immediately.
+
+    In an async command it would otherwise only cancel a task, and keep blocking.
+    """
     return signal_handlers({signal.SIGINT: signal.default_int_handler})

@@ -1,1 +1,1 @@
-"""From a command line to an exit code: parsing, running the command, reporting errors."""
+"""The CLI's entry point: argument parsing, dispatch and error reporting."""

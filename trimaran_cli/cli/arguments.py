@@ -1,4 +1,4 @@
-"""The words of a command line before they are parsed. `main.py` calls these functions."""
+"""Preprocessing of the command line, for syntax that the cyclopts parser does not accept."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
 
 
 def command_first(arguments: Sequence[str]) -> list[str]:
-    """The same words with the command in front. Users may put common options before it, but the parser may not."""
+    """Move the command in front of any global options. Users may write those first, but the parser expects them last."""
     command: list[str] = []
     options: list[str] = []
     index = 0
@@ -47,7 +47,8 @@ def command_first(arguments: Sequence[str]) -> list[str]:
             break
         else:
             command.append(word)
-            if len(command) == (2 if command[0] in _WITH_SUBCOMMANDS else 1):
+            command_length = 2 if command[0] in _WITH_SUBCOMMANDS else 1
+            if len(command) == command_length:
                 index += 1
                 break
         index += 1
@@ -55,7 +56,10 @@ def command_first(arguments: Sequence[str]) -> list[str]:
 
 
 def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
-    """Return the variables that pass the options of `trimaran --home DIR` to the menu. None if there are other words."""
+    """Convert global options such as `--home DIR` to environment variables for the menu.
+
+    None if anything else is given.
+    """
     variables = {}
     words = iter(arguments)
     for word in words:
@@ -71,7 +75,7 @@ def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
 
 
 def with_streams(words: Sequence[str]) -> list[str]:
-    """The same words with a path in the place of `-` for stdin or stdout. The parser would take it for an option."""
+    """Replace `-` with /dev/stdin or /dev/stdout, because the parser would read it as an option."""
     changed = list(words)
     for index, (before, word) in enumerate(pairwise(words), start=1):
         if words[0] in ("share", "send") and word == "-" and before not in ("--name", "--message", "-m"):
@@ -84,7 +88,7 @@ def with_streams(words: Sequence[str]) -> list[str]:
 
 
 def home_of(arguments: Sequence[str]) -> Path:
-    """The home that a command line names, also when the rest of it is wrong. A crash log is written there."""
+    """Return the home that a command line selects, even if the line is invalid. Crash logs are written there."""
     home = os.environ.get("TRIMARAN_HOME", "")
     for index, word in enumerate(arguments):
         if word == "--home" and index + 1 < len(arguments):

@@ -1,4 +1,4 @@
-"""Running a command that needs an event loop: a peer, a tracker, the demo, or an operator's command."""
+"""Runs the commands that need an event loop. It is imported lazily, because asyncio is slow to load."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The commands of `trimaran`: their names, their order in the help, and the function that carries out each.
+"""The registry of commands: their names, their order in the help, and the function that implements each.
 
-`main.py` parses a command line with `build_app`. It prints `overview` for `--help`, and the parser's own help for `help`.
+Command modules are imported lazily, which keeps startup and `--help` fast.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from trimaran import __version__
 
 _USAGE = "Usage: trimaran COMMAND [OPTIONS] [ARGUMENTS]\n"
 _ABOUT = """\
-Share large files with groups of people, peer to peer. A cluster of trackers coordinates the peers, and works as long as
-most of its nodes do.
+Peer-to-peer file sharing for groups. A Raft-replicated cluster of trackers coordinates the peers, and stays available
+while a majority of its nodes is online.
 
 Without a command, `trimaran` opens a menu on a terminal. `trimaran config` lists the settings (`config.toml`).
 
@@ -30,10 +30,11 @@ Exit codes: 0 done, 1 unexpected error, 2 usage, 3 not found, 4 denied, 5 confli
 but resumable, 8 integrity, 9 no space, 130 interrupted.
 """
 
-# By group: "NAME MODULE:FUNCTION", and the summary. It repeats the beginning of the function's docstring, so that the
-# list of commands loads none of their modules. A test compares the two. The first group must fit one screen.
+# Each help section maps "NAME MODULE:FUNCTION" to a summary. The summary repeats the start of the function's
+# docstring, so that listing the commands imports none of them; a test keeps the two equal. The first section must fit
+# on one screen.
 COMMANDS: dict[str, dict[str, str]] = {
-    "Every day": {
+    "Common": {
         "start first_steps.start:start": "Keep the daemon running until `trimaran stop`.",
         "status status:status": "Show the state of this device, its trackers and its groups.",
         "ui ui:ui": "Open the web UI in a browser.",
@@ -43,8 +44,8 @@ COMMANDS: dict[str, dict[str, str]] = {
         "cat cat:cat": "Write shared files to stdout, without downloading them first.",
         "sync sync:app": "Keep folders in sync with a group.",
         "invite invites:app": "Invite people to a group, or add devices, trackers and accounts.",
-        "join first_steps.join:join": "Enter a group with the link that you were sent.",
-        "send links.send:send": "Send a file or a folder to whoever gets the link.",
+        "join first_steps.join:join": "Redeem an invite to join a group, or add a device or tracker.",
+        "send links.send:send": "Send a file or a folder to anyone with its link.",
     },
     "Files": {
         "log history:log": "List the versions of a share, oldest first.",
@@ -79,19 +80,20 @@ COMMANDS: dict[str, dict[str, str]] = {
         "config config:config": "Show the settings and their sources, or change one.",
         "tracker operating.tracker:app": "Create a cluster of trackers, and run its nodes.",
         "cluster operating.cluster:app": "Show the state of the cluster, and manage it as an operator.",
-        "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this computer.",
+        "demo demo:demo": "Watch a download survive the loss of a tracker and a seeder, on this device.",
     },
 }
-_GROUPS = [Group(title, sort_key=place) for place, title in enumerate(COMMANDS)]  # the same for all parsers
+# All parsers share these objects.
+_GROUPS = [Group(title, sort_key=index) for index, title in enumerate(COMMANDS)]
 
 
 def overview() -> str:
-    """The help that fits one screen: the first group with its summaries, and the names of all other commands."""
-    (_, daily), *others = COMMANDS.items()
+    """Return the one-screen help: the common commands with their summaries, and the names of the others."""
+    (_, common_commands), *others = COMMANDS.items()
     return "\n".join(
         [
             _USAGE,
-            *(f"  {entry.split()[0]:<8}{summary}" for entry, summary in daily.items()),
+            *(f"  {entry.split()[0]:<8}{summary}" for entry, summary in common_commands.items()),
             "",
             *(f"{title + ':':<11}{' '.join(entry.split()[0] for entry in group)}" for title, group in others),
             "",
@@ -103,7 +105,7 @@ def overview() -> str:
 
 @cache
 def build_app(command: str = "") -> App:
-    """The parser. It has the whole help of `command`, and the summaries of all other commands."""
+    """Build the parser. `command` gets its full help, and all other commands only their summaries."""
     app = App(
         name="trimaran",
         help=_ABOUT,

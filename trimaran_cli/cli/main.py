@@ -1,7 +1,7 @@
-"""The entry point of the `trimaran` command: runs a command line, and ends with its exit code.
+"""Runs a command line, and converts its result or exception into an exit code.
 
-`trimaran/__main__.py` calls `main`, and the menu calls `dispatch` for each command that the user chooses. A command's
-module is loaded when the command is used (`command_tree.py`). So are the modules that are imported late here.
+`main` is the process's entry point, and the menu calls `dispatch` for each command that the user chooses. Modules
+that are slow to load are imported only when needed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ from .arguments import command_first, home_of, menu_environment, with_streams
 from .command_tree import build_app, overview
 from .usage_errors import parser_error
 
+# Parameters that name a directory with private keys, whose ownership must be checked.
 _FOLDERS_WITH_KEYS = ("data_dir", "operator")
+# Commands that never log in with an access key from the environment.
 _WITHOUT_ACCOUNT = (
     "config",
     "tracker",
@@ -49,8 +51,8 @@ def main() -> NoReturn:
     if sys.getfilesystemencoding() != "utf-8":
         # In a Latin-1 locale, Python would read "Für Elise" from the disk as "FÃ¼r Elise", and publish that name.
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606
-    # Python has None for a stream that the caller closed (`2>&-`). An empty stream spares every user of it a check.
-    # Stdout stays None, because the answer would be lost; `_run` refuses that.
+    # Python sets a closed stream (`2>&-`) to None, and /dev/null saves checking for that everywhere. A closed stdout
+    # would lose the result, so `_run` rejects it instead.
     for name, mode in (("stdin", "r"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open until the process ends
@@ -58,9 +60,9 @@ def main() -> NoReturn:
     with suppress(KeyboardInterrupt):
         release_daemons()
     for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, AttributeError):  # the terminal is gone, or the stream was closed
+        with suppress(OSError, AttributeError):  # The terminal is gone, or the stream is closed.
             stream.flush()
-    os._exit(exit_code)  # without Python's own shutdown, in which a Ctrl-C would print a traceback
+    os._exit(exit_code)  # Skip interpreter shutdown, during which Ctrl-C would print a traceback.
 
 
 def dispatch(arguments: Sequence[str]) -> int:
@@ -72,23 +74,25 @@ def dispatch(arguments: Sequence[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
+    """Parse and run one command line, and return its exit code."""
     if sys.stdout is None:
         raise usage_error(
-            "Stdout is closed, so the answer could not be printed. Nothing was done.",
-            "If you do not need the answer, add: > /dev/null",
+            "Stdout is closed, so the result could not be printed. Nothing was done.",
+            "To discard the output, add: > /dev/null",
         )
     if arguments in (["--help"], ["-h"]):
         print(overview(), flush=True)
         return 0
-    if (variables := menu_environment(arguments)) is not None and sys.stdin.isatty() and sys.stdout.isatty():
+    variables = menu_environment(arguments)
+    if variables is not None and sys.stdin.isatty() and sys.stdout.isatty():
         from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
 
         os.environ.update(variables)
-        key_in_environment()  # refuses an empty one
+        key_in_environment()  # This raises if the variable is set but empty.
         return run_menu(dispatch)
     if not arguments:
         print(overview(), flush=True)
-        return 2  # a missing command is a usage error, as it is for `uv`
+        return 2  # A missing command is a usage error.
     words = with_streams(command_first(arguments))
     if words[0] == "help":
         words = [*words[1:], "--help"]
@@ -108,12 +112,13 @@ def _run(arguments: list[str]) -> int:
     treat_signals_as_ctrl_c()
     key = "" if common is None else key_in_environment()
     if common is not None and words[0] == "cluster":
-        restart_peer(common)  # it runs the home's tracker
+        restart_peer(common)  # The daemon runs the home's tracker.
     if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
         _use_key(common, key)
-        return _run(arguments)  # the home's settings name the cluster now
-    # `--install-completion` takes the parser.
-    result = function(*bound.args, **bound.kwargs, **dict.fromkeys(unparsed.keys() & {"program"}, app))
+        return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
+    # `--install-completion` receives the parser itself, in its parameter `program`.
+    injected = {"program": app} if "program" in unparsed else {}
+    result = function(*bound.args, **bound.kwargs, **injected)
     if inspect.iscoroutine(result):
         from .async_commands import run_async  # noqa: PLC0415
 
@@ -122,7 +127,7 @@ def _run(arguments: list[str]) -> int:
 
 
 def _use_key(options: HomeOptions, key: str) -> None:
-    """Sign in with the access key of the environment. No process that this one starts gets it."""
+    """Log in with the access key, and remove it from the environment so that child processes do not inherit it."""
     for variable in KEY_VARIABLES:
         os.environ.pop(variable, None)
     with CommandClient(options) as client:
@@ -135,14 +140,15 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
     match error:
         case SystemExit():
             return error.code if isinstance(error.code, int) else 0
-        case BrokenPipeError():  # the reader of the answer has ended, like `head`
+        case BrokenPipeError():  # The reader of stdout, such as `head`, has exited.
             _discard(1)
             return Exit.UNEXPECTED
         case TrimaranError():
             shown = error
         case KeyboardInterrupt():
             shown = interrupted()
-            if notes := getattr(error, "__notes__", None):  # a pipe cannot be continued
+            # Notes mean that input came from a pipe, which cannot be resumed.
+            if notes := getattr(error, "__notes__", None):
                 shown.message, shown.hint = "Interrupted.", " ".join(notes)
                 shown.outcome = "definite" if NOTHING_KEPT in notes else "indefinite"
         case CycloptsError():
@@ -168,5 +174,5 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
 
 
 def _discard(descriptor: int) -> None:
-    """Let later output to a stream vanish, so that flushing it at the end does not fail again."""
+    """Redirect a descriptor to /dev/null, so that the final flush does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)

@@ -1,7 +1,4 @@
-"""Mistakes in a command line, in words for users.
-
-`main.py` calls `parser_error` when the parser refuses a command line.
-"""
+"""Rewrites the errors of the cyclopts parser as short messages with a pointer to the relevant help."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from .renamed import replacement_for
 
 
 def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranError:
-    """The parser's error as a sentence, with the help page to read."""
+    """Convert a parser error to a usage error, suggesting the new name of a renamed command."""
     if renamed := replacement_for(command_first(arguments)):
         name, replacement = renamed
         message = f'Unknown command "{name}". Did you mean "{replacement}"?'
@@ -27,7 +24,7 @@ def parser_error(error: CycloptsError, arguments: Sequence[str]) -> TrimaranErro
 
 
 def _command_in(arguments: Sequence[str]) -> list[str]:
-    """The words at the beginning that name a command."""
+    """Return the leading arguments that name an existing command."""
     app = build_app()
     command: list[str] = []
     for word in command_first(arguments):
@@ -50,7 +47,8 @@ def _message(error: CycloptsError) -> str:
         if error.argument is not None:
             return f"`{command}` needs {error.argument.name}."
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
-        return f'Too many arguments, from "{error.unused_tokens[0]}" on.'  # `share *` may have thousands
+        # `share *` may have thousands, so name only the first.
+        return f'Too many arguments, from "{error.unused_tokens[0]}" on.'
     if isinstance(error, UnknownCommandError):
         word = error.unused_tokens[0] if error.unused_tokens else ""
         message, _, subcommands = text.partition(" Available commands: ")

@@ -1,1 +1,1 @@
-"""The commands, one module for each subject. They read arguments, call a verb, and print the answer."""
+"""The CLI's commands. Each parses its arguments, calls the library and prints the result."""

@@ -41,11 +41,11 @@ def register(
         trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
     """
     out = Output.of(common)
-    peer_settings(common)  # without trackers, nobody needs to type a password
+    peer_settings(common)  # Fail before the password prompt if no tracker is configured.
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     with CommandClient(common) as client:
         report = client.account.register(user, password, invite=invite, on_note=out.note)
-    out.answer(report, f"Registered and signed in as {report.user}.")
+    out.answer(report, f"Registered and logged in as {report.user}.")
 
 
 def login(
@@ -62,19 +62,21 @@ def login(
     """
     out, report = Output.of(common), None
     if not common.tracker_urls:
-        raise usage_error("No tracker is known.", f"A new computer signs in with a link. {NEXT_COMPUTER}")
+        raise usage_error(
+            "No tracker is known.", f"A new device logs in with a device invite. {NEXT_COMPUTER}"
+        )
     with CommandClient(common) as client:
         try:
             if not is_password_given(password_stdin):
                 report = client.account.login(user, on_note=out.note)
         except TrimaranError as error:
             if error.code == "bad-credentials":
-                out.note(f"The password that this home keeps for {user} no longer works.")
-                out.note(f"If you know no other, a link signs you in. {NEXT_COMPUTER}")
+                out.note(f"The password that is stored for {user} no longer works.")
+                out.note(f"If you have no other password, use a device invite. {NEXT_COMPUTER}")
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
-    out.answer(report, f"Signed in as {report.user}.")
+    out.answer(report, f"Logged in as {report.user}.")
 
 
 def logout(*, common: CommonOptions = DEFAULTS) -> None:
@@ -85,7 +87,7 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran logout
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(client.account.logout(), "Signed out.")
+        Output.of(common).answer(client.account.logout(), "Logged out.")
 
 
 def passwd(
@@ -109,7 +111,7 @@ def passwd(
         revoking_keys(out, dry_run(out, client.devices.consequences, yes=yes).keys, yes=yes),
     ):
         if (saved := client.account.saved()).user is None:
-            client.account.whoami()  # says what to do, before a password is typed
+            client.account.whoami()  # Fail with a login hint before the password prompt.
         password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")
         new = new_password(password_stdin)
         try:
@@ -117,10 +119,11 @@ def passwd(
         except TrimaranError as error:
             if error.code != "bad-credentials" or password is not None:
                 raise
-            # This computer came by a link, and the account has a password that the user chose.
+            # This device was added by invite, and its stored password is not the one that the user chose for the
+            # account. The first line of stdin was then the current password.
             if password_stdin:
                 password, new = new, new_password(password_stdin)
             else:
                 password = current_password(password_stdin, "Current password: ")
             done = client.account.change_password(new, password=password)
-    out.answer(done, "The password is changed.")
+    out.answer(done, "Password changed.")

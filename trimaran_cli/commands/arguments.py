@@ -1,4 +1,4 @@
-"""Arguments and options that several commands take. They are the types of the commands' parameters."""
+"""Annotated parameter types and validators that several commands share."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from state_machine.limits import GROUP_NAME_CHARS_MAX, USER_NAME_CHARS_MAX
 
 
 def check_name(_type: Any, name: Any) -> None:
-    """Refuse a user's or group's name that no tracker accepts, before the user types a password."""
-    if name is None:  # an option that was not given
+    """Reject a user or group name of invalid length early, before any password prompt."""
+    if name is None:  # The option was not given.
         return
     if not name:
         raise ValueError("A name cannot be empty.")
@@ -23,29 +23,29 @@ def check_name(_type: Any, name: Any) -> None:
 
 
 def check_not_empty(_type: Any, value: Any) -> None:
-    """Refuse `"$NAME"` with an empty variable, where an empty text would mean the default."""
-    if value == "":  # None is the default
+    """Reject an empty string, as from an unset shell variable, which would otherwise select the default."""
+    if value == "":
         raise ValueError("It cannot be empty.")
 
 
 def _as_path(_type: Any, tokens: Sequence[Token]) -> Path:
-    if not tokens[0].value:  # Python would take the current folder
+    if not tokens[0].value:  # `Path("")` would mean the working directory.
         raise ValueError("A path cannot be empty.")
     return Path(tokens[0].value)
 
 
-LocalPath = Annotated[Path, Parameter(converter=_as_path)]  # shells complete the names of files for it
+LocalPath = Annotated[Path, Parameter(converter=_as_path)]  # Shells complete file names for this type.
 GroupName = Annotated[str, Parameter(help="The group's name.", validator=check_name)]
 UserName = Annotated[str, Parameter(help="The user's name.", validator=check_name)]
-SharedName = Annotated[str, Parameter(name="GROUP/NAME", help="The shared file.")]
+SharedName = Annotated[str, Parameter(name="GROUP/NAME", help="The share.")]
 
-Listen = Annotated[str, Parameter(metavar="HOST:PORT", help="Accept connections of other peers here.")]
+Listen = Annotated[str, Parameter(metavar="HOST:PORT", help="Listen for peer connections on this address.")]
 Advertise = Annotated[
-    str, Parameter(metavar="URL,URL", help="The addresses under which other peers can reach this one.")
+    str, Parameter(metavar="URL,URL", help="The addresses at which other peers can reach this device.")
 ]
 MapPort = Annotated[
     bool,
-    Parameter(help="Ask the router to pass connections from the internet to Trimaran (NAT-PMP or UPnP)."),
+    Parameter(help="Ask the router to forward a port to this device (NAT-PMP or UPnP)."),
 ]
 UploadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Send at most this much per second, like 20M; 0 is unlimited.")
@@ -54,7 +54,7 @@ DownloadLimit = Annotated[
     str, Parameter(metavar="RATE", help="Receive at most this much per second, like 20M; 0 is unlimited.")
 ]
 
-Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Do not ask first.")]
+Yes = Annotated[bool, Parameter(name=["--yes", "-y"], help="Skip the confirmation.")]
 PasswordFromStdin = Annotated[bool, Parameter(help="Read the password from the first line of stdin.")]
 
 DataDir = Annotated[
@@ -63,8 +63,8 @@ DataDir = Annotated[
         metavar="DIR", env_var="TRIMARAN_DATA_DIR", help="The node's data folder, with its state and keys."
     ),
 ]
-NodeHttp = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's address for users.")]
-NodeRaft = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's address for other nodes.")]
+NodeHttp = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's HTTP address, for clients.")]
+NodeRaft = Annotated[str, Parameter(metavar="HOST:PORT", help="The node's Raft address, for other nodes.")]
 OperatorFolder = Annotated[
     str,
     Parameter(

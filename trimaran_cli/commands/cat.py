@@ -1,4 +1,4 @@
-"""The command `cat`, which `get -o -` uses too."""
+"""The `cat` command, which streams shared files to stdout. `get -o -` uses it too."""
 
 from __future__ import annotations
 
@@ -28,12 +28,13 @@ from trimaran_cli.progress import ProgressDisplay
 
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 
-PIPE_BYTES = 1 << 20  # with the usual 64 KiB, the two programs wait for each other 16 times as often
-# With these, a member's file could give orders to a terminal, such as to fill the clipboard.
+PIPE_BYTES = 1 << 20  # The default pipe buffer of 64 KiB causes 16 times as many context switches.
+# Control characters are escaped on a terminal, where an untrusted file could use them to set the clipboard, for
+# example.
 _ESCAPED = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n\r"
 }
-STDOUT = Path("/dev/stdout")  # `cli/arguments.py` puts it in the place of `-`
+STDOUT = Path("/dev/stdout")  # `with_streams` substitutes this path for `-`.
 
 
 def cat(
@@ -43,7 +44,7 @@ def cat(
             name="GROUP/NAME",
             required=True,
             help="One or more shared files. GROUP/NAME@3 is a version, and GROUP/FOLDER/PATH a file in a folder. Or a link "
-            "that `trimaran send` made.",
+            "from `trimaran send`.",
         ),
     ],
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
@@ -51,29 +52,32 @@ def cat(
 ) -> None:
     """Write shared files to stdout, without downloading them first. Every byte is verified.
 
-    Only what the next program reads is fetched, and a little more. If that program ends early, as `head` does, so does
-    this command, with the exit code 0. If it fails in the middle, it says that the output is incomplete.
+    Data is fetched as the next program reads it. If that program exits early, as `head` does, this command exits with
+    0. After a failure, the error says that the output is incomplete.
 
-    Stdout gets nothing but the files, also with `--json`, which only changes how errors are printed.
+    Stdout gets only the file contents. `--json` changes only how errors are printed.
 
     For example:
 
         trimaran cat crew/dataset/train.csv
     """
     with CommandClient(common) as client:
-        # Behind a pipe, `less` or `head` may write to the terminal, and a bar would disturb that.
+        # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
         is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
         write_to_stdout(client, shared, meeting.places, has_bar=is_to_file and not common.quiet)
 
 
 def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeting, *, has_bar: bool) -> None:
-    sources = [source_of(each) for each in shared]
+    """Stream shares or send links to stdout in order. A closed pipe counts as success."""
+    sources = [source_of(name) for name in shared]
     if Source.TORRENT in sources:
-        raise usage_error("A torrent cannot go to stdout.", f"Download it: {command_line('get', 'TORRENT')}")
-    # All are looked up first, so that a mistyped name writes nothing.
+        raise usage_error(
+            "A torrent cannot be written to stdout.", f"Download it: {command_line('get', 'TORRENT')}"
+        )
+    # Resolve all names first, so that a typo produces no output.
     entries = [
-        each if source is Source.FILE_LINK else client.files.find_file(each)
-        for each, source in zip(shared, sources, strict=True)
+        name if source is Source.FILE_LINK else client.files.find_file(name)
+        for name, source in zip(shared, sources, strict=True)
     ]
     with ProgressDisplay(Output(quiet=not has_bar or sys.stdout.isatty())) as display:
         output = _Stdout(display)
@@ -85,7 +89,7 @@ def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeti
                 else:
                     client.read_link(entry, meeting=meeting, on_ready=output.begin, on_data=output.write)
         except BrokenPipeError:
-            pass  # the reader has all that it wants
+            pass  # The reader has all the data that it needs.
         except OSError as error:
             raise TrimaranError(
                 f"The output is incomplete: it could not be written ({error.strerror}).",
@@ -107,15 +111,17 @@ def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeti
 
 
 class _Stdout:
+    """Writes file contents to stdout and reports progress. On a terminal, it rejects binary data and escapes controls."""
+
     def __init__(self, display: ProgressDisplay) -> None:
         self._display = display
         self._is_terminal = sys.stdout.isatty()
         self._entry: Entry | None = None
-        self._done_bytes = 0  # of this entry
+        self._done_bytes = 0  # This counts only the current entry.
         self.written_bytes = 0
         self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
         if sys.platform == "linux":
-            with suppress(OSError):  # it is no pipe
+            with suppress(OSError):  # Stdout may not be a pipe.
                 fcntl.fcntl(sys.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
 
     def begin(self, entry: Entry) -> None:
@@ -126,7 +132,7 @@ class _Stdout:
         name = self._entry.path or self._entry.name
         if self._is_terminal and not self._done_bytes and b"\0" in data[:8192]:
             raise usage_error(
-                f"{name} is no text, and would garble the terminal.", "Add: > FILE", code="binary-output"
+                f"{name} is binary, and would garble the terminal.", "Add: > FILE", code="binary-output"
             )
         rest = memoryview(data)
         if self._is_terminal:
@@ -135,7 +141,7 @@ class _Stdout:
         while rest:
             try:
                 rest = rest[os.write(sys.stdout.fileno(), rest) :]
-            except BlockingIOError:  # the reader has set its pipe so
+            except BlockingIOError:  # The pipe is in non-blocking mode.
                 select.select([], [sys.stdout], [])
         self._done_bytes += len(data)
         self.written_bytes += len(data)

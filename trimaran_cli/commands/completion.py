@@ -1,4 +1,4 @@
-"""Completion in shells. Cyclopts writes the scripts for commands and options; ours add groups and shared files."""
+"""Shell completion. Cyclopts generates the scripts for commands and options, and this module adds groups and shares."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 
 Shell = Annotated[
-    Literal["bash", "zsh", "fish"] | None, Parameter(help="The shell; else the one that runs this command.")
+    Literal["bash", "zsh", "fish"] | None, Parameter(help="The shell. Defaults to the current one.")
 ]
 Program = Annotated[App, Parameter(parse=False)]
-NAMES_SECONDS_MAX = 5  # for which a press of Tab may wait
+NAMES_SECONDS_MAX = 5  # The longest time for which a press of Tab may block.
 NAMES_MAX = 1000
-# The commands whose first argument is GROUP/NAME. For all others that take a name, it is a group.
+# The commands whose first argument is GROUP/NAME. Other commands take a group.
 _TAKE_SHARE = [
     "get",
     "cat",
@@ -34,13 +34,14 @@ _TAKE_SHARE = [
     "transfer",
     "link",
 ]
-# Matches "COMMAND POSITION PREVIOUS-WORD" where a name may follow. Elsewhere a Tab starts no process.
-_PLACES = (
+# Matches "COMMAND POSITION PREVIOUS-WORD" wherever a name may follow. Elsewhere, Tab starts no process.
+_NAME_POSITIONS = (
     "^(get|cat|ls|log|diff|restore|mv|unshare|rm|rollout|verify) 2 "
     "|^(group|member|invite|key|link|replica|sync|transfer) 3 | (-g|--group)$"
 )
-# They ask `names` first. Without `-o default`, bash offers no files where cyclopts has nothing.
-_LAST_LINES = {
+# These wrappers are appended to the generated scripts, and try `names` first. Bash needs `-o default` to fall back to
+# file names.
+_SCRIPT_SUFFIXES = {
     "bash": r"""
 _trimaran_with_names() {
   local typed=${COMP_WORDS[COMP_CWORD]//\\/} places='PLACES' name
@@ -84,37 +85,38 @@ complete -c trimaran -n '__fish_seen_subcommand_from share get' -s g -l group -r
 
 
 def install_completion(*, shell: Shell = None, program: Program) -> None:
-    """Let each new shell complete commands and options."""
-    path = program.install_completion(shell=(chosen := shell or _present_shell()))
-    path.write_text(path.read_text() + _last_lines(chosen))
+    """Install shell completion for commands, options, groups and shares."""
+    chosen = shell or _current_shell()
+    path = program.install_completion(shell=chosen)
+    path.write_text(path.read_text() + _script_suffix(chosen))
     if chosen == "zsh":
         print("Your .zshrc must also have this line, after the new one: autoload -U compinit && compinit")
     print(f"New shells complete commands and options. The script is {path}")
 
 
 def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Print the groups or shared files that begin with `typed`. The scripts call it. It asks only a peer that runs."""
-    signal.alarm(NAMES_SECONDS_MAX)  # ends this process
+    """Print the groups or shares that start with `typed`, for the completion scripts. Never starts a daemon."""
+    signal.alarm(NAMES_SECONDS_MAX)  # The alarm kills this process.
     if not has_background_peer(common.home_folder):
         return
     group, slash, _ = typed.partition("/")
     with CommandClient(common) as client:
         if slash:
-            found = [f"{group}/{each.name}" for each in client.ls(group)]
+            found = [f"{group}/{share.name}" for share in client.ls(group)]
         else:
             ending = "/" if command in _TAKE_SHARE else ""
-            found = [each.name + ending for each in client.groups.list(own=True) if each.role]
-    # Other members chose these names. None may become an option, or a second line.
-    fitting = [each for each in found if each.startswith(typed) and each.isprintable() and each[0] != "-"]
-    for name in fitting[:NAMES_MAX]:
+            found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
+    # Other members chose these names, so skip any that could be read as an option or span several lines.
+    matches = [name for name in found if name.startswith(typed) and name.isprintable() and name[0] != "-"]
+    for name in matches[:NAMES_MAX]:
         print(name)
 
 
-def _last_lines(shell: str) -> str:
-    return _LAST_LINES.get(shell, "").replace("PLACES", _PLACES)
+def _script_suffix(shell: str) -> str:
+    return _SCRIPT_SUFFIXES.get(shell, "").replace("PLACES", _NAME_POSITIONS)
 
 
-def _present_shell() -> Literal["bash", "zsh", "fish", "powershell"]:
+def _current_shell() -> Literal["bash", "zsh", "fish", "powershell"]:
     try:
         return detect_shell()
     except ShellDetectionError:

@@ -1,4 +1,4 @@
-"""The command `demo` and its options. `trimaran_cli/demo/` does the work."""
+"""The `demo` command and its options. The demo package implements the scenario."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ async def demo(
             help="Kill the leader, a seeder and a sharer (default).",
         ),
     ] = True,
-    picture: Annotated[str, Parameter(metavar="SVG", help="Write the printed text to a picture, too.")] = "",
+    picture: Annotated[str, Parameter(metavar="SVG", help="Also save the output as an SVG image.")] = "",
     common: CommonOptions = DEFAULTS,
 ) -> int:
-    """Watch a download survive the loss of a tracker and a seeder, on this computer.
+    """Watch a download survive the loss of a tracker and a seeder, on this device.
 
-    The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with the
-    original. Then it destroys a sharer's computer, whose file a keeper has. At the end it stops all processes and removes the folder.
+    The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with
+    the original. It then destroys a sharer's device, and downloads that user's file from a replica. Finally it stops
+    all processes and removes the folder.
 
     For example:
 

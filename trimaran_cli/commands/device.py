@@ -103,8 +103,13 @@ def remove(
 
 
 def _origin(device: OwnPeer, names: dict[str, str]) -> str:
-    through = device.added_through and f"{device.added_through} (removed)"
-    return ", from ".join(filter(None, (through, names.get(device.added_by or "")))) or "-"
+    """Describe which devices added this one, for the column ADDED BY."""
+    origins = []
+    if device.added_through:
+        origins.append(f"{device.added_through} (removed)")
+    if inviter := names.get(device.added_by or ""):
+        origins.append(inviter)
+    return ", from ".join(origins) or "-"
 
 
 def _possibly_added_by(removed: OwnPeer, devices: list[OwnPeer]) -> list[OwnPeer]:
@@ -115,6 +120,7 @@ def _possibly_added_by(removed: OwnPeer, devices: list[OwnPeer]) -> list[OwnPeer
         if device.added_through == (removed.name or removed.peer_id)
         or (not device.added_by and device.since >= removed.since)
     }
+    # Add the devices that those devices added, transitively.
     while more := {device.peer_id for device in devices if device.added_by in found} - found:
         found |= more
     return [device for device in devices if device.peer_id in found and not device.current]

@@ -38,11 +38,13 @@ def share(
     group: Annotated[
         str | None,
         Parameter(
-            name=["--group", "-g"], help="The group that gets them; else your only one.", validator=check_name
+            name=["--group", "-g"],
+            help="The target group. Defaults to your only group.",
+            validator=check_name,
         ),
     ] = None,
     name: Annotated[
-        str | None, Parameter(help="Its name in the group; else its own name.", validator=check_not_empty)
+        str | None, Parameter(help="The share's name. Defaults to the file name.", validator=check_not_empty)
     ] = None,
     replace: Annotated[
         bool, Parameter(help="Replace different content that is shared under this name.")
@@ -56,7 +58,7 @@ def share(
     exclude: Annotated[
         tuple[str, ...],
         Parameter(
-            metavar="PATTERN", help="Leave out these files of a folder, as in a .gitignore. May be repeated."
+            metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."
         ),
     ] = (),
     allow_secret: Annotated[
@@ -66,7 +68,7 @@ def share(
     dereference: Annotated[
         bool | None,
         Parameter(
-            negative="--no-dereference", help="Share what links point to, if they lead out of the folder."
+            negative="--no-dereference", help="Share the targets of links that lead out of the folder."
         ),
     ] = None,
     wait: Annotated[bool, Parameter(help="Wait until the group's replicas have it.")] = False,
@@ -105,24 +107,24 @@ def share(
             "Standard input cannot be combined with other paths or with --exclude. Nothing was read."
         )
     if timeout and not wait:
-        raise usage_error("--timeout is for --wait.", "Add: --wait")
+        raise usage_error("--timeout requires --wait.", "Add: --wait")
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     if name is not None and len(paths) > 1:
-        raise usage_error("--name is for one path.", "Share each path with a command of its own.")
+        raise usage_error("--name accepts only one path.", "Share each path with a separate command.")
     if len({path.absolute().name for path in paths}) < len(paths):
         raise usage_error(
             "Two of the paths have the same name. Nothing was done.",
-            "Share one of them by itself, with --name.",
+            "Share one of them separately, with --name.",
         )
-    peer_settings(common)  # without trackers, all paths would fail alike
+    peer_settings(common)  # Fail once if no tracker is configured, instead of once for each path.
     for path in paths:
-        path.expanduser().stat()  # a name with spaces and without quotes must share nothing
+        path.expanduser().stat()  # If a name with spaces was not quoted, fail before sharing anything.
     out, errors = Output.of(common), []
     with CommandClient(common) as client:
         group = group or client.only_group()
 
         def share_one(path: Path, *, creates_group: bool) -> ShareReport:
-            if is_stream(path):  # no question is asked: its answer would come from the data
+            if is_stream(path):  # Never prompt here, because the reply would be read from the piped data.
                 with opened_stream(path, name) as (source, given_name), ProgressDisplay(out) as display:
                     return client.share_stream(
                         source,
@@ -156,7 +158,7 @@ def share(
             except TrimaranError as error:
                 if error.code != "new-group":
                     raise
-                confirm(f"{error.message} Create {group}?", yes=False)  # the user may have mistyped
+                confirm(f"{error.message} Create {group}?", yes=False)  # The name may be a typo.
             return share_one(path, creates_group=True)
 
         for path in paths:
@@ -174,17 +176,20 @@ def share(
                 out.error(error)
                 errors.append(error)
         if wait and not errors and not out.json:
-            out.lines("You can switch this computer off.")
+            out.lines("You can switch this device off.")
     return errors[0].exit_code if errors else Exit.DONE
 
 
 def _print_share(out: Output, report: ShareReport) -> None:
     if report.is_group_new:
-        out.note(f"There was no group {report.group}, so it is created. You own it.")
+        out.note(f"Created the group {report.group}. You are its owner.")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
     shared = f"{report.group}/{report.name}"
-    waits = f"No tracker answers, so {shared} ({size}) waits. When one is back, this peer shares it as it is then."
-    out.answer(report, waits if report.is_waiting else f"Sharing {shared}: {size}.")
+    if report.is_waiting:
+        message = f"{shared} ({size}) is queued. Its latest content is shared when a tracker is reachable."
+    else:
+        message = f"Sharing {shared}: {size}."
+    out.answer(report, message)
     for warning in report.warnings:
         out.note(warning)
     if report.saved_at and not out.json:
@@ -192,11 +197,11 @@ def _print_share(out: Output, report: ShareReport) -> None:
     if report.version > 1 and not out.json:
         out.note(f"This is version {report.version}.")
     if report.keepers and not out.json:
-        out.note(f"{format_count(report.keepers, 'keeper')} {'has' if report.keepers == 1 else 'have'} it.")
+        out.note(f"Stored on {format_count(report.keepers, 'replica')}.")
     if report.kept:
-        out.note(f"Kept from the earlier version: {shell_line(*report.kept)}")
+        out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
     if report.left_out:
-        out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
+        out.note(f"Ignored by patterns: {format_count(report.left_out, 'name')}.")
 
 
 def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
@@ -211,10 +216,10 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
     out = Output.of(common)
     with CommandClient(common) as client:
         if shared and "/" not in shared:
-            confirm(f"Remove all of {shared} from this peer, and delete its unfinished downloads?", yes=yes)
+            confirm(f"Remove all of {shared} from this device, and delete its unfinished downloads?", yes=yes)
             count = client.files.forget(shared)
             out.answer(
-                {"removed": count}, f"Removed {format_count(count, 'row')} of {shared}. The files stay."
+                {"removed": count}, f"Removed {format_count(count, 'transfer')} of {shared}. The files stay."
             )
         else:
             try:
@@ -226,4 +231,4 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
                     out.note(error.message)
                 confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
                 done = client.unshare(shared, force=True)
-            out.answer(done, f"{shared} is no longer shared from this peer.")
+            out.answer(done, f"{shared} is no longer shared from this device.")

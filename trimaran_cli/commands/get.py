@@ -1,4 +1,4 @@
-"""The command `get`: files of groups, file links and torrents, with their progress and their reports."""
+"""The `get` command, which downloads shares, send links and torrents."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from .arguments import DownloadLimit, LocalPath, check_name
 from .cat import STDOUT, write_to_stdout
 from .links.meeting import NO_MEETING_OPTIONS, MeetingOptions
 
-CALLS_MAX = 200  # at a time; each has a thread and a socket
+CALLS_MAX = 200  # The limit on concurrent downloads. Each needs a thread and a socket.
 
 
 def get(
@@ -52,7 +52,7 @@ def get(
         str | None,
         Parameter(
             name=["--group", "-g"],
-            help="Share what a magnet link or torrent file brought in this group.",
+            help="Share a downloaded torrent with this group.",
             validator=check_name,
         ),
     ] = None,
@@ -69,7 +69,7 @@ def get(
     ] = False,
     replace: Annotated[
         bool,
-        Parameter(help="Replace what is in the folder under this name. Changes of yours go to the trash."),
+        Parameter(help="Update an existing copy. Local changes go to the trash."),
     ] = False,
     checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
@@ -92,20 +92,20 @@ def get(
         trimaran get crew/dataset --replace
     """
     out, rate = Output.of(common), parse_rate(limit_download or "0")
-    source, *others = {source_of(each) for each in shared}
+    source, *others = {source_of(name) for name in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
-        raise usage_error("A link is got by itself.", "Run one command for each link.")
+        raise usage_error("A link cannot be combined with other downloads.", "Run one command for each link.")
     with CommandClient(common) as client:
         if output == STDOUT:
-            unfit = {
+            unsupported = {
                 "--include": include,
                 "--limit-download": rate,
                 "--seed": seed,
                 "--replace": replace,
                 "--checksum": checksum,
             }
-            if option := next(filter(unfit.get, unfit), None):
-                raise usage_error(f"{option} is not possible with `-o -`.", "Leave it out.")
+            if option := next(filter(unsupported.get, unsupported), None):
+                raise usage_error(f"{option} cannot be used with `-o -`.", "Remove it.")
             write_to_stdout(client, shared, meeting.places, has_bar=not out.quiet)
             return Exit.DONE
         if source is Source.FILE_LINK:
@@ -119,15 +119,15 @@ def get(
             _receive(client, shared[0], output, choices, meeting.places, out, seed=seed)
             return Exit.DONE
         if source is Source.TORRENT:
-            given = {
+            unsupported = {
                 "--include": include,
                 "--replace": replace,
                 "--checksum": checksum,
                 "--seed without --group": seed and not group,
             }
-            if option := next(filter(given.get, given), None):
+            if option := next(filter(unsupported.get, unsupported), None):
                 raise usage_error(
-                    f"{option} is not possible for magnet links and torrent files.", "Leave it out."
+                    f"{option} cannot be used with magnet links and torrent files.", "Remove it."
                 )
             _get_torrent(client, shared[0], output, rate, group, out)
             exit_code: int = Exit.DONE
@@ -148,16 +148,16 @@ def get(
                 exit_code = _get_all(client, calls, out, display)
         if seed and exit_code == Exit.DONE:
             client.start(on_note=out.note)
-            out.note(f"The daemon keeps seeding. To end that: {command_line('stop')}")
+            out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
         return exit_code
 
 
 def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
-    """Return the patterns for the files to take, by GROUP/NAME; no patterns for all files."""
+    """Merge the arguments into include patterns by GROUP/NAME. An empty tuple selects the whole share."""
     selected: dict[str, tuple[str, ...]] = {}
     whole = set()
-    for each in shared:
-        group, name, path = parse_path_in_group(each)
+    for argument in shared:
+        group, name, path = parse_path_in_group(argument)
         patterns = (pattern_of(path),) if path else include
         key = f"{group}/{name}"
         if not patterns:
@@ -169,7 +169,7 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
 def _get_all(
     client: CommandClient, downloads: list[Callable[[], GetReport]], out: Output, display: ProgressDisplay
 ) -> int:
-    """Make the calls at the same time. Return the exit code of the first that fails."""
+    """Run the downloads concurrently, and print their results in order. Return the exit code of the first failure."""
     exit_code = Exit.DONE
     with ThreadPoolExecutor(CALLS_MAX) as threads:
         futures = [threads.submit(download) for download in downloads]
@@ -182,7 +182,7 @@ def _get_all(
                 except TrimaranError as error:
                     out.error(error)
                     exit_code = exit_code or error.exit_code
-        except BaseException:  # such as Ctrl-C
+        except BaseException:  # On Ctrl-C, cancel the calls so that the threads can exit.
             client.close()
             raise
     return exit_code
@@ -198,6 +198,7 @@ def _receive(
     *,
     seed: bool,
 ) -> None:
+    """Download a send link, print the result as soon as it is complete, and keep uploading to other recipients."""
     reports: list[GetReport] = []
 
     def on_ready(report: GetReport) -> None:
@@ -218,7 +219,7 @@ def _receive(
                 on_note=out.note,
             )
     except KeyboardInterrupt:
-        if not reports:  # after that, it only ends the passing on
+        if not reports:  # Once the download is complete, Ctrl-C only stops the seeding.
             raise
 
 
@@ -227,8 +228,8 @@ def _get_torrent(
 ) -> None:
     """Download a magnet link or torrent file. With a group, share it there when it is complete."""
     if group:
-        client.ls(group)  # fails if the user is no member
-    out.note("BitTorrent is public: everyone who takes part in this download sees this computer's address.")
+        client.ls(group)  # Fail before the download if the user is not a member.
+    out.note("BitTorrent is public: every peer in this swarm can see this device's address.")
     with ProgressDisplay(out) as display:
         report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)
     document = msgspec.to_builtins(report)
@@ -242,21 +243,22 @@ def _get_torrent(
         with ProgressDisplay(out) as display:
             shared = client.share(report.path, group, on_progress=display.update)
         document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
-        when = " when a tracker answers" if shared.is_waiting else ""
+        when = " when a tracker is reachable" if shared.is_waiting else ""
         lines.append(f"  shared as {shared.group}/{shared.name}{when}")
     out.answer(document, lambda: out.lines(*lines))
 
 
 def _print_report(out: Output, report: GetReport) -> None:
     document = msgspec.to_builtins(report)
-    for unset in (field for field in ("sha256", "is_own_copy", "kept_path") if not getattr(report, field)):
-        del document[unset]
+    for field in ("sha256", "is_own_copy", "kept_path"):
+        if not getattr(report, field):
+            del document[field]
     lines = [
         f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
     ]
     if report.is_own_copy and report.group:
         sharing = command_line("share", report.path, group=report.group)
-        lines.append(f"  It was here already, and is not offered to the group. To offer it: {sharing}")
+        lines.append(f"  It was already present, and is not seeded. To seed it: {sharing}")
     if report.trashed:
         yours = (
             f", with your changes to {format_names(report.trashed_changes)}" if report.trashed_changes else ""
@@ -265,7 +267,7 @@ def _print_report(out: Output, report: GetReport) -> None:
         lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
     if report.obeyed:
         lines.append(
-            f"  It has brought {format_names(report.obeyed)}, which other programs obey. Look before you work there."
+            f"  Warning: {format_names(report.obeyed)} can make other programs run code. Review it first."
         )
     if report.outdated_files:
         whole = command_line("get", f"{report.group}/{report.name}", replace=True)
@@ -276,7 +278,7 @@ def _print_report(out: Output, report: GetReport) -> None:
         rate = format_rate(report.received_bytes / report.seconds)
         lines.append(f"  received {format_size(report.received_bytes)} at {rate}")
     if report.reused_bytes:
-        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this computer")
+        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this device")
     for source in sorted(report.sources, key=lambda source: -source.bytes):
         percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
         # The peers of a send link have no accounts, so only their addresses mean anything to the user.

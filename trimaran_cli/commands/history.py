@@ -60,7 +60,7 @@ def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
 def diff(
     shared: Annotated[str, Parameter(name="GROUP/NAME@N", help="The earlier version.")],
     other: Annotated[
-        str | None, Parameter(name="GROUP/NAME@M", help="The later one; else the current one.")
+        str | None, Parameter(name="GROUP/NAME@M", help="The later version. Defaults to the current one.")
     ] = None,
     /,
     *,
@@ -78,8 +78,12 @@ def diff(
     with CommandClient(common) as client:
         found = client.diff(shared, other)
     rows = [
-        (each.change, f"{each.old_path} -> {each.path}" if each.old_path else each.path, _sizes(each))
-        for each in found
+        (
+            change.change,
+            f"{change.old_path} -> {change.path}" if change.old_path else change.path,
+            _sizes(change),
+        )
+        for change in found
     ]
     Output.of(common).answer_table(
         found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content."
@@ -87,7 +91,7 @@ def diff(
 
 
 def _sizes(difference: Difference) -> str:
-    sizes = (format_size(each) for each in (difference.old_bytes, difference.new_bytes) if each is not None)
+    sizes = (format_size(size) for size in (difference.old_bytes, difference.new_bytes) if size is not None)
     return " -> ".join(dict.fromkeys(sizes))
 
 
@@ -116,7 +120,7 @@ def mv(
     if file.renumbered:
         changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
         lines += [
-            f"Its versions have new numbers, because {renamed} has had the old ones: {changes}.",
+            f"Its versions have new numbers, because {renamed} has already used the old ones: {changes}.",
             f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
         ]
     out.answer(file, lambda: out.lines(*lines))

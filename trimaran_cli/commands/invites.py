@@ -27,7 +27,7 @@ from trimaran_cli.output import Output
 
 app = App(name="invite", help="Invite people to a group, or add devices, trackers and accounts.")
 
-TEXT_ROWS_MAX = 15  # that the text above a QR code takes, with the prompt below it
+TEXT_ROWS_MAX = 15  # The terminal rows needed for the text above a QR code and the prompt below it.
 
 Group = Annotated[str | None, Parameter(help="The group, for invites to a group.", validator=check_name)]
 Device = Annotated[bool, Parameter(help="Invites for your own next device.")]
@@ -74,7 +74,7 @@ def create(
 ) -> Awaitable[None] | None:
     """Create an invite, and print it. It is a secret, so send it only to the person or device that it is for.
 
-    A group invite lets a person join the group (admins). A device invite signs another device in as you. A tracker invite
+    A group invite lets a person join the group (admins). A device invite logs in another device as you. A tracker invite
     adds a tracker to the cluster, and gives it the key of the cluster's CA. All three are used with `trimaran join`; a
     server uses a tracker invite with `trimaran tracker init --join`.
 
@@ -156,7 +156,7 @@ def revoke(
     operator: OperatorFolder = "",
     common: CommonOptions = DEFAULTS,
 ) -> Awaitable[None] | None:
-    """Revoke an invite, and drop the join requests that came by it.
+    """Revoke an invite, and drop the join requests that used it.
 
     For example:
 
@@ -209,11 +209,9 @@ def _instructions(invite: Invite) -> list[str]:
     lines = [f"To use it, run this and paste it: {command_line('join')}"]
     if invite.type == "tracker":
         lines.append(f"On a server, run instead: {command_line('tracker init', data_dir='DIR', join='FILE')}")
-        lines.append(
-            "Send it only to somebody whom you trust with all groups: a tracker can change everything."
-        )
+        lines.append("Anyone who redeems it gets full control of the cluster and all its groups.")
     if invite.user:
-        lines.append(f"A device without an account that uses it is signed in as {invite.user}.")
+        lines.append(f"A device without an account that uses it is logged in as {invite.user}.")
     if invite.user and invite.type == "tracker":
         lines.append(f"To get a new account instead: {command_line('join', name='NAME')}")
     if invite.group:
@@ -235,7 +233,8 @@ def _print_qr_code(link: str) -> None:
     code = segno.make(link, error="l")
     width, height = code.symbol_size(border=2)
     screen = shutil.get_terminal_size()
-    if width <= screen.columns and height / 2 + TEXT_ROWS_MAX <= screen.lines:  # a row shows two of the code
+    # Each text row shows two rows of the code.
+    if width <= screen.columns and height / 2 + TEXT_ROWS_MAX <= screen.lines:
         code.terminal(sys.stdout, compact=True, border=2)
 
 

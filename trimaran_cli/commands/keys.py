@@ -122,7 +122,7 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
 
 
 def peer_label(peer: SourceReport | SwarmPeer) -> str:
-    """A key has many computers, so each is named as in `rollout`."""
+    """Return a peer's display name. Many devices share an access key, so their labels include the device."""
     if is_key_user(peer.user):
         return f"{peer.user}/{peer.computer or peer.peer_id[:12]}"
     return peer.user or peer.peer_id[:12]

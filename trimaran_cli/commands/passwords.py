@@ -1,7 +1,4 @@
-"""Passwords: from stdin, from the environment, or typed without being shown.
-
-The commands in `accounts.py` and `cluster.py` read them with this module.
-"""
+"""Reads passwords from stdin, from the environment, or from a prompt without echo."""
 
 from __future__ import annotations
 
@@ -15,19 +12,19 @@ from trimaran_cli.signals import while_typing
 
 
 def is_password_given(from_stdin: bool) -> bool:
-    """Whether `current_password` has a password without asking for it."""
+    """Return whether `current_password` can get a password without prompting."""
     return from_stdin or "TRIMARAN_PASSWORD" in os.environ
 
 
 def current_password(from_stdin: bool, prompt: str = "Password: ") -> str:
-    """The password of an existing account."""
+    """Read the password of an existing account."""
     return _read_password(from_stdin, "TRIMARAN_PASSWORD", prompt)
 
 
 def new_password(
     from_stdin: bool, variable: str = "TRIMARAN_NEW_PASSWORD", prompt: str = "New password: "
 ) -> str:
-    """A password that is long enough. On a terminal it is typed twice."""
+    """Read a new password, and check its length. On a terminal, the user must type it twice."""
     password = _read_password(from_stdin, variable, prompt, repeat=True)
     if len(password) < PASSWORD_CHARS_MIN:
         raise usage_error(
@@ -51,7 +48,7 @@ def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool
         )
     try:
         password = type_password(prompt)
-        if repeat and type_password("The same again: ") != password:
+        if repeat and type_password("Repeat the password: ") != password:
             raise usage_error("The two passwords differ.", "Nothing was done. Try again.")
     except EOFError:
         raise usage_error(

@@ -1,4 +1,4 @@
-"""The input of `share -` and `send -`."""
+"""Opens the piped input of `share -` and `send -`."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from typing import BinaryIO
 from peer.paths import PathError, check_share_name
 from trimaran.errors import usage_error
 
-STDIN = Path("/dev/stdin")  # `cli/arguments.py` puts it in the place of `-`
+STDIN = Path("/dev/stdin")  # `with_streams` substitutes this path for `-`.
 
 
 def is_stream(path: Path) -> bool:
-    """Whether a path means something that only this process has open: its stdin, or `<(...)` of a shell."""
+    """Return whether a path is a descriptor of this process, such as stdin or `<(...)`, which the daemon cannot open."""
     return path == STDIN or path.parent in (Path("/dev/fd"), Path("/proc/self/fd"))
 
 
 @contextmanager
 def opened_stream(path: Path, name: str | None) -> Iterator[tuple[BinaryIO, str]]:
-    """Open the input, and return it with its name. Nothing is read yet."""
+    """Validate `name`, and yield the opened stream with that name. Nothing is read from the stream."""
     if name is None:
         raise usage_error("The input has no name. Nothing was read.", "Add one, like: --name backup.tar")
     try:
@@ -34,7 +34,7 @@ def opened_stream(path: Path, name: str | None) -> Iterator[tuple[BinaryIO, str]
     with open(0 if path == STDIN else path, "rb", closefd=path != STDIN) as source:
         if source.isatty():
             raise usage_error(
-                "`-` stands for the output of another program, but the input is the terminal. Nothing was done.",
-                "Put that program and a | before this command, or name a file.",
+                "`-` reads from a pipe, but stdin is a terminal. Nothing was done.",
+                "Pipe data into this command, or name a file.",
             )
         yield source, name

@@ -1,4 +1,4 @@
-"""Questions that a command asks on a terminal."""
+"""Interactive prompts and confirmations."""
 
 from __future__ import annotations
 
@@ -16,22 +16,24 @@ R = TypeVar("R")
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask before an act that cannot be undone. Raises `TrimaranError` (`declined`) unless the user agrees.
+    """Confirm an irreversible action. Raises `UsageError` (`declined`) unless the user agrees.
 
-    `yes` is the option `--yes`. A script is not asked, because it has no terminal.
+    There is no prompt with `--yes`, or if stdin is not a terminal.
     """
     if not yes and sys.stdin.isatty() and not agrees(question):
         raise UsageError("Nothing was done.", code="declined")
 
 
 def agrees(question: str) -> bool:
-    """Ask on the terminal. Enter alone means no."""
+    """Prompt for yes or no. The default is no."""
     return ask_text(f"{printable(question)} [y/N] ").lower() in ("y", "yes")
 
 
 def ask_name(question: str, default: str) -> str:
     """Ask for a name. Returns `default` if the user only presses Enter, or if there is no terminal."""
-    return ask_text(f"{question} [{default}]: ") or default if sys.stdin.isatty() else default
+    if not sys.stdin.isatty():
+        return default
+    return ask_text(f"{question} [{default}]: ") or default
 
 
 def ask_text(prompt: str) -> str:
@@ -47,7 +49,7 @@ def ask_text(prompt: str) -> str:
 
 
 def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
-    """Make a call that may create an account. Ask for the user's name if the call needs one, or another one."""
+    """Run a call that may create an account, and prompt for a user name if it is missing or taken."""
     is_given = name is not None
     while True:
         try:
@@ -57,7 +59,7 @@ def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
                 name = ask_name("Your name", login_name())
             elif error.code == "conflict" and name is not None and not is_given and sys.stdin.isatty():
                 sys.stderr.write(
-                    f"If {printable(name)} is you, press Ctrl-C: you need another link. {NEXT_COMPUTER}\n"
+                    f"If {printable(name)} is you, press Ctrl-C: you need a device invite. {NEXT_COMPUTER}\n"
                 )
                 name = ask_name(f"{name} is taken here. Another name", f"{name}2")
             else:

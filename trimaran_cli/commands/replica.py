@@ -82,9 +82,8 @@ def remove(
     """
     out, name = Output.of(common), device or "this device"
     with CommandClient(common) as client:
-        if dry_run(
-            out, lambda: client.groups.consequences(group, "unkeep", device or ""), yes=True
-        ).last_copies:
+        impact = dry_run(out, lambda: client.groups.consequences(group, "unkeep", device or ""), yes=True)
+        if impact.last_copies:
             confirm(f"Remove the replica of {group} on {name}?", yes=yes)
         client.replicas.remove(group, device)
     out.answer({"group": group}, f"Removed the replica of {group} on {name}. Its files stay on disk.")
@@ -151,9 +150,8 @@ def _state(replica: Keeper) -> str:
     if not replica.accepted:
         return "awaiting approval"
     if replica.off_since:
-        return (
-            f"offline since {format_time(replica.off_since)}{'' if replica.counts else ', no longer counted'}"
-        )
+        offline = f"offline since {format_time(replica.off_since)}"
+        return offline if replica.counts else f"{offline}, no longer counted"
     if not replica.counts:
         return "banned"
     return "full" if replica.full else "online"

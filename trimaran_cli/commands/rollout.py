@@ -1,4 +1,4 @@
-"""How far the followers of a group are with a version."""
+"""The `rollout` command, which shows the progress of a version across the syncing devices."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 SHOWN_MAX: Final = 15
-NOTE_SECONDS_MIN: Final = 2.0  # between two lines of progress
+NOTE_SECONDS_MIN: Final = 2.0  # The minimum interval between two progress lines.
 
 
 def rollout(
-    shared: Annotated[str, Parameter(name="GROUP/NAME", help="The file; with @N, that version.")],
+    shared: Annotated[str, Parameter(name="GROUP/NAME", help="The share, or with @N one version of it.")],
     /,
     *,
-    key: Annotated[str, Parameter(metavar="NAME", help="Count only the computers of this access key.")] = "",
-    wait: Annotated[bool, Parameter(help="End only when all followers have it, or one has failed.")] = False,
+    key: Annotated[str, Parameter(metavar="NAME", help="Count only the devices of this access key.")] = "",
+    wait: Annotated[bool, Parameter(help="Wait until all devices have it, or one has failed.")] = False,
     timeout: Annotated[
         str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
     ] = "",
@@ -45,14 +45,19 @@ def rollout(
         trimaran rollout prod/model --key servers --wait --timeout 30m
     """
     if timeout and not wait:
-        raise usage_error("--timeout is for --wait.", "Add: --wait")
-    out, noted, noted_at = Output.of(common), "", -NOTE_SECONDS_MIN
+        raise usage_error("--timeout requires --wait.", "Add: --wait")
+    out = Output.of(common)
+    last_line, last_printed_at = "", -NOTE_SECONDS_MIN
 
     def note(report: Rollout) -> None:
-        nonlocal noted, noted_at
-        if report.sentence != noted and time.monotonic() - noted_at >= NOTE_SECONDS_MIN and not out.json:
-            noted, noted_at = report.sentence, time.monotonic()
-            out.note(noted)
+        nonlocal last_line, last_printed_at
+        if (
+            report.sentence != last_line
+            and time.monotonic() - last_printed_at >= NOTE_SECONDS_MIN
+            and not out.json
+        ):
+            last_line, last_printed_at = report.sentence, time.monotonic()
+            out.note(last_line)
 
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     with CommandClient(common) as client:
@@ -63,10 +68,12 @@ def rollout(
 def _print_report(out: Output, report: Rollout) -> None:
     out.lines(report.sentence)
     shown = report.followers[:SHOWN_MAX]
-    for each in shown:
-        since = f" since {format_time(each.off_since)}" if each.off_since else ""
-        out.lines(f"  {each.label}: {each.words}{since}")
-    if more := report.done + report.fetching + report.failed + report.off + report.unwanted - len(shown):
+    for device in shown:
+        since = f" since {format_time(device.off_since)}" if device.off_since else ""
+        out.lines(f"  {device.label}: {device.words}{since}")
+    total = report.done + report.fetching + report.failed + report.off + report.unwanted
+    more = total - len(shown)
+    if more:
         out.lines(f"  and {more} more")
     if not shown:
         out.note(report.how_to_follow)

@@ -43,8 +43,12 @@ def status(*, common: CommonOptions = DEFAULTS) -> int:
 
 
 def status_rows(status: Status, client: Client) -> list[tuple[str, str]]:
-    """Return the label and value of each row that has something to say."""
+    """Return the label and value of each non-empty row."""
     is_running = status.since is not None
+    is_active = is_running and status.signed_in
+    folders = client.sync.list() if is_active else []
+    replicas = client.replicas.local() if is_running or not status.signed_in else []
+    transfers = client.transfers.list() if is_active else []
     sections: dict[str, Sequence[str | None]] = {
         "User": [_user(status)],
         "Daemon": [_daemon(status), status.copied_home],
@@ -53,15 +57,11 @@ def status_rows(status: Status, client: Client) -> list[tuple[str, str]]:
         "Redundancy": [line for safety in status.safety for line in _redundancy(safety)],
         "Access keys": status.key_warnings,
         "Requests": [request_line(request) for request in status.requests],
-        "Sync": _sync(client.sync.list()) if is_running and status.signed_in else [],
+        "Sync": _sync(folders),
         "Replicas": [
-            line
-            for report in client.replicas.local()
-            for line in (replica_summary(report), *replica_problems(report))
-        ]
-        if is_running or not status.signed_in
-        else [],
-        "Transfers": _transfers(client.transfers.list()) if is_running and status.signed_in else [],
+            line for replica in replicas for line in (replica_summary(replica), *replica_problems(replica))
+        ],
+        "Transfers": _transfers(transfers),
     }
     return [(label, value) for label, values in sections.items() for value in values if value]
 

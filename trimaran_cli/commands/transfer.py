@@ -25,7 +25,7 @@ from .questions import confirm
 
 WATCH_SECONDS = 1.0
 CLEAR_SCREEN = "\x1b[H\x1b[J"
-_LEGEND = {"[C]": "C: complete, and shared while the peer runs.", "[D]": "D: on its way."}
+_LEGEND = {"[C]": "C: complete, and seeded while the daemon runs.", "[D]": "D: in progress."}
 _RUNNING = frozenset({State.HASHING, State.DOWNLOADING, State.VERIFYING})
 
 
@@ -53,11 +53,9 @@ def list_transfers(
             common, out, lambda client: client.transfers.list(), lambda rows: print_rows(out, rows)
         )
     printed: list[PsRow] | None = None
-    with suppress(KeyboardInterrupt):  # the usual end of watching
+    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop watching.
         while True:
-            with CommandClient(
-                common
-            ) as client:  # each time, so that other commands can have the home meanwhile
+            with CommandClient(common) as client:
                 rows = client.transfers.list()
             if rows != printed:
                 if sys.stdout.isatty() and not out.json:
@@ -100,8 +98,8 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
 
         trimaran transfer cancel crew/dataset
     """
-    parse_shared_name(shared)  # a wrong name needs no question
-    confirm(f"Cancel {shared}, and delete what has arrived of it?", yes=yes)
+    parse_shared_name(shared)  # Reject an invalid name before prompting.
+    confirm(f"Cancel {shared}, and delete its partial data?", yes=yes)
     with CommandClient(common) as client:
         Output.of(common).answer(client.transfers.cancel(shared), f"{shared} is cancelled.")
 
@@ -123,7 +121,7 @@ def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
 
 
 def print_rows(out: Output, rows: list[PsRow]) -> None:
-    """Print the list for people."""
+    """Print the table of transfers, followed by the reasons for any unusual states."""
     versions = Counter((row.group, row.name) for row in rows)
     repeated = [row for row in rows if versions[row.group, row.name] > 1]
 
@@ -145,11 +143,11 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
             )
             for row in rows
         ],
-        empty="This peer has no downloads and no shares.",
+        empty="This device has no downloads and no shares.",
     )
-    if legend := [
-        words for label, words in _LEGEND.items() if any(_state_label(row.state) == label for row in rows)
-    ]:
+    labels = {_state_label(row.state) for row in rows}
+    legend = [explanation for label, explanation in _LEGEND.items() if label in labels]
+    if legend:
         out.note(" ".join(legend))
     reasons = [f"{name_of(row)}: {row.reason}" for row in rows if row.reason]
     reasons += [new_version_line(row) for row in rows if row.has_new_version]
@@ -166,6 +164,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
 
 
 def new_version_line(row: PsRow) -> str:
+    """Return a notice that the share is outdated, with the command that updates this working copy."""
     shared = f"{row.group}/{row.name}"
     path = Path(row.path)
     command = command_line(

@@ -36,14 +36,14 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
         listed = client.trash.list(below)
     rows = [
         (
-            each.id,
-            format_time(each.trashed_at),
-            each.reason,
-            each.version,
-            format_size(each.size_bytes),
-            each.path,
+            item.id,
+            format_time(item.trashed_at),
+            item.reason,
+            item.version,
+            format_size(item.size_bytes),
+            item.path,
         )
-        for each in listed
+        for item in listed
     ]
     out = Output.of(common)
     out.answer_table(
@@ -76,12 +76,12 @@ def restore(
     """
     with CommandClient(common) as client:
         found = client.trash.restore(what, output)
-    out, restored = Output.of(common), [each for each in found if not each.stays]
+    out, restored = Output.of(common), [item for item in found if not item.stays]
     where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
     out.answer(found, f"Restored {where}.")
-    if staying := [each.path for each in found if each.stays]:
+    if staying := [item.path for item in found if item.stays]:
         out.note(
-            f"Still in the trash, because something is in its place: {format_names(staying)}. "
+            f"Still in the trash, because the path is in use: {format_names(staying)}. "
             f"To restore it elsewhere: {command_line('trash restore', what, output='restored')}"
         )
 
@@ -97,9 +97,9 @@ def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = D
     with CommandClient(common) as client:
         listed = client.trash.list(below)
         if listed:
-            own = sum(each.reason in ("changed", "shared") for each in listed)
+            own = sum(item.reason in ("changed", "shared") for item in listed)
             yours = f", {own} of them your own" if own else ""
             confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
         deleted = client.trash.empty(below)
-    size = format_size(sum(each.size_bytes for each in deleted))
+    size = format_size(sum(item.size_bytes for item in deleted))
     Output.of(common).answer(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

@@ -49,12 +49,12 @@ def ui(
 
 
 def _has_screen() -> bool:
-    """Whether a browser can open a window. Without one, Python would start a browser for terminals."""
+    """Return whether a graphical display is available. Without one, Python would start a text-mode browser."""
     return sys.platform == "darwin" or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
 
 
 def _begin(home: Path, name: str, link: str) -> str:
-    """Make the account and start the daemon. Return the address of its page."""
+    """Create the account and start the daemon. Return the URL of its web UI."""
     with CommandClient(options_of_home(home)) as client:
         if link:
             client.join(link, name=name)

@@ -1,4 +1,4 @@
-"""Files for the demo, and their checksums. `story.py` and `revocation.py` make them."""
+"""Sample files for the demo, and checksums to compare them with their copies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 
 def make_library_archive(path: Path) -> None:
-    """Pack Python's standard library into one file: real content that every machine has."""
+    """Pack Python's standard library into a tar file, as realistic content that exists on every machine."""
 
     def only_sources(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
         unwanted = {"site-packages", "dist-packages", "__pycache__"}
@@ -21,20 +21,20 @@ def make_library_archive(path: Path) -> None:
 
 
 def make_random_file(path: Path, size_bytes: int) -> None:
-    """`size_bytes` is a multiple of one MiB."""
+    """Write a file of random bytes. `size_bytes` must be a multiple of 1 MiB."""
     with path.open("wb") as file:
         for _ in range(size_bytes >> 20):
             file.write(os.urandom(1 << 20))
 
 
 def sha256_of(path: Path) -> str:
-    """The SHA-256 of a file. For a folder: of all relative paths in it and the SHA-256 of each file, in order."""
+    """Return the SHA-256 of a file or, for a folder, a digest of its sorted relative paths and file hashes."""
     if not path.is_dir():
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").hexdigest()
     digest = hashlib.sha256()
-    for each in sorted(path.rglob("*")):
-        digest.update(each.relative_to(path).as_posix().encode("utf-8", "surrogateescape") + b"\0")
-        if each.is_file():
-            digest.update(sha256_of(each).encode())
+    for entry in sorted(path.rglob("*")):
+        digest.update(entry.relative_to(path).as_posix().encode("utf-8", "surrogateescape") + b"\0")
+        if entry.is_file():
+            digest.update(sha256_of(entry).encode())
     return digest.hexdigest()

@@ -1,7 +1,4 @@
-"""The processes that the demo kills during the download: the leader of the trackers, then a seeder.
-
-`story.py` passes it the progress of the download.
-"""
+"""Fault injection for the demo: kills the Raft leader and then a seeder as the download progresses."""
 
 from __future__ import annotations
 
@@ -15,10 +12,12 @@ from trimaran.reports import Progress
 from .narrator import Narrator
 from .network import Network
 
-LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.60  # the part of the download that is complete by then
+LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.60  # These are fractions of the download.
 
 
 class Kills:
+    """Triggers each kill once the download reaches its threshold. Use it only on the event loop's thread."""
+
     def __init__(self, network: Network, narrator: Narrator) -> None:
         self._network = network
         self._narrator = narrator
@@ -27,7 +26,7 @@ class Kills:
             (SEEDER_DIES_AT, self._kill_seeder),
         ]
         self._tasks: list[asyncio.Future[None]] = []
-        self.report: dict[str, Any] = {}  # what was killed, as it is printed with `--json`
+        self.report: dict[str, Any] = {}  # What was killed, for the `--json` output.
 
     def on_progress(self, progress: Progress) -> None:
         """Start the kills that are due at this progress of the download."""
@@ -58,4 +57,4 @@ class Kills:
     async def _kill_seeder(self) -> None:
         self._network.kill_peer("ben")
         self.report["seeder_killed"] = "ben"
-        self._narrator.tell("kill -9 of ben's peer, a seeder. ana's peer sends the rest.", style="red")
+        self._narrator.tell("kill -9 of ben's peer, a seeder. ana's peer serves the rest.", style="red")

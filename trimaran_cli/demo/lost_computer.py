@@ -1,7 +1,4 @@
-"""The last step of the demo: the computer of a sharer is destroyed, and a member gets the file from a keeper.
-
-`story.py` calls it.
-"""
+"""The demo's last step: a sharer's device is destroyed, and a member downloads the file from a replica."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ FILE_BYTES = 8 << 20
 
 
 async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> bool:
-    """Return whether cho has got what ana had shared."""
+    """Run the step, and return whether cho's download equals the file that ana shared."""
     file = network.folder / "ana" / "work" / "film.mkv"
     file.parent.mkdir()
     await asyncio.gather(network.start_peer("dan"), asyncio.to_thread(make_random_file, file, FILE_BYTES))
@@ -30,18 +27,18 @@ async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> boo
     await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "kept-by-dan"))
     await network.call("ana", lambda ana: ana.share(file, GROUP, wait=True))
     narrator.tell(
-        f"In another group, dan's computer is a keeper. ana shares {file.name}, and waits until it has it."
+        f"In another group, dan's device is a replica. ana shares {file.name}, and waits until it is replicated."
     )
     network.kill_peer("ana")
     await asyncio.to_thread(shutil.rmtree, network.folder / "ana")
     narrator.tell(
-        "ana's computer is destroyed: kill -9 of her peer, and her home and file are deleted.", style="red"
+        "ana's device is destroyed: kill -9 of her peer, and her home and file are deleted.", style="red"
     )
     report = await network.get("cho", GROUP, file.name, lambda _: None, bytes_per_second=0)
     is_equal = await asyncio.to_thread(sha256_of, Path(report.path)) == sha256
     narrator.tell(
         f"cho gets {format_size(report.received_bytes)} from {report.sources[0].user}. "
-        f"The sha256 {'is' if is_equal else 'is NOT'} that of ana's file.",
+        f"The sha256 {'matches' if is_equal else 'does NOT match'} that of ana's file.",
         style="green" if is_equal else "red",
     )
     return is_equal

@@ -1,4 +1,4 @@
-"""Start and end of the demo: its folder, its result, and what it leaves behind. `commands/demo.py` calls `run_demo`."""
+"""Sets up the demo's temporary directory, runs the scenario, and cleans up afterwards."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The text that the demo prints, with the time since the start. Each step of the demo prints through it."""
+"""The demo's output: colored lines with the elapsed time, which can also be saved as an SVG image."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The trackers and peers of the demo: real processes on this machine, with all their files in one folder.
-
-`main.py` creates the network, and `story.py` starts it.
-"""
+"""The demo's trackers and peers, which are real local processes with all their files in one directory."""
 
 from __future__ import annotations
 
@@ -28,16 +25,19 @@ R = TypeVar("R")
 
 
 class Network:
+    """Starts, drives and kills the demo's processes. Blocking library calls run in worker threads."""
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.nodes: list[dict[str, Any]] = []  # id, http and pid of each tracker
-        self.peers: dict[str, StartReport] = {}  # by user
-        self._homes: set[Path] = set()  # in which a daemon may run
+        self.nodes: list[dict[str, Any]] = []  # The id, HTTP URL and pid of each tracker.
+        self.peers: dict[str, StartReport] = {}  # The keys are user names.
+        self._homes: set[Path] = set()  # The homes whose daemons `stop` must stop.
         self._ca = ""
         self._cluster: LocalCluster | None = None
 
     async def start_trackers(self) -> None:
-        # Two demos at a time begin at different ports. Three nodes need three ports, and three more for Raft.
+        # The pid spreads concurrent demos over different ports. Three nodes need three HTTP ports and three Raft
+        # ports.
         base_port = free_port(17000 + os.getpid() % 1000 * 10, also_above=(1, 2, 100, 101, 102))
         self._cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
         await self._cluster.start()
@@ -45,7 +45,7 @@ class Network:
         self._ca = str(self._cluster.ca)
 
     async def start_peer(self, user: str) -> None:
-        """Register a user, and run a peer that is signed in as that user."""
+        """Start a daemon in a new home, and register the user there."""
         password = os.urandom(12).hex()
         await asyncio.to_thread(start_daemon, self._options(user), {"TRIMARAN_MACHINE": user})
         await self.call(user, lambda client: client.account.register(user, password))
@@ -87,7 +87,7 @@ class Network:
         )
 
     async def call(self, user: str, call: Callable[[Client], R]) -> R:
-        """Do something as this user."""
+        """Run `call` in a worker thread, with a client for the user's home."""
         with CommandClient(self._options(user)) as client:
             return await asyncio.to_thread(call, client)
 
@@ -95,7 +95,7 @@ class Network:
         return await self.call("visitor", Client.trackers)
 
     async def kill_leader(self) -> str:
-        """Returns the id of the node that was killed."""
+        """Kill the Raft leader with SIGKILL, and return its node id."""
         leader = (await self.status()).leader
         node = next(node for node in self.nodes if node["id"] == leader)
         os.kill(node["pid"], signal.SIGKILL)
@@ -124,7 +124,7 @@ class Network:
             await self._cluster.stop()
 
     def _options(self, user: str) -> HomeOptions:
-        """The options of a command that `user` runs."""
+        """Return the options for the user's home, and record the home for cleanup."""
         self._homes.add(self.folder / user)
         return HomeOptions(
             home=str(self.folder / user), trackers=",".join(node["http"] for node in self.nodes), ca=self._ca
@@ -136,10 +136,10 @@ def _accept(admin: Client, group: str, user: str) -> None:
 
 
 def _on_this_loop(on_progress: Callable[[Progress], None]) -> Callable[[Progress], None]:
-    """Return a callback that another thread may call."""
+    """Wrap a callback so that any thread can schedule it on the running event loop."""
     loop = asyncio.get_running_loop()
 
-    def pass_on(progress: Progress) -> None:
+    def schedule(progress: Progress) -> None:
         loop.call_soon_threadsafe(on_progress, progress)
 
-    return pass_on
+    return schedule

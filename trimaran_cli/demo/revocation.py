@@ -1,7 +1,4 @@
-"""A step of the demo: a member is removed from the group during a download, and gets nothing more.
-
-`story.py` calls it.
-"""
+"""A step of the demo: a member is removed from the group during a download, and the transfer stops."""
 
 from __future__ import annotations
 
@@ -23,7 +20,7 @@ ERROR_SECONDS_MAX = 10.0
 
 
 async def remove_member_during_download(network: Network, narrator: Narrator, group: str) -> float:
-    """ana shares a file and removes cho while cho downloads it. Returns the seconds until cho's last byte."""
+    """Remove cho from the group during a download from ana. Return the seconds from the removal to cho's last byte."""
     file = network.folder / "secret.bin"
     await asyncio.to_thread(make_random_file, file, FILE_BYTES)
     await network.share("ana", group, file, lambda _: None)
@@ -58,7 +55,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     seconds = max(0.0, last_byte_at - removed_at)
     if not message or seconds > LAST_BYTE_SECONDS_MAX:
         raise TrimaranError(
-            "ana's peer went on sending to a user who is no longer a member.",
+            "ana's peer kept sending to a user who is no longer a member.",
             code="not-refused",
             hint="Run the demo again with --keep, and report its folder.",
         )

@@ -1,7 +1,4 @@
-"""The course of the demo: ana and ben share a file with cho, and lose a tracker and a peer while cho downloads it.
-
-`main.py` runs it.
-"""
+"""The demo's scenario: cho downloads a file from ana and ben, while a tracker and a seeder are killed."""
 
 from __future__ import annotations
 
@@ -30,6 +27,8 @@ DOWNLOAD_SECONDS = 9.0
 
 @dataclass
 class Story:
+    """The steps of the demo, in order. If `kill` is false, no process is killed."""
+
     network: Network
     narrator: Narrator
     out: Output
@@ -72,7 +71,7 @@ class Story:
         await self.network.start_trackers()
         status = await self.network.status()
         self.narrator.tell(
-            f"Three trackers run on this computer. Their leader is {status.leader}.",
+            f"Three trackers run on this device. Their leader is {status.leader}.",
             *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
         )
 
@@ -97,7 +96,7 @@ class Story:
         return size_bytes
 
     async def _download(self, name: str, size_bytes: int) -> tuple[GetReport, dict[str, Any]]:
-        """Download the file as cho. Returns the report, and what was killed meanwhile."""
+        """Download the file as cho. Return the result, and a record of the killed processes."""
         bytes_per_second = max(1 << 16, int(size_bytes / DOWNLOAD_SECONDS))
         self.narrator.tell(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
         kills = Kills(self.network, self.narrator)
@@ -127,7 +126,7 @@ class Story:
         return report, kills.report
 
     async def _compare(self, source: Path, copy: Path) -> tuple[str, str]:
-        """The SHA-256 of both."""
+        """Print and return the SHA-256 of the original and of the copy."""
         of_source = await asyncio.to_thread(sha256_of, source)
         of_copy = await asyncio.to_thread(sha256_of, copy)
         self.narrator.tell(

@@ -1,1 +1,1 @@
-"""The menu that `trimaran` without arguments opens on a terminal. Each choice runs a command."""
+"""The interactive menu, which `trimaran` opens on a terminal when it gets no command."""

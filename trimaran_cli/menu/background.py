@@ -1,4 +1,4 @@
-"""The menu's home and daemon. The settings that the user chooses go into the environment, where commands read them."""
+"""The menu's access to the home and its daemon. Chosen settings go into the environment, where commands read them."""
 
 from __future__ import annotations
 
@@ -58,8 +58,9 @@ class BackgroundProcesses:
         self._waiting.start()
 
     def summary(self) -> str:
-        """The state of the trackers, for the menu's title."""
+        """Describe the trackers, for the menu's title."""
         options = HomeOptions().resolved()
-        if has_tracker(options.home_folder):  # it has several URLs
+        # A local tracker has several URLs, so counting them would mislead.
+        if has_tracker(options.home_folder):
             return "this home has a tracker"
         return f"{format_count(len(options.tracker_urls), 'tracker')} known"

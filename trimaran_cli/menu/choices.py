@@ -1,7 +1,4 @@
-"""The choices of the menu. Each one asks questions, and returns the arguments of a `trimaran` command.
-
-`main.py` shows them, and runs the command.
-"""
+"""The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command."""
 
 from __future__ import annotations
 
@@ -69,7 +66,7 @@ def _change_role(ask: Questions) -> list[str]:
     return ["member", "role", group, ask.member_of(group), ask.role()]
 
 
-MORE = Choice("More choices", lambda _: [])  # `main.py` then shows `SIGNED_IN`
+MORE = Choice("More choices", lambda _: [])  # The menu loop recognizes this entry, and shows `SIGNED_IN`.
 
 FIRST: tuple[Section, ...] = (
     Section(
@@ -79,7 +76,7 @@ FIRST: tuple[Section, ...] = (
             Choice("Share a file or a folder", _share),
             Choice("Download files", _get),
             Choice("Invite a person to a group", lambda ask: ["invite", "create", ask.my_group()]),
-            Choice("Join a group: I was sent a link", lambda _: ["join"]),
+            Choice("Join a group with an invite", lambda _: ["join"]),
             MORE,
         ),
     ),
@@ -126,7 +123,7 @@ SIGNED_IN: tuple[Section, ...] = (
         ),
     ),
     Section(
-        "This peer and the cluster",
+        "This device and the cluster",
         (
             Choice("Limit the bandwidth", _limits),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
@@ -139,12 +136,12 @@ SIGNED_IN: tuple[Section, ...] = (
 
 SIGNED_OUT: tuple[Section, ...] = (
     Section(
-        "First steps",
+        "Getting started",
         (
             Choice("Create an account", lambda ask: ["register", ask.text("Your user name")]),
             Choice("Log in", lambda ask: ["login", ask.text("Your user name")]),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
-            Choice("Watch the demo (half a minute, on this computer only)", lambda _: ["demo"]),
+            Choice("Watch the demo (half a minute, on this device only)", lambda _: ["demo"]),
         ),
     ),
 )

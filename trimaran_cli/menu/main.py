@@ -1,7 +1,7 @@
-"""The loop of the menu: show the choices, ask, run a command. `cli/main.py` starts it.
+"""The menu's loop: show the choices, prompt for arguments, and run a command.
 
-Each choice becomes a command line, which is shown and then run. So the menu can do only what the commands can, and its
-users learn them.
+Each choice becomes a command line, which is printed before it runs. The menu thus has no features of its own, and
+teaches the commands.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ Dispatch = Callable[[Sequence[str]], int]
 
 QUESTION = "What would you like to do (Enter shows the menu, q quits)"
 TWO_COLUMNS_WIDTH_MIN = 76
-CURED_BY_REPLACE = {("get", "target-exists"), ("share", "conflict")}  # command, and code of its error
+# The pairs of command and error code that a retry with `--replace` fixes.
+FIXED_BY_REPLACE = {("get", "target-exists"), ("share", "conflict")}
 
 
 def run_menu(dispatch: Dispatch) -> int:
@@ -45,7 +46,8 @@ def run_menu(dispatch: Dispatch) -> int:
 
 
 def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> None:
-    shown: tuple[Section, ...] | None = None  # the menu whose numbers the user sees
+    # The menu on the screen. None means that it must be printed again.
+    shown: tuple[Section, ...] | None = None
     wants_more = False
     while True:
         try:
@@ -56,13 +58,19 @@ def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch)
             user = background.signed_in_user()
             if user:
                 background.start_peer()
-            sections = SIGNED_OUT if not user else SIGNED_IN if wants_more else FIRST
+            if not user:
+                sections = SIGNED_OUT
+            elif wants_more:
+                sections = SIGNED_IN
+            else:
+                sections = FIRST
             if shown is None:
                 _print_menu(console, sections, user, background.summary())
-                for line in Questions(console).waiting_requests() if user else []:
-                    console.print(Text(printable(line), "bold yellow"))
+                if user:
+                    for line in Questions(console).waiting_requests():
+                        console.print(Text(printable(line), "bold yellow"))
                 shown = sections
-            # After a command only the question is repeated, so that the answer stays visible on a small terminal.
+            # After a command, repeat only the prompt, so that the output stays visible on a small terminal.
             choices = [choice for section in shown for choice in section.choices]
             number = ask_choice(console, f"\n{QUESTION}", len(choices))
             if number is None:
@@ -80,9 +88,9 @@ def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch)
 
 
 def _orderly_exit() -> AbstractContextManager[None]:
-    """SIGTERM and a closed terminal quit the menu, so that an idle daemon exits with it.
+    """Make SIGTERM and SIGHUP quit the menu cleanly, so that an idle daemon exits too.
 
-    Ctrl-C also works if the program that started the menu ignores SIGINT.
+    This also restores Ctrl-C if the parent process ignores SIGINT.
     """
 
     def leave(*_: object) -> NoReturn:
@@ -96,21 +104,21 @@ def _orderly_exit() -> AbstractContextManager[None]:
 def _run_command(console: Console, questions: Questions, arguments: list[str], dispatch: Dispatch) -> None:
     line = shell_line("trimaran", *arguments)
     console.print(Text(f"$ {printable(line)}", "bright_black"), soft_wrap=True)
-    # A command removes the signal handlers of the menu; `_orderly_exit` restores them.
+    # A command replaces the menu's signal handlers, and `_orderly_exit` restores them.
     with recorded_errors() as errors, _orderly_exit():
         exit_code = dispatch(arguments)
     if exit_code:
         console.print(Text(f"(exit code {exit_code})", "bright_black"))
-    is_in_the_way = "--replace" not in arguments and any(
-        (arguments[0], error.code) in CURED_BY_REPLACE for error in errors
+    needs_replace = "--replace" not in arguments and any(
+        (arguments[0], error.code) in FIXED_BY_REPLACE for error in errors
     )
-    if is_in_the_way and questions.yes("Replace the existing content"):
+    if needs_replace and questions.yes("Replace the existing content"):
         _run_command(console, questions, [*arguments, "--replace"], dispatch)
 
 
 def _print_menu(console: Console, sections: tuple[Section, ...], user: str | None, summary: str) -> None:
-    """Print two columns, which fit on a terminal of 24 lines; on a narrow terminal one below the other."""
-    title = Text.assemble((printable(user or "Nobody is signed in"), "bold"), f"   {summary}")
+    """Print the menu in two columns, which fit in 24 lines, or in one column on a narrow terminal."""
+    title = Text.assemble((printable(user or "Not logged in"), "bold"), f"   {summary}")
     console.rule(title, align="left", style="bright_black")
     number = 0
     columns = [Text(), Text()]
@@ -129,11 +137,11 @@ def _print_menu(console: Console, sections: tuple[Section, ...], user: str | Non
 
 
 def _choose_cluster(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> bool:
-    """Ask how a home without a cluster gets one. Returns False if the user quits."""
+    """Offer the ways to set up a home that has no cluster. Return False if the user quits."""
     console.print(
         "\nHow do you want to begin?\n\n"
-        "   1  Share files from this computer\n"
-        "   2  Join a group: I was sent a link\n"
+        "   1  Share files from this device\n"
+        "   2  Join a group with an invite\n"
         "   3  Use an existing cluster: I have the addresses of its trackers\n"
         "   4  Watch the demo first (half a minute)\n"
         "   q  Quit"
@@ -143,9 +151,7 @@ def _choose_cluster(console: Console, background: BackgroundProcesses, dispatch:
     if number is None:
         return False
     if number == 3:
-        addresses = questions.text(
-            "The trackers' addresses, with commas between them (like https://host:7000)"
-        )
+        addresses = questions.text("The trackers' addresses, separated by commas (like https://host:7000)")
         ca = questions.text("The file with the cluster's CA certificate (empty for plain HTTP)", "")
         background.use_trackers(addresses, ca)
     elif number:

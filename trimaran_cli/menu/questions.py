@@ -1,6 +1,6 @@
-"""Questions of the menu: numbers, names, paths, and lists to pick from. `main.py` and `choices.py` ask them.
+"""The menu's prompts for numbers, names, paths and selections from a list.
 
-An empty answer to a question without a default goes back to the menu. So does `b` where a list is shown.
+An empty reply to a prompt without a default returns to the menu. So does `b` in a list.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class GoBackError(Exception):
 
 
 def ask_choice(console: Console, question: str, count: int) -> int | None:
-    """A number from 1 to `count`, 0 for an empty answer, or None if the user wants to quit."""
+    """Prompt for a number from 1 to `count`. Return 0 for an empty reply, or None if the user quits."""
     while True:
         answer = Prompt.ask(question, console=console, default="", show_default=False).strip().lower()
         if answer in ("q", "quit", "exit"):
@@ -44,7 +44,7 @@ def ask_choice(console: Console, question: str, count: int) -> int | None:
 
 
 class Questions:
-    """Asks for the arguments of a command."""
+    """Prompts for the arguments of a command. Methods raise `GoBackError` to return to the menu."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -61,7 +61,7 @@ class Questions:
         return Confirm.ask(Text(printable(question)), console=self._console, default=False)
 
     def path(self, question: str) -> str:
-        """A path that exists."""
+        """Prompt until the user enters a path that exists."""
         while True:
             answer = self.text(question)
             # Terminals quote the path of a file that is dropped on them.
@@ -79,7 +79,7 @@ class Questions:
         return self._pick("Which group", self._my_groups(), none)
 
     def group_to_share_with(self) -> str:
-        """A group of the user, or the name of a new one, which `share` creates."""
+        """Prompt for one of the user's groups or, if there is none, for the name of a group that `share` will create."""
         groups = self._my_groups()
         return self._pick("Which group", groups, "") if groups else self.text("A name for your first group")
 
@@ -87,7 +87,7 @@ class Questions:
         return [group.name for group in self._groups(own=True) if group.role]
 
     def _groups(self, *, own: bool) -> list[Group]:
-        """The groups of all clusters. A further cluster that does not answer is left out."""
+        """Return the groups of all clusters, skipping any additional cluster that fails."""
 
         def fetch(client: Client) -> list[Group]:
             first, *others = client.clusters()
@@ -100,9 +100,13 @@ class Questions:
         return self._fetch(fetch)
 
     def waiting_requests(self) -> list[str]:
-        """A line for each person who asks to join a group of the user. Empty if no tracker answers soon."""
+        """Return a line for each pending join request to the user's groups, or an empty list on an error."""
         with suppress(TrimaranError), CommandClient(HomeOptions().resolved()) as client:
-            return [request_line(request) for each in client.clusters() for request in each.status().requests]
+            return [
+                request_line(request)
+                for cluster in client.clusters()
+                for request in cluster.status().requests
+            ]
         return []
 
     def other_group(self) -> str:
@@ -136,13 +140,13 @@ class Questions:
         return requests[self._pick_indexes("Whose request", titles, f"Nobody asks to join {group}.")[0]]
 
     def download(self) -> str:
-        """`GROUP/NAME` of a download or share of this peer."""
+        """Prompt for one of this device's transfers, and return its GROUP/NAME."""
 
         names = [f"{row.group}/{row.name}" for row in self._fetch(lambda client: client.transfers.list())]
-        return self._pick("Which one", names, "This peer has no downloads and no shares.")
+        return self._pick("Which one", names, "This device has no downloads and no shares.")
 
     def _fetch(self, call: Callable[[Client], T]) -> T:
-        """Make a call. Print its error, and go back to the menu."""
+        """Run a call. If it fails, print the error and return to the menu."""
         try:
             with CommandClient(HomeOptions().resolved()) as client:
                 return call(client)
@@ -166,8 +170,8 @@ class Questions:
             answer = self.text(question, "1" if len(titles) == 1 else None)
             if answer.lower() in ("b", "back", "q"):
                 raise GoBackError
-            numbers = [each.strip() for each in answer.split(",") if each.strip()]
-            are_valid = all(each.isdecimal() and 1 <= int(each) <= len(titles) for each in numbers)
+            numbers = [part.strip() for part in answer.split(",") if part.strip()]
+            are_valid = all(number.isdecimal() and 1 <= int(number) <= len(titles) for number in numbers)
             if are_valid and (several or len(numbers) == 1):
-                return [int(each) - 1 for each in dict.fromkeys(numbers)]
+                return [int(number) - 1 for number in dict.fromkeys(numbers)]
             self._console.print(Text(f"Type a number from 1 to {len(titles)}, or b to go back.", "yellow"))

@@ -1,1 +1,1 @@
-"""The commands of the first minute: from nothing to a file that another person has."""
+"""The commands that set up a device: `start`, `stop` and `join`."""

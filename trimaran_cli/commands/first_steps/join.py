@@ -1,4 +1,4 @@
-"""Entering a group with a link, signing in with one, or adding a tracker with one."""
+"""The `join` command, which redeems a group, device or tracker invite."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FILES_SHOWN_MAX = 5
 
 def join(
     link: Annotated[
-        str, Parameter(help="The link. Without it you are asked, and the shell keeps no secret.")
+        str, Parameter(help="The invite. Omit it to be prompted, which keeps it out of the shell history.")
     ] = "",
     /,
     *,
@@ -36,22 +36,22 @@ def join(
     ] = 0,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Enter a group with the link that you were sent.
+    """Redeem an invite to join a group, or add a device or tracker.
 
-    You choose a name, and need no password. Then this home's peer runs in the background, until `trimaran stop`. The link may be to
-    another cluster than your other groups: commands find the cluster by the group's name.
+    With a group invite, you choose a name and need no password. The daemon then runs until `trimaran stop`. The group
+    may be in another cluster than your other groups; commands select the cluster by the group's name.
 
-    With a link from `trimaran invite create --device`, this computer signs in to the account that you have already.
+    A device invite (`trimaran invite create --device`) logs this device in to your existing account.
 
-    With a link from `trimaran invite create --tracker`, this computer gets a tracker of the cluster. If it has no account, it signs
-    in as the maker of the link, and can keep their groups. With `--name`, it gets an account of its own instead.
+    A tracker invite (`trimaran invite create --tracker`) adds a tracker on this device. A device without an account
+    logs in as the invite's creator or, with `--name`, gets a new account.
 
     For example:
 
         trimaran join --name ben
     """
     out = Output.of(common)
-    text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the link: ")
+    text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the invite: ")
     with CommandClient(common) as client:
 
         def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinReport:
@@ -67,39 +67,43 @@ def join(
                 if error.code != "group-name-taken" or not sys.stdin.isatty():
                     raise
                 confirm(
-                    f"{error.message} What you share under that name then goes to other people. Join?",
+                    f"{error.message} Files shared under that name will go to different people. Join?",
                     yes=False,
                 )
             return use_link(name, takes_group_name=True)
 
         report = with_name(name, use_link)
-    if report.group is None and report.tracker is None:
+    tracker = report.tracker
+    if report.group is None and tracker is None:
         out.answer(
             {"user": report.user, "computer": report.computer, "groups": report.groups},
-            f"You are signed in as {report.user}, and this computer is called {report.computer}. "
+            f"Logged in as {report.user} on the device {report.computer}. "
             f"Your groups: {', '.join(report.groups) or 'none yet'}.",
         )
-    elif (new := report.tracker) is None:
-        fields = ("user", "group", "role", "asked", *(() if report.asked else ("members", "files")))
+    elif tracker is None:
+        fields = ["user", "group", "role", "asked"]
+        if not report.asked:
+            fields += ["members", "files"]
         out.answer(
             {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
         )
-    elif new.admitted:
+    elif tracker.admitted:
         out.answer(
-            new,
-            f"This computer now has a tracker of the cluster, and is signed in as {report.user}. {new.health}",
+            tracker,
+            f"This device now runs a tracker, and is logged in as {report.user}. {tracker.health}",
         )
     else:
         out.answer(
-            new,
-            f"This computer is signed in as {report.user}. It has a tracker, but the others have not reached it yet at {new.raft}. "
-            "Allow that port in this computer's firewall; then the tracker joins by itself.",
+            tracker,
+            f"This device is logged in as {report.user}. The other trackers cannot reach its tracker at {tracker.raft} yet. "
+            "Open that port in the firewall, and the tracker will join automatically.",
         )
     with CommandClient(common) as client:
         offer_replica(client, out, report)
 
 
 def _group_lines(report: JoinReport) -> list[str]:
+    """Describe the joined group, and suggest the next commands."""
     group, files, home = report.group, report.files, report.home
     if report.asked:
         return [
@@ -110,8 +114,8 @@ def _group_lines(report: JoinReport) -> list[str]:
     lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
     lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
     if not files and report.role == "reader":
-        return [*lines, f"To get the files when they come: {command_line('sync add', group, home=home)}"]
+        return [*lines, f"To sync future files: {command_line('sync add', group, home=home)}"]
     if not files:
         return [*lines, f"To share a file: {command_line('share', 'FILE', group=group, home=home)}"]
     lines.append(f"To get one: {command_line('get', f'{group}/{files[0].name}', home=home)}")
-    return [*lines, f"To get all, also later ones: {command_line('sync add', group, home=home)}"]
+    return [*lines, f"To sync all files: {command_line('sync add', group, home=home)}"]

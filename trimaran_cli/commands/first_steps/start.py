@@ -1,4 +1,4 @@
-"""The commands `start` and `stop`."""
+"""The `start` and `stop` commands, which control the daemon."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def start(
         int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
     ] = 0,
     map_port: MapPort = False,
-    at_login: Annotated[bool, Parameter(help="Start it also whenever you sign in to this computer.")] = False,
+    at_login: Annotated[bool, Parameter(help="Also start the daemon at each login.")] = False,
     common: CommonOptions = DEFAULTS,
 ) -> Awaitable[None] | None:
     """Keep the daemon running until `trimaran stop`.
@@ -89,27 +89,25 @@ def _print_report(out: Output, report: StartReport, router_log: Path | None) -> 
     if report.started:
         lines = _started_lines(report, router_log)
     if report.login_file is not None:
-        lines.append(f"It starts whenever you sign in to this computer, by {report.login_file}")
+        lines.append(f"It starts at each login. Service file: {report.login_file}")
         if sys.platform == "linux":
             lines.append(
-                f"To start it at boot, also if nobody signs in: {shell_line('loginctl', 'enable-linger', login_name())}"
+                f"To start it at boot, without a login: {shell_line('loginctl', 'enable-linger', login_name())}"
             )
     out.answer(report, lambda: out.lines(*lines))
 
 
 def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
-    lines = [
-        f"This computer now shares the files of {report.user} while it is on. To end that: {command_line('stop')}"
-    ]
+    lines = [f"The daemon is running as {report.user}. To stop it: {command_line('stop')}"]
     if report.has_tracker:
-        lines.append("It also has the tracker, which others need to find the files.")
+        lines.append("It also runs the tracker, which other peers need to find your files.")
         if report.outside_url is not None:
             lines.append(f"Everyone on the internet can reach the tracker at {report.outside_url}.")
         elif router_log is not None:
             lines.append(
-                f"The router opened no port, so only this network reaches it. The reason is in {router_log}"
+                f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
             )
-    lines.append(f"To see it in a browser: {command_line('ui')}")
+    lines.append(f"To open the web UI: {command_line('ui')}")
     if is_key_user(report.user):
         return lines
     return [
@@ -130,10 +128,9 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         was_running = client.stop()
-    tracker = ", and its tracker is off" if has_tracker(common.home_folder) else ""
-    Output.of(common).answer(
-        {"stopped": was_running},
-        f"Stopped. This computer shares nothing now{tracker}. To start again: {command_line('start')}"
-        if was_running
-        else "The daemon is not running.",
-    )
+    if was_running:
+        stopped = "the daemon and its tracker" if has_tracker(common.home_folder) else "the daemon"
+        message = f"Stopped {stopped}. To start again: {command_line('start')}"
+    else:
+        message = "The daemon is not running."
+    Output.of(common).answer({"stopped": was_running}, message)

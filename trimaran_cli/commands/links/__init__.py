@@ -1,1 +1,1 @@
-"""Commands for links: files for people without a cluster, and without Trimaran."""
+"""The commands for public links and send links, whose recipients need no account."""

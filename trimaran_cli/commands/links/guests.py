@@ -50,33 +50,33 @@ def create(
     out = Output.of(common)
     with CommandClient(common) as client:
         with ProgressDisplay(out) as display:
-            made = client.links.create(
+            link = client.links.create(
                 shared,
                 valid_seconds=parse_time(valid, "--expires"),
                 torrent=torrent or None,
                 on_progress=display.update,
             )
-        out.answer(made, lambda: _print_link(out, made))
-        if made.torrent:
-            out.note(f"{made.torrent} contains the link. You can send that file instead.")
+        out.answer(link, lambda: _print_link(out, link))
+        if link.torrent:
+            out.note(f"{link.torrent} contains the link. You can send that file instead.")
 
 
-def _print_link(out: Output, made: GuestLinkReport) -> None:
-    until = format_time(made.expires_at)
-    out.lines(made.url, "", f"Anybody with this link can fetch {made.group}/{made.name} until {until}.")
-    if not made.encrypted:
-        out.lines("It is not encrypted on the way: others on the network can read the link and the file.")
-    if _is_local(made.url):
-        out.lines("It has an address of your local network, so it works only there.")
-    out.lines(f"To revoke it: {command_line('link revoke', made.link_id)}")
+def _print_link(out: Output, link: GuestLinkReport) -> None:
+    until = format_time(link.expires_at)
+    out.lines(link.url, "", f"Anybody with this link can download {link.group}/{link.name} until {until}.")
+    if not link.encrypted:
+        out.lines("The link uses plain HTTP, so others on the network can read the link and the file.")
+    if _is_local(link.url):
+        out.lines("The link has a private address, so it works only on your local network.")
+    out.lines(f"To revoke it: {command_line('link revoke', link.link_id)}")
 
 
 def _is_local(url: str) -> bool:
-    """Whether the URL has an address that other networks cannot reach."""
+    """Return whether the URL's host is a private IP address."""
     try:
         return ipaddress.ip_address(urlsplit(url).hostname or "").is_private
     except ValueError:
-        return False  # a name
+        return False  # The host is a DNS name.
 
 
 @app.command(name="list")
@@ -92,20 +92,20 @@ def list_links(*, common: CommonOptions = DEFAULTS) -> int:
     def show(found: list[GuestLinkReport]) -> None:
         rows = [
             (
-                each.link_id,
-                f"{each.group}/{each.name}",
-                format_time(each.expires_at),
-                format_size(each.fetched_bytes),
-                each.url,
+                link.link_id,
+                f"{link.group}/{link.name}",
+                format_time(link.expires_at),
+                format_size(link.fetched_bytes),
+                link.url,
             )
-            for each in found
+            for link in found
         ]
         out.table(
             ("ID", "NAME", "EXPIRES", "FETCHED", "LINK"),
             rows,
             empty=f"This device has no public links. To create one: {command_line('link create', 'GROUP/NAME')}",
         )
-        for reason in dict.fromkeys(each.reason for each in found if each.reason):
+        for reason in dict.fromkeys(link.reason for link in found if link.reason):
             out.note(f"Not all links work now: {reason}.")
 
     return show_each_cluster(common, out, lambda client: client.links.list(), show)
@@ -125,5 +125,5 @@ def revoke(
         trimaran link revoke 3f9c2a1b
     """
     with CommandClient(common) as client:
-        ended = client.links.revoke(link)
-    Output.of(common).answer(ended, f"Revoked the link to {ended.group}/{ended.name}.")
+        revoked = client.links.revoke(link)
+    Output.of(common).answer(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")

@@ -1,4 +1,4 @@
-"""The options that say where the peers of a file link look for each other. `send` and `get` take them."""
+"""The peer discovery options for send links, which `send`, `get` and `cat` share."""
 
 from __future__ import annotations
 
@@ -9,29 +9,31 @@ from cyclopts import Group, Parameter
 
 from trimaran.reports import Meeting
 
-_GROUP = Group("Without trackers", sort_key=70)
+_GROUP = Group("Peer discovery for send links", sort_key=70)
 
 
 @Parameter(name="*")
 @dataclass(frozen=True, kw_only=True)
 class MeetingOptions:
-    lan: Annotated[bool, Parameter(group=_GROUP, help="Also meet the other peers in the local network.")] = (
-        False
-    )
+    """The command-line form of `Discovery`."""
+
+    lan: Annotated[bool, Parameter(group=_GROUP, help="Also discover peers on the local network.")] = False
     dht: Annotated[
-        bool, Parameter(group=_GROUP, help="Also meet them through the public BitTorrent DHT.")
+        bool, Parameter(group=_GROUP, help="Also discover peers through the public BitTorrent DHT.")
     ] = False
     dht_nodes: Annotated[
         str,
         Parameter(
-            group=_GROUP, metavar="HOST:PORT,...", help="Enter the DHT at these nodes, not at the usual ones."
+            group=_GROUP,
+            metavar="HOST:PORT,...",
+            help="Bootstrap the DHT from these nodes instead of the default ones.",
         ),
     ] = ""
 
     @property
     def places(self) -> Meeting:
         return Meeting(
-            lan=self.lan, dht=self.dht, dht_nodes=[each for each in self.dht_nodes.split(",") if each]
+            lan=self.lan, dht=self.dht, dht_nodes=[node for node in self.dht_nodes.split(",") if node]
         )
 
 

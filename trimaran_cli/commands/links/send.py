@@ -1,4 +1,4 @@
-"""`trimaran send`: a file or folder for whoever has the link, without an account and without trackers."""
+"""The `send` command, which serves a file or folder to anyone with its link, without accounts or trackers."""
 
 from __future__ import annotations
 
@@ -30,18 +30,20 @@ def send(
     *,
     name: Annotated[
         str | None,
-        Parameter(help="The name under which it arrives; else its own.", validator=check_not_empty),
+        Parameter(help="The name that recipients see. Defaults to the file name.", validator=check_not_empty),
     ] = None,
     valid: Annotated[
         str,
         Parameter(
-            name="--expires", metavar="TIME", help="End after this time, like 2h or 1d. Else at Ctrl-C."
+            name="--expires",
+            metavar="TIME",
+            help="Stop after this time, like 2h or 1d. By default, run until Ctrl-C.",
         ),
     ] = "",
     exclude: Annotated[
         tuple[str, ...],
         Parameter(
-            metavar="PATTERN", help="Leave out these files of a folder, as in a .gitignore. May be repeated."
+            metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."
         ),
     ] = (),
     allow_secret: Annotated[
@@ -49,19 +51,17 @@ def send(
         Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
     ] = (),
     dereference: Annotated[
-        bool, Parameter(help="Send what links point to, if they lead out of the folder.")
+        bool, Parameter(help="Send the targets of links that lead out of the folder.")
     ] = False,
     new_link: Annotated[
-        bool, Parameter(help="Make a new link. Nobody gets the file from this peer by the earlier one.")
+        bool, Parameter(help="Create a new link. This device stops serving the previous one.")
     ] = False,
-    port: Annotated[
-        int | None, Parameter(help="Accept connections on this port. Else on a free one.")
-    ] = None,
+    port: Annotated[int | None, Parameter(help="Listen on this port. Defaults to a free one.")] = None,
     address: Annotated[
         tuple[str, ...],
         Parameter(
             metavar="HOST:PORT",
-            help="Put this address into the link, instead of those of this computer. May be repeated.",
+            help="Put this address into the link, instead of those of this device. May be repeated.",
         ),
     ] = (),
     limit_upload: UploadLimit = "",
@@ -69,19 +69,18 @@ def send(
     meeting: MeetingOptions = NO_MEETING_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
-    """Send a file or a folder to whoever gets the link. Nobody needs an account or a tracker.
+    """Send a file or a folder to anyone with its link. No account or tracker is needed.
 
-    The others need Trimaran, and type `trimaran get` and the link. They also get it from each other, so this command may
-    end as soon as one of them has it all. The same path has the same link next time.
+    Recipients run `trimaran get LINK`. They also download from each other, so you can stop as soon as one has a
+    complete copy. Sending the same path again reuses its link.
 
-    Everything on the way is encrypted, and only who has the link can connect. A link cannot be taken back from who has
-    got the file. If others cannot reach this computer, because it is behind a router: use `--map-port`, or forward a
-    port there and name it with `--port` and `--address`.
+    Transfers are encrypted, and only holders of the link can connect. Recipients who have the file can keep serving
+    it. If this device is behind NAT, use `--map-port`, or forward a port and pass it with `--port` and `--address`.
 
-    With `--lan` or `--dht`, the link also works for people who come after this computer has left or moved.
+    With `--lan` or `--dht`, the link keeps working after this device goes offline or changes its address.
 
-    `tar c . | trimaran send - --name x.tar` sends what a program writes. The link comes when that program has ended. Until
-    this command ends, the input is kept in the home.
+    `tar c . | trimaran send - --name x.tar` sends standard input. The link is printed when the input ends, and the
+    data is stored in the home until this command exits.
 
     For example:
 
@@ -89,17 +88,16 @@ def send(
     """
     out, reports = Output.of(common), []
     valid_seconds = parse_time(valid, "--expires") if valid else None
-    for each in address:
-        parse_host_port(each, "--address")
+    for host_port in address:
+        parse_host_port(host_port, "--address")
 
     def on_ready(report: SendReport) -> None:
         reports.append(report)
         display.close()
         _print_link(out, report)
-        out.note(
-            f"Serving {f'for {valid}' if valid else 'until Ctrl-C'}. You can end it when one of them has it all: the others get it there."
-        )
-        display.open()  # for the receivers
+        duration = f"for {valid}" if valid else "until Ctrl-C"
+        out.note(f"Serving {duration}. You can stop once a recipient has a complete copy to pass on.")
+        display.open()  # From now on, the bars show the recipients' progress.
 
     def on_note(text: str) -> None:
         with display.hidden():
@@ -129,13 +127,13 @@ def send(
                 on_note=on_note,
             )
     except KeyboardInterrupt:
-        if not reports:  # after that, it is the usual end
+        if not reports:  # Once the link is printed, Ctrl-C is the normal way to stop.
             raise
 
 
 @contextmanager
 def _as_file(path: Path, name: str | None, home: Path, display: ProgressDisplay) -> Iterator[Path]:
-    """The path itself; for a pipe, a private file with its content, which is deleted at the end."""
+    """Yield the path or, for a pipe, a private spool file with its content that is deleted afterwards."""
     if not is_stream(path):
         yield path
         return
@@ -153,15 +151,15 @@ def _as_file(path: Path, name: str | None, home: Path, display: ProgressDisplay)
 
 def _print_link(out: Output, report: SendReport) -> None:
     if report.kept:
-        out.note(f"Kept from the last time: {shell_line(*report.kept)}")
+        out.note(f"Options inherited from the previous send: {shell_line(*report.kept)}")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
     lines = (
-        f"Send this link to those who shall get {report.name} ({size}):",
+        f"Send this link to the recipients of {report.name} ({size}):",
         "",
         f"  {report.link}",
         "",
-        f"They install Trimaran and type: {command_line('get', 'LINK')}",
+        f"They install Trimaran and run: {command_line('get', 'LINK')}",
     )
     out.answer(report, lambda: out.lines(*lines))
     if report.left_out:
-        out.note(f"Left out by patterns: {format_count(report.left_out, 'name')}.")
+        out.note(f"Ignored by patterns: {format_count(report.left_out, 'name')}.")

@@ -1,1 +1,1 @@
-"""The commands for the operators of a cluster: its nodes, its state, its operators, and recovery."""
+"""The commands for cluster operators: running nodes, monitoring, administration and recovery."""

@@ -278,9 +278,8 @@ async def snapshot(
         target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:
         path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
-        about, state = read_snapshot(
-            path
-        )  # Only a snapshot that loads counts as a backup and replaces older ones.
+        # Only a snapshot that loads counts as a backup and replaces older ones.
+        about, state = read_snapshot(path)
         try:
             await client.confirm_snapshot()
         except TrackerError as error:
@@ -320,6 +319,7 @@ async def rotate_ca(
                     hint="Finish the upgrade first.",
                 )
             key_pem = (await client.next_ca(nodes[0].address)).key_pem
+            # Every node must have the new CA before any node publishes it.
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=False)
                 out.note(f"{node.id} has certificates from the new CA.")

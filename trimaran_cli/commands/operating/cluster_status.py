@@ -1,4 +1,4 @@
-"""The status of the cluster, put together from what each node says about itself. The commands in `cluster.py` print it."""
+"""Collects the cluster's status by querying every node, and formats it for `cluster status` and `tracker doctor`."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from cluster.client.errors import TrackerError
 from trimaran.hints import command_line
 from trimaran_cli.output import Output
 
-FIRST_ANSWER_SECONDS_MIN = 5.0
+FIRST_RESPONSE_SECONDS_MIN = 5.0
 REPLACE = f"Replace it: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`"
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """One member. `view` is from its own answer, or, if it gave none, from what another node knows."""
+    """One node's status. `view` comes from the node itself or, if it is unreachable, from another node."""
 
     view: NodeView
-    unready_reason: str  # "" when the node can answer all requests
-    version: str | None = None  # None when the node does not answer
+    unready_reason: str  # Empty if the node can serve all requests.
+    version: str | None = None  # None if the node is unreachable.
     clock_ahead_ms: int = 0
-    cut_off_from: tuple[str, ...] = ()  # nodes to which it has no connection
+    cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
 
     @property
     def is_reachable(self) -> bool:
@@ -33,15 +33,16 @@ class NodeStatus:
 
     @property
     def role(self) -> str | None:
-        """The role now; None when the node does not answer."""
+        """The node's Raft role, or None if it is unreachable."""
         return self.view.role if self.is_reachable else None
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    latest: StatusAnswer  # of the node with the latest knowledge of the cluster
+    latest: StatusAnswer  # The response of the most up-to-date node.
     nodes: list[NodeStatus]
-    different: list[str] = field(default_factory=list)  # nodes whose data is not that of most nodes
+    # The nodes whose state digest differs from the most common one.
+    different: list[str] = field(default_factory=list)
 
     @property
     def has_quorum(self) -> bool:
@@ -49,12 +50,12 @@ class ClusterStatus:
 
     @property
     def leader(self) -> str | None:
-        """The leader. None without a quorum: the node that was the last leader decides nothing any more."""
+        """The leader's id. None without a quorum, because the last leader can no longer commit anything."""
         return self.latest.leader if self.has_quorum else None
 
     @property
     def voters(self) -> list[NodeStatus]:
-        """The nodes that count for a majority. A node that was just added is a learner until it has caught up."""
+        """The nodes that count towards a quorum. A new node is a learner until it has caught up."""
         return [node for node in self.nodes if node.view.role != "learner"]
 
     @property
@@ -65,60 +66,66 @@ class ClusterStatus:
 
 
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:
-    """Ask one node for the list of nodes, then each node about itself, because only a node knows its own state.
+    """Get the membership from one node, and then each node's status from that node.
 
-    A node that does not answer within `node_seconds_max` counts as not reachable.
+    A node that does not respond within `node_seconds_max` counts as unreachable.
     """
-    latest = await client.within(max(node_seconds_max, FIRST_ANSWER_SECONDS_MIN)).status()
+    latest = await client.within(max(node_seconds_max, FIRST_RESPONSE_SECONDS_MIN)).status()
     cluster_id = latest.cluster_id
-    answers: dict[str, StatusAnswer] = {latest.node: latest}
+    responses: dict[str, StatusAnswer] = {latest.node: latest}
     failures: dict[str, str] = {}
 
-    async def ask(node: NodeView) -> None:
+    async def query(node: NodeView) -> None:
         try:
-            answer = await client.within(node_seconds_max).status(at=node.address)
+            response = await client.within(node_seconds_max).status(at=node.address)
         except TrackerError as error:
             failures[node.id] = error.message.removeprefix(f"{node.address}: ")
             return
-        if answer.cluster_id == cluster_id:
-            answers[node.id] = answer
+        if response.cluster_id == cluster_id:
+            responses[node.id] = response
         else:
-            failures[node.id] = "belongs to another cluster now"  # after `tracker restore`
+            failures[node.id] = "belongs to another cluster now"  # This happens after `tracker restore`.
 
-    # A node that was cut off may know an old list of members, so the members of a newer list are asked, too.
-    while unasked := [node for node in latest.nodes if node.id not in answers and node.id not in failures]:
-        await asyncio.gather(*(ask(node) for node in unasked))
+    # A partitioned node may have a stale membership, so repeat until all members of the newest one have been queried.
+    while remaining := [
+        node for node in latest.nodes if node.id not in responses and node.id not in failures
+    ]:
+        await asyncio.gather(*(query(node) for node in remaining))
         # Nodes may disagree about the leader. A node with a quorum and the highest term has the latest knowledge.
-        latest = max(answers.values(), key=lambda answer: (answer.quorum, answer.term))
+        latest = max(responses.values(), key=lambda response: (response.quorum, response.term))
     return ClusterStatus(
         latest,
-        [_node_status(node, answers.get(node.id), failures) for node in latest.nodes],
-        different=_nodes_with_other_data(answers.values()),
+        [_node_status(node, responses.get(node.id), failures) for node in latest.nodes],
+        different=_diverged_nodes(responses.values()),
     )
 
 
-def _nodes_with_other_data(answers: Iterable[StatusAnswer]) -> list[str]:
-    """Compare the digests of the same moment. Another version may write the same state with other bytes."""
+def _diverged_nodes(responses: Iterable[StatusAnswer]) -> list[str]:
+    """Return the nodes whose state has diverged.
+
+    Digests are comparable only for the same time and software version, because versions may serialize state
+    differently.
+    """
     comparable: defaultdict[tuple[int, str], list[StatusAnswer]] = defaultdict(list)
-    for answer in answers:
-        comparable[answer.state_digest_at_ms, answer.version].append(answer)
+    for response in responses:
+        comparable[response.state_digest_at_ms, response.version].append(response)
     different = []
     for same_moment in comparable.values():
-        [(usual, _)] = Counter(answer.state_digest for answer in same_moment).most_common(1)
-        different += [answer.node for answer in same_moment if answer.state_digest != usual]
+        [(most_common, _)] = Counter(response.state_digest for response in same_moment).most_common(1)
+        different += [response.node for response in same_moment if response.state_digest != most_common]
     return sorted(different)
 
 
-def _node_status(node: NodeView, answer: StatusAnswer | None, failures: dict[str, str]) -> NodeStatus:
-    if answer is None:
+def _node_status(node: NodeView, response: StatusAnswer | None, failures: dict[str, str]) -> NodeStatus:
+    if response is None:
         return NodeStatus(node, failures[node.id])
-    about_itself = next((each for each in answer.nodes if each.id == node.id), node)
-    cut_off_from = tuple(each.id for each in answer.nodes if not each.reachable)
-    return NodeStatus(about_itself, answer.reason, answer.version, answer.clock_ahead_ms, cut_off_from)
+    own_view = next((view for view in response.nodes if view.id == node.id), node)
+    cut_off_from = tuple(view.id for view in response.nodes if not view.reachable)
+    return NodeStatus(own_view, response.reason, response.version, response.clock_ahead_ms, cut_off_from)
 
 
 def status_document(status: ClusterStatus) -> dict[str, object]:
-    """The status as it is printed with `--json`."""
+    """Return the status in its `--json` form."""
     latest = status.latest
     return {
         "quorum": status.has_quorum,
@@ -136,7 +143,7 @@ def status_document(status: ClusterStatus) -> dict[str, object]:
 
 
 def _node_document(node: NodeStatus) -> dict[str, object]:
-    """What other nodes last knew of an unreachable node is out of date, so it is left out."""
+    """Return a node's `--json` form. The log indexes of an unreachable node are stale, so they are null."""
     view = node.view
     return {
         "id": view.id,
@@ -153,7 +160,7 @@ def _node_document(node: NodeStatus) -> dict[str, object]:
 
 
 def print_status(out: Output, status: ClusterStatus) -> None:
-    """Print the status for people."""
+    """Print a summary of the quorum, and a table of the nodes."""
     quorum = (
         "has a quorum"
         if status.has_quorum
@@ -169,15 +176,16 @@ def print_status(out: Output, status: ClusterStatus) -> None:
         out.lines(f"{names} does NOT hold the same data as the other nodes. {REPLACE}")
     out.table(
         ("NODE", "ADDRESS", "ROLE", "VERSION", "APPLIED", "COMMITTED", "STATE"),
-        [
-            (view.id, view.address, view.role, node.version, view.applied, view.committed, _state(node))
-            if node.is_reachable
-            else (view.id, view.address, "unknown", "-", "-", "-", _state(node))
-            for node in status.nodes
-            for view in (node.view,)
-        ],
+        [_node_row(node) for node in status.nodes],
         empty="The cluster has no nodes.",
     )
+
+
+def _node_row(node: NodeStatus) -> tuple[object, ...]:
+    view = node.view
+    if not node.is_reachable:
+        return view.id, view.address, "unknown", "-", "-", "-", _state(node)
+    return view.id, view.address, view.role, node.version, view.applied, view.committed, _state(node)
 
 
 def _state(node: NodeStatus) -> str:
@@ -189,7 +197,7 @@ def _state(node: NodeStatus) -> str:
 def _advice(status: ClusterStatus) -> str:
     if not status.has_quorum:
         return (
-            " Start the other nodes. Only if most of them are lost for good, and not just off or asleep, read: "
+            " Start the other nodes. If a majority is permanently lost, not just offline, read: "
             f"{command_line('tracker restore', help=True)}"
         )
     if len({node.version for node in status.nodes if node.is_reachable}) > 1:

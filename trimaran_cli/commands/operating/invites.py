@@ -53,26 +53,27 @@ async def create(
     raft: str,
     show: Callable[[Invite], None],
 ) -> None:
+    """Create an account invite or a tracker invite. The cluster gets only the hash of its secret."""
     if invite_type == "account":
         secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
         async with _client(common, operator) as client:
-            answer = await client.create_cluster_invite(AccountGrant(), hash_of(secret), valid_seconds)
-        show(msgspec.convert(asdict(answer.invite) | {"link": secret}, Invite))
+            response = await client.create_cluster_invite(AccountGrant(), hash_of(secret), valid_seconds)
+        show(msgspec.convert(asdict(response.invite) | {"link": secret}, Invite))
         return
     out = Output.of(common)
     node = (node_id, str(host_port(raft, field="raft", source="--raft"))) if node_id else None
     async with _client(common, operator) as client:
         link = (await new_link(client, "tracker"))._replace(node=node)
         grant = TrackerGrantBody(only_for=node)
-        answer = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
+        response = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
         is_second_node = len((await client.status()).nodes) == 1
     if node is None and has_tracker(common.home_folder):
         try:
             link = link._replace(subject=await add_device_grant(common, link.secret))
         except (TrackerError, TrimaranError) as error:
-            out.note(f"This invite cannot sign the other device in as you. {sentence(error.message)}")
+            out.note(f"This invite cannot log in the other device as you. {sentence(error.message)}")
     details = {"link": str(link), "user": link.subject, "warning": reach_warning(link)}
-    show(msgspec.convert(asdict(answer.invite) | details, Invite))
+    show(msgspec.convert(asdict(response.invite) | details, Invite))
     if is_second_node:
         out.note(
             "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."

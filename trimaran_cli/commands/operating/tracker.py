@@ -1,4 +1,4 @@
-"""The `tracker` commands."""
+"""The `tracker` commands, which create and run the nodes of a cluster."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from .tracker_restore import restore
 app = App(name="tracker", help="Create a cluster of trackers, and run its nodes.")
 
 HttpListen = Annotated[
-    str, Parameter(metavar="HOST:PORT", help="Accept users' connections here, if not at --http.")
+    str, Parameter(metavar="HOST:PORT", help="Listen for HTTP on this address, if it differs from --http.")
 ]
 ExtraNames = Annotated[
     str,
-    Parameter(metavar="HOST,HOST", help="Further host names of this node, like that of a load balancer."),
+    Parameter(metavar="HOST,HOST", help="Additional host names of this node, like that of a load balancer."),
 ]
 RaftListen = Annotated[
-    str, Parameter(metavar="HOST:PORT", help="Accept nodes' connections here, if not at --raft.")
+    str, Parameter(metavar="HOST:PORT", help="Listen for Raft on this address, if it differs from --raft.")
 ]
 
 
@@ -47,7 +47,8 @@ RaftListen = Annotated[
 async def local(
     *,
     data_dir: Annotated[
-        str, Parameter(metavar="DIR", help="A folder for all nodes. If it has a cluster, that one continues.")
+        str,
+        Parameter(metavar="DIR", help="The directory for all nodes. An existing cluster in it is restarted."),
     ],
     nodes: Annotated[int, Parameter(help="The number of nodes (3).")] = 3,
     base_port: Annotated[
@@ -138,14 +139,15 @@ async def init(
         config = await init_join(_read_invite(join), folder, flags, os.environ)
     else:
         config = init_first(folder, flags, os.environ)
-    if not join or noted_folder(common) is None:  # a noted folder may have the operator's certificate
+    # Keep the remembered directory when joining, because it may hold the operator's certificate.
+    if not join or noted_folder(common) is None:
         note_folder(common.home_folder, folder)
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = Output.of(common)
     out.answer(
         _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
-        f"The node {config.node_id} {'exists' if exists else 'is created'} in {config.data_dir}.",
+        f"The node {config.node_id} {'exists' if exists else 'was created'} in {config.data_dir}.",
     )
     if ca and not join:
         out.note(f"Users need the certificate of the cluster's CA: {ca}")
@@ -225,7 +227,7 @@ def _node_document(config: NodeConfig) -> dict[str, object]:
 
 
 def _read_invite(file: str) -> str:
-    """The invite in a file that holds the output of `invite create`, with or without `--json`. A link is taken as it is."""
+    """Return the invite from a file or stdin with the output of `invite create`, plain or JSON. `file` may be the invite."""
     if file.startswith(("trimaran-tracker:", "https://")):
         return file
     try:

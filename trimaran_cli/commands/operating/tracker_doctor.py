@@ -1,4 +1,4 @@
-"""The `tracker doctor` command."""
+"""The `tracker doctor` command, which runs read-only health checks on a node, its cluster or a snapshot."""
 
 from __future__ import annotations
 
@@ -98,9 +98,8 @@ def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
 
 async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[Finding], dict[str, object]]:
     """Return the findings for a node and its cluster and, if the node is stopped, the JSON summary of its state."""
-    ClusterIdentity.load(
-        config.folder
-    )  # This rejects data of an incompatible version before anything is written.
+    # This rejects data of an incompatible version before anything is written.
+    ClusterIdentity.load(config.folder)
     now = datetime.now(UTC)
     findings = await asyncio.to_thread(
         lambda: list(check_folder(config.folder, now, insecure=config.insecure))
@@ -149,13 +148,14 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
             yield finding
         yield await _check_addresses(status)
         try:
-            for finding in await _check_acts(client, now):
+            for finding in await _check_operators_and_snapshot(client, now):
                 yield finding
         except TrackerError as error:
-            yield Finding("last snapshot", State.SOON, f"not known: {error.message}", error.hint)
+            yield Finding("last snapshot", State.SOON, f"unknown: {error.message}", error.hint)
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
+    """Check the quorum, the clock skew and the consistency of the nodes' states."""
     unready = [f"{node.view.id}: {node.unready_reason}" for node in status.nodes if node.unready_reason]
     if not status.has_quorum:
         state = State.BROKEN
@@ -165,7 +165,7 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     found = "; ".join(unready) or all_ready
     if status.can_lose_one:
         found += "; one more may fail"
-    advice = "Repair or replace what fails." if unready or not status.has_quorum else ""
+    advice = "Repair or replace the failed nodes." if unready or not status.has_quorum else ""
     if len(status.nodes) < 3:
         advice = f"{advice} Run three or five nodes, so that one may fail.".strip()
     if any(node.unready_reason == FORMER_CA for node in status.nodes):
@@ -175,10 +175,10 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     wrong = max(status.nodes, key=lambda node: abs(node.clock_ahead_ms))
     if abs(wrong.clock_ahead_ms) > _CLOCK_MS:
         found = f"the clock of {wrong.view.id} is wrong by {abs(wrong.clock_ahead_ms) / 1000:.0f} s"
-        yield Finding("clocks", State.BROKEN, found, "Set it right, and keep it right with NTP.")
-    elif silent := [node.view.id for node in status.nodes if not node.is_reachable]:
-        advice = f"A node whose clock is far off refuses certificates. See: {command_line('cluster status')}"
-        yield Finding("clocks", State.SOON, f"not known of {', '.join(silent)}", advice)
+        yield Finding("clocks", State.BROKEN, found, "Synchronize it with NTP.")
+    elif unreachable := [node.view.id for node in status.nodes if not node.is_reachable]:
+        advice = f"A node whose clock is far off rejects certificates. See: {command_line('cluster status')}"
+        yield Finding("clocks", State.SOON, f"unknown for {', '.join(unreachable)}", advice)
     else:
         yield Finding("clocks", State.FINE, f"they differ by less than {_CLOCK_MS // 1000} s")
 
@@ -190,9 +190,9 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
 
 
 async def _check_addresses(status: ClusterStatus) -> Finding:
-    """Check that this computer reaches both addresses of each node, and that each node is connected to all others."""
+    """Check that this device can reach both addresses of each node, and that each node is connected to all others."""
 
-    async def fails(raft: str) -> bool:
+    async def is_unreachable(raft: str) -> bool:
         address = host_port(raft, field="raft", source="raft")
         try:
             async with asyncio.timeout(_CONNECT_SECONDS):
@@ -203,10 +203,14 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         return False
 
     views = [node.view for node in status.nodes]
-    unreached = await asyncio.gather(*(fails(view.raft) for view in views))
-    broken = [f"{node.view.address} does not answer here" for node in status.nodes if not node.is_reachable]
+    raft_failures = await asyncio.gather(*(is_unreachable(view.raft) for view in views))
+    broken = [
+        f"{node.view.address} is unreachable from here" for node in status.nodes if not node.is_reachable
+    ]
     broken += [
-        f"{view.raft} does not answer here" for view, is_cut in zip(views, unreached, strict=True) if is_cut
+        f"{view.raft} is unreachable from here"
+        for view, failed in zip(views, raft_failures, strict=True)
+        if failed
     ]
     broken += [
         f"{node.view.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
@@ -217,19 +221,19 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
     return Finding("addresses", State.BROKEN, "; ".join(broken), advice)
 
 
-async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
+async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) -> list[Finding]:
     """Check the operators' certificates, and when the last snapshot was saved."""
     now_ms = now.timestamp() * 1000
     findings = [
         certificate_finding(
-            f"operator {each.name}",
-            datetime.fromtimestamp(each.expires_at_ms / 1000, UTC),
+            f"operator {operator.name}",
+            datetime.fromtimestamp(operator.expires_at_ms / 1000, UTC),
             now,
             OPERATOR_DAYS,
             f"It is renewed when it is used: {command_line('cluster operator list', operator='DIR')}",
         )
-        for each in (await client.list_operators()).operators
-        if not each.revoked_at_ms and each.expires_at_ms > now_ms
+        for operator in (await client.list_operators()).operators
+        if not operator.revoked_at_ms and operator.expires_at_ms > now_ms
     ]
     if not findings:
         findings.append(
@@ -237,11 +241,11 @@ async def _check_acts(client: TrackerClient, now: datetime) -> list[Finding]:
                 "operators",
                 State.SOON,
                 "there is none",
-                f"Make one: {command_line('cluster operator add', data_dir='DIR')}",
+                f"Add one: {command_line('cluster operator add', data_dir='DIR')}",
             )
         )
-    acts = (await client.operators_log()).acts
-    saved_ms = next((act.at_ms for act in acts if act.action == "confirm_snapshot"), None)
+    entries = (await client.operators_log()).acts
+    saved_ms = next((entry.at_ms for entry in entries if entry.action == "confirm_snapshot"), None)
     days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS
     is_fine = days is not None and days < _SNAPSHOT_DAYS
     findings.append(
