@@ -1,4 +1,4 @@
-"""The declarations of the verbs agree with the functions that perform them. Errors and arguments need no peer."""
+"""RPC declarations match their handlers, and errors and arguments are handled without a daemon."""
 
 from __future__ import annotations
 
@@ -17,32 +17,34 @@ from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.verbs.verb import VERBS
 
 
-def test_each_verb_has_one_function_with_its_parameters() -> None:
+def test_each_rpc_method_has_one_handler_with_the_same_parameters() -> None:
     assert VERBS.keys() == PERFORMERS.keys()
     for name, verb in VERBS.items():
         _, *declared = inspect.signature(verb.method).parameters
         _, *performed = inspect.signature(PERFORMERS[name]).parameters.values()
-        assert sorted(declared) == sorted(each.name for each in performed), name
-        assert all(each.default is each.empty for each in performed), f"{name} has a second default"
+        assert sorted(declared) == sorted(parameter.name for parameter in performed), name
+        assert all(parameter.default is parameter.empty for parameter in performed), (
+            f"{name} has a second default"
+        )
         assert verb.types, name
 
 
-@pytest.mark.parametrize("exit_code", [each for each in Exit if 1 < each < 130])
+@pytest.mark.parametrize("exit_code", [code for code in Exit if 1 < code < 130])
 def test_an_error_has_the_class_of_its_exit_code_and_can_be_pickled(exit_code: Exit) -> None:
-    error = TrimaranError("It broke.", exit_code=exit_code, code="c", hint="Mend it.", details=("a",))
+    error = TrimaranError("It broke.", exit_code=exit_code, code="c", hint="Fix it.", details=("a",))
     copy = pickle.loads(pickle.dumps(error))
     assert type(copy) is type(error) is not TrimaranError
     assert (str(copy), copy.exit_code, copy.code, copy.hint, copy.details) == (
         "It broke.",
         exit_code,
         "c",
-        "Mend it.",
+        "Fix it.",
         ("a",),
     )
 
 
 @pytest.mark.parametrize("path", ["", 3, None, b"bytes", "odd\udcff", "~nobody-at-all/x"])
-def test_a_wrong_path_is_refused_before_a_peer_starts(tmp_path: Path, path: str) -> None:
+def test_invalid_path_is_rejected_before_a_daemon_starts(tmp_path: Path, path: str) -> None:
     with pytest.raises(UsageError):
         trimaran.connect(tmp_path / "home").share(path, "crew")
     assert not (tmp_path / "home").exists()
@@ -56,7 +58,7 @@ def test_the_library_loads_nothing_of_the_engine() -> None:
     assert not packages & {"peer", "cluster", "state_machine", "trimaran_cli", "aiohttp", "asyncio", "rich"}
 
 
-def test_settings_that_cannot_be_read_are_named(tmp_path: Path) -> None:
+def test_invalid_setting_is_named_in_the_error(tmp_path: Path) -> None:
     client = trimaran.connect(tmp_path)
     (tmp_path / "config.toml").write_text("insecure = 'very'")
     with pytest.raises(UsageError, match="very"):

@@ -1,4 +1,4 @@
-"""`trimaran://` through fsspec. Ana shares, and this process reads through the peer of Ben."""
+"""The fsspec file system. Ana shares files, and this process reads them through Ben's daemon."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def share(person: Person, path: Path, name: str | None = None) -> None:
 
 
 def assert_every_access_fails(fs: Any, folder: str, name: str) -> None:
-    """zarr takes any `OSError` or `KeyError` for a missing chunk, and a `TrimaranError` is neither."""
+    """Assert that no access looks like a missing file. zarr treats `OSError` and `KeyError` as a missing chunk."""
     path, mapper = f"{folder}/{name}", fs.get_mapper(folder)
     methods = (
         fs.exists,
@@ -148,7 +148,7 @@ def scenario(name: str) -> Any:
 
 
 class TestGet(abstract.AbstractGetTests, abstract.AbstractFixtures):
-    """All cases of `get`, on files that Ana has shared. The cases of copy, put, pipe, mv and open test writing."""
+    """fsspec's own test suite for `get`. Its other suites test writing, which is unsupported."""
 
     fs_bulk_operations_scenario_0 = scenario(SCENARIOS[0])
     fs_glob_edge_cases_files = scenario(SCENARIOS[1])
@@ -159,7 +159,7 @@ class TestGet(abstract.AbstractGetTests, abstract.AbstractFixtures):
     def fs(self, ben: Person, request: pytest.FixtureRequest) -> Any:
         fs = fsspec.filesystem("trimaran")
         if request.node.name == "test_get_directory_recursive":
-            fs.mkdir = fs.touch = fs.info  # it makes its own source, which is there already
+            fs.mkdir = fs.touch = fs.info  # The test creates its source, which already exists.
         return fs
 
     @pytest.fixture
@@ -185,11 +185,11 @@ def test_groups_shares_and_paths_are_listed(fs: Any, ana: Person) -> None:
     assert ranges == [LARGE[5:8], LARGE[-3:], b"", LARGE[:1]]
 
 
-def test_links_are_followed_and_a_walk_is_whole_or_fails(
+def test_links_are_followed_and_a_walk_is_complete_or_fails(
     fs: Any, ana: Person, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     links, folder = "crew/tree/links", "crew/tree/links/to-folder"
-    assert [(each["type"], each["size"]) for each in fs.ls(links)] == [("file", 2), ("directory", 0)]
+    assert [(info["type"], info["size"]) for info in fs.ls(links)] == [("file", 2), ("directory", 0)]
     assert fs.info(folder) == fs.ls(links)[1]
     assert fs.glob(f"{folder}/*") == fs.glob(f"{links}/*/*") == [f"{folder}/deep", f"{folder}/y"]
     assert fs.cat(fs.find(links)) == {
@@ -202,7 +202,7 @@ def test_links_are_followed_and_a_walk_is_whole_or_fails(
     doubling = {f"twice/{n}/{name}": f"../{n + 1}" for n in range(30) for name in "ab"}
     odd = {"ring/in/up": "..", "ring/f": b"f", "bad/gone": "nothing", "bad/self": "self", "twice/30/f": b"f"}
     share(ana, write_content(ana.home.with_name("knots"), doubling | odd))
-    assert [each["type"] for each in fs.ls("crew/knots/bad")] == ["other", "other"]
+    assert [info["type"] for info in fs.ls("crew/knots/bad")] == ["other", "other"]
     assert not fs.exists("crew/knots/bad/gone")
     assert fs.glob("crew/knots/ring/*/*/f") == ["crew/knots/ring/in/up/f"]
     monkeypatch.setattr("trimaran.filesystem.LINKED_BYTES_MAX", 1 << 20)
@@ -218,7 +218,7 @@ def test_the_command_lists_the_files_of_a_folder(ben: Person) -> None:
     assert (ben.answer("ls", "crew/tree/sub"), ben.answer("ls", "crew/tree/sub/y")) == ([x, y], [y])
 
 
-def test_a_long_listing_is_whole_or_fails(fs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_listing_is_complete_or_fails(fs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("trimaran.filesystem.ENTRIES_MAX", 4)
     assert fs.find("crew/tree/odd") == [f"crew/tree/odd/{name}" for name in sorted(ODD)]
 
@@ -234,10 +234,10 @@ def test_a_long_listing_is_whole_or_fails(fs: Any, monkeypatch: pytest.MonkeyPat
         fs.find("crew/tree/odd")
 
 
-def test_names_are_taken_as_they_are(fs: Any, tmp_path: Path) -> None:
+def test_special_characters_in_names_are_literal(fs: Any, tmp_path: Path) -> None:
     for name in ODD:
         assert fs.cat_file(f"crew/tree/odd/{name}") == name.encode()
-        if "::" not in name:  # fsspec chains file systems with it
+        if "::" not in name:  # fsspec uses `::` to chain file systems.
             with fsspec.open(f"trimaran://crew/tree/odd/{name}", "rt") as file:
                 assert file.read() == name
     assert fs.cat(glob.escape("crew/tree/odd/b[1].txt")) == {"crew/tree/odd/b[1].txt": b"b[1].txt"}
@@ -245,7 +245,7 @@ def test_names_are_taken_as_they_are(fs: Any, tmp_path: Path) -> None:
     assert read_content(tmp_path / "odd") == {name: name.encode() for name in ODD}
 
 
-def test_errors_are_those_of_files(fs: Any) -> None:
+def test_errors_match_those_of_a_local_file_system(fs: Any) -> None:
     for path in ("nobody", "nobody/x"):
         with pytest.raises(DeniedError):
             fs.exists(path)
@@ -260,7 +260,7 @@ def test_errors_are_those_of_files(fs: Any) -> None:
             fs.open(path)
     writes = [fs.mkdir, fs.makedirs, fs.rm, fs.rmdir, fs.touch, lambda path: fs.pipe(path, b"")]
     writes += [functools.partial(fs.open, mode=mode) for mode in ("w", "ab", "xb", "r+b")]
-    writes += [functools.partial(each, "crew/tree/large") for each in (fs.mv, fs.cp, fs.put)]
+    writes += [functools.partial(method, "crew/tree/large") for method in (fs.mv, fs.cp, fs.put)]
     for write in writes:
         with pytest.raises(OSError, match=r"read-only.*trimaran share") as raised:
             write("crew/tree/empty")
@@ -268,9 +268,7 @@ def test_errors_are_those_of_files(fs: Any) -> None:
 
 
 @pytest.mark.parametrize("code", ["no-peers", "unavailable", "denied"])
-def test_what_cannot_be_reached_never_looks_missing(
-    fs: Any, monkeypatch: pytest.MonkeyPatch, code: str
-) -> None:
+def test_unreachable_content_never_looks_missing(fs: Any, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
     errors = trimaran.errors
     kind = {"no-peers": errors.UnfinishedError, "unavailable": errors.UnavailableError}.get(code)
 
@@ -330,7 +328,7 @@ def test_a_chained_cache_sees_new_versions(ben: Person, ana: Person, tmp_path: P
     assert earlier_use.cat_file(f"{folder}/b") == b"old b"
 
 
-def test_an_open_file_and_a_url_stay_at_their_version(
+def test_open_files_and_urls_stay_pinned_to_their_version(
     fs: Any, ana: Person, ben: Person, tmp_path: Path
 ) -> None:
     share(ana, write_content(tmp_path / "1", {"a": b"old a", "b": b"old b"}), "parts")
@@ -417,10 +415,10 @@ with distributed.Client(
 """
 
 
-def test_the_examples_run_and_dask_workers_read_through_a_home_of_their_own(
+def test_examples_run_and_dask_workers_use_their_own_home(
     ana: Person, ben: Person, table: Path, tmp_path: Path
 ) -> None:
-    """In a process of its own, because Dask changes the logging and the environment of the one that starts it."""
+    """This runs in a subprocess, because Dask changes the logging and environment of the process that starts it."""
     if not find_spec("distributed"):
         pytest.skip("Dask is not installed")
     page = (ROOT / "docs/reference/fsspec.md").read_text(encoding="utf-8")
@@ -430,9 +428,7 @@ def test_the_examples_run_and_dask_workers_read_through_a_home_of_their_own(
 
 
 @pytest.mark.long
-def test_nothing_looks_missing_while_the_only_other_computer_is_off(
-    fs: Any, ana: Person, tmp_path: Path
-) -> None:
+def test_nothing_looks_missing_while_the_only_seeder_is_offline(fs: Any, ana: Person, tmp_path: Path) -> None:
     share(ana, write_content(tmp_path / "unseen", {"a": b"unseen"}))
     ana.answer("stop")
     try:

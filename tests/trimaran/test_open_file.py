@@ -1,4 +1,4 @@
-"""What an open file asks of the peer. `test_pipes.py` and `test_filesystem.py` read from real peers."""
+"""The buffering and the fetch pattern of `OpenFile`, tested against a fake daemon."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DATA = random.Random(1).randbytes(100_000).replace(b"\n", b"") + random.Random(2
 
 
 class Peer(Files):
-    """Has `DATA`, and fails at `gap`."""
+    """A fake daemon that serves `DATA`, records the requested ranges, and fails at the offset `gap`."""
 
     def __init__(self, gap: int | None = None) -> None:
         self.gap = gap
@@ -43,15 +43,15 @@ class Peer(Files):
 
 
 @pytest.mark.parametrize("size_bytes", [1_000_003, 8_000_003])
-def test_a_read_after_a_seek_is_one_call_for_just_its_bytes(size_bytes: int) -> None:
-    """A second call for the last few bytes would look like a reader in order, and start the read-ahead."""
+def test_read_after_a_seek_makes_one_call_for_exactly_its_range(size_bytes: int) -> None:
+    """A second call for the last few bytes would look sequential, and trigger read-ahead."""
     file = (peer := Peer()).open()
     file.seek(12_345)
     assert file.read(size_bytes) == DATA[12_345:][:size_bytes]
     assert peer.calls == [(12_345, 12_345 + size_bytes)]
 
 
-def test_a_reader_of_lines_needs_few_calls() -> None:
+def test_reading_lines_needs_few_calls() -> None:
     assert b"".join((peer := Peer()).open()) == DATA
     assert len(peer.calls) < 20
 
@@ -66,7 +66,7 @@ def test_a_reader_of_lines_needs_few_calls() -> None:
         max_size=8,
     ),
 )
-def test_it_agrees_with_a_local_file_and_an_error_moves_nothing(
+def test_behaves_like_a_local_file_and_errors_keep_the_position(
     gap: int | None, steps: list[tuple[str, int]]
 ) -> None:
     def do(file: io.BufferedIOBase, step: str, number: int) -> object:

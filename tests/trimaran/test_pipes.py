@@ -1,4 +1,4 @@
-"""Bytes from the peer to a program and back: `open`, `cat`, `send -` and `share -`, with real processes and pipes."""
+"""Streaming with `open`, `cat`, `send -` and `share -`, using real processes and pipes."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 
 @pytest.fixture
 def robot(ana: Person, tmp_path: Path) -> Iterator[Person]:
-    """A reader with an access key, and without a peer."""
+    """A reader with an access key and no running daemon."""
     robot = person(tmp_path)
     robot.variables["TRIMARAN_KEY"] = (
         trimaran.connect(ana.home).keys.create("crew", os.urandom(4).hex()).key or ""
@@ -88,7 +88,7 @@ def robot(ana: Person, tmp_path: Path) -> Iterator[Person]:
     robot.run("stop")
 
 
-def test_an_open_file_is_like_a_local_one_also_after_a_fork_and_a_kill(robot: Person) -> None:
+def test_open_file_survives_a_fork_and_a_daemon_crash(robot: Person) -> None:
     client = trimaran.connect(robot.home, key=robot.variables["TRIMARAN_KEY"])
     assert zipfile.ZipFile(client.open("crew/data/a.zip")).read("inner") == b"text"
     assert list(client.open("crew/data@1/short/up")) == [b"a,b\n", b"1,2\n"]
@@ -140,19 +140,19 @@ def test_cat(robot: Person) -> None:
     assert (done.returncode, done.stderr, done.stdout) == (0, b"", LARGE[:5])
 
 
-def test_a_stop_of_the_peer_ends_a_read(robot: Person) -> None:
+def test_stopping_the_daemon_aborts_a_read(robot: Person) -> None:
     client = trimaran.connect(robot.home, key=robot.variables["TRIMARAN_KEY"])
     entry, stops = client.files.find_file("crew/data/large"), [["stop"]]
-    with pytest.raises(TrimaranError) as raised:  # the reader stalls, so the peer cannot tell it
+    with pytest.raises(TrimaranError) as raised:  # The reader stalls, so the daemon cannot send its error.
         client.files.read(entry, on_data=lambda _: stops and robot.answer(*stops.pop()))
     assert raised.value.code == "peer-stopped"
 
 
-def test_cat_says_what_is_wrong(ana: Person) -> None:
+def test_cat_errors_and_terminal_escaping(ana: Person) -> None:
     done = shell(ana, "trimaran cat crew/data/large crew/data/deep")
     assert (done.returncode, done.stdout) == (2, b"")
     assert b"trimaran ls crew/data/deep" in done.stderr
-    with pytest.raises(UsageError, match="link that `send` made"):
+    with pytest.raises(UsageError, match="send link"):
         trimaran.connect(ana.home.with_name("unused")).open("trimaran:abc")
     ours, theirs = os.openpty()
     with open(ours, "rb", buffering=0) as terminal, open(theirs, "wb") as stdout:
@@ -211,7 +211,7 @@ def test_a_nightly_share_keeps_one_copy_and_all_versions(ana: Person) -> None:
 @pytest.mark.parametrize(
     "error", [UnfinishedError("The wait has ended.", code="timeout"), KeyboardInterrupt()]
 )
-def test_a_wait_that_ends_early_says_that_the_input_is_shared(
+def test_interrupted_wait_reports_that_the_input_is_shared(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     def share_and_wait(path: Path, group: str, name: str, **options: Any) -> None:
@@ -228,7 +228,7 @@ def test_a_wait_that_ends_early_says_that_the_input_is_shared(
         client.share_stream(io.BytesIO(b"x"), "x", "crew", wait=True)
 
 
-def test_a_pipe_goes_through_a_link(tmp_path: Path) -> None:
+def test_piped_input_is_sent_through_a_link(tmp_path: Path) -> None:
     sender, receiver = person(tmp_path / "sender"), person(tmp_path)
     (spool := sender.home / "spool").mkdir(parents=True)
     (spool / ".0123456789abcdef.spool").write_text("left by a kill")

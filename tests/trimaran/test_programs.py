@@ -1,4 +1,4 @@
-"""Programs that use the library from an installed wheel, beside their own `cluster.py` and `peer.py`."""
+"""Programs that use the library from an installed wheel, next to their own `cluster.py` and `peer.py`."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Programmer:
         )
 
     def run(self, program: str, **variables: str) -> str:
-        """Return when the program has ended, and no other process holds its output."""
+        """Run the program, and return its stdout once no process holds the pipe open."""
         process = self.start(program, **variables)
         out, errors = process.communicate(timeout=240)
         assert (process.returncode, errors) == (0, "")
@@ -70,7 +70,7 @@ def ana(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
 
 @pytest.fixture
 def ben(ana: Person, python: Path, tmp_path: Path) -> Iterator[Programmer]:
-    """An admin of `crew` whose peer does not run."""
+    """An admin of `crew` whose daemon is not running."""
     person, folder = Person(tmp_path / "home"), tmp_path / "work"
     name = f"ben{os.urandom(3).hex()}"
     person.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
@@ -159,7 +159,7 @@ def test_the_examples_of_the_reference_run(ben: Programmer) -> None:
     assert (ben.folder / "ben/model/weights.bin").exists()
 
 
-def test_threads_forks_and_a_running_loop_share_one_peer_which_then_ends(ben: Programmer) -> None:
+def test_threads_forks_and_event_loops_share_one_daemon_that_then_exits(ben: Programmer) -> None:
     ben.run("""
 import asyncio, multiprocessing, os, trimaran
 from concurrent.futures import ThreadPoolExecutor
@@ -243,7 +243,7 @@ assert not client.share("model", "lab").is_group_new
         lab.run("stop")
 
 
-def test_a_client_that_a_restart_does_not_help_names_the_versions(ben: Programmer) -> None:
+def test_version_mismatch_that_a_restart_cannot_fix_names_both_versions(ben: Programmer) -> None:
     ben.person.answer("start")
     ben.run("""
 import trimaran
