@@ -1,4 +1,4 @@
-"""How the cluster's state is put together from the nodes' answers, and shown."""
+"""How the cluster's status is assembled from the nodes' responses, and printed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from trimaran_cli.output import Output
 
 
 class Nodes:
-    """A client of nodes that are down, or not ready for a reason."""
+    """A fake tracker client. Each node is ready, down, or not ready for the given reason."""
 
     def __init__(self, count: int, **reasons: str) -> None:
         self.ids = [f"n{number}" for number in range(1, count + 1)]
@@ -37,15 +37,15 @@ class Nodes:
         reason = self.reasons.get(node_id, "")
         views = [
             NodeView(
-                id=each,
-                address=f"http://{each}",
-                raft=f"{each}:7100",
-                role="leader" if each == "n1" else "follower",
-                reachable=each in answering,
-                applied=7 if each == node_id else 0,
-                committed=7 if each == node_id else 0,
+                id=other_id,
+                address=f"http://{other_id}",
+                raft=f"{other_id}:7100",
+                role="leader" if other_id == "n1" else "follower",
+                reachable=other_id in answering,
+                applied=7 if other_id == node_id else 0,
+                committed=7 if other_id == node_id else 0,
             )
-            for each in self.ids
+            for other_id in self.ids
         ]
         return StatusAnswer(
             node=node_id,
@@ -70,7 +70,7 @@ async def document(count: int, **reasons: str) -> Any:
     return status_document(await Nodes(count, **reasons).shown())
 
 
-async def test_each_node_says_its_version_and_why_it_is_not_ready(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_each_node_reports_its_version_and_readiness(capsys: pytest.CaptureFixture[str]) -> None:
     nodes = Nodes(3, n2="disk full", n3="down")
     status = await nodes.shown()
     print_status(Output(), status)
@@ -79,10 +79,10 @@ async def test_each_node_says_its_version_and_why_it_is_not_ready(capsys: pytest
     assert rows[1][2:] == ["follower", "1.2", "7", "7", "NOT READY: disk full"]
     assert rows[2][2:] == ["unknown", "-", "-", "-", "NOT REACHABLE: no connection"]
 
-    told = cast(Any, status_document(status))["nodes"]
-    assert (told[1]["role"], told[1]["reachable"], told[1]["applied"]) == ("follower", True, 7)
-    assert (told[1]["ready"], told[1]["reason"], told[1]["version"]) == (False, "disk full", "1.2")
-    assert told[2] == {
+    result = cast(Any, status_document(status))["nodes"]
+    assert (result[1]["role"], result[1]["reachable"], result[1]["applied"]) == ("follower", True, 7)
+    assert (result[1]["ready"], result[1]["reason"], result[1]["version"]) == (False, "disk full", "1.2")
+    assert result[2] == {
         "id": "n3",
         "address": "http://n3",
         "raft": "n3:7100",
@@ -117,8 +117,8 @@ async def test_the_status_says_whether_one_more_node_may_fail(
 
 
 async def test_a_leader_without_a_quorum_is_no_leader() -> None:
-    told = await document(3, n1="down", n2="down")
-    assert (told["quorum"], told["leader"]) == (False, None)
+    result = await document(3, n1="down", n2="down")
+    assert (result["quorum"], result["leader"]) == (False, None)
 
 
 async def test_nodes_with_different_data_are_noticed(capsys: pytest.CaptureFixture[str]) -> None:

@@ -32,7 +32,7 @@ def trimaran(
     )
 
 
-def test_without_a_command_and_a_terminal_it_prints_help(tmp_path: Path) -> None:
+def test_help_is_printed_without_a_command_or_terminal(tmp_path: Path) -> None:
     done = trimaran(home=tmp_path)
     assert done.returncode == Exit.USAGE
     assert done.stdout.startswith(b"Usage: trimaran")
@@ -66,7 +66,7 @@ def test_the_long_help_has_all_summaries_the_settings_and_the_exit_codes(tmp_pat
     assert b"Usage: trimaran member remove" in trimaran("help", "member", "remove", home=tmp_path).stdout
 
 
-def test_common_options_may_stand_before_every_command_with_subcommands() -> None:
+def test_global_options_may_precede_any_subcommand() -> None:
     app = build_app()
     for name in app:
         for second in () if name.startswith("-") else app[name]:
@@ -105,7 +105,7 @@ def test_an_unreachable_cluster_has_exit_code_6(tmp_path: Path) -> None:
     assert "cluster status" not in error["hint"], "that is what was just run"
 
 
-def test_a_command_without_a_sign_in_has_exit_code_4(tmp_path: Path) -> None:
+def test_command_without_login_has_exit_code_4(tmp_path: Path) -> None:
     done = trimaran(
         "group", "list", "--json", "--trackers", "http://127.0.0.1:1", "--insecure", home=tmp_path
     )
@@ -138,11 +138,11 @@ def test_a_closed_pipe_prints_no_traceback(tmp_path: Path) -> None:
             "ls",
             Exit.USAGE,
             "",
-            "error: Stdout is closed, so the answer could not be printed. Nothing was done.\n",
+            "error: Stdout is closed, so the result could not be printed. Nothing was done.\n",
         ),
         (">&-", "whoami --json", Exit.USAGE, "", '{"error":{"code":"usage"'),
         (">&- 2>&-", "ls", Exit.USAGE, "", ""),
-        ("2>&-", "ls", Exit.USAGE, "", ""),  # no trackers are known
+        ("2>&-", "ls", Exit.USAGE, "", ""),  # No trackers are configured.
         ("2>&-", "--version", Exit.DONE, "trimaran ", ""),
         ("<&-", "", Exit.USAGE, "Usage: ", ""),
     ],
@@ -185,8 +185,8 @@ def test_every_command_of_the_contract_exists() -> None:
 def test_summaries_are_the_beginnings_of_the_docstrings() -> None:
     for entry, about in ChainMap(*COMMANDS.values()).items():
         name, _ = entry.split()
-        verb = build_app(name)[name]
-        whole = verb.help if not verb.default_command else (verb.default_command.__doc__ or "")
+        command = build_app(name)[name]
+        whole = command.help if not command.default_command else (command.default_command.__doc__ or "")
         assert " ".join(whole.split("\n\n")[0].split()).startswith(about.removesuffix(".")), name
 
 

@@ -1,4 +1,4 @@
-"""The documents say what the command does."""
+"""The documentation agrees with the code."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("generator", ["generate_cli", "generate_python"])
-def test_the_reference_is_made_from_the_code(generator: str) -> None:
+def test_reference_is_generated_from_the_code(generator: str) -> None:
     path = ROOT / "docs" / "reference" / f"{generator}.py"
     spec = importlib.util.spec_from_file_location(generator, path)
     assert spec is not None
@@ -27,7 +27,7 @@ def test_the_reference_is_made_from_the_code(generator: str) -> None:
 def test_every_exit_code_is_documented() -> None:
     page = (ROOT / "docs" / "reference" / "exit-codes.md").read_text(encoding="utf-8")
     assert {int(code) for code in re.findall(r"^\| (\d+) \|", page, re.MULTILINE)} == {
-        int(each) for each in Exit
+        int(exit_code) for exit_code in Exit
     }
 
 
@@ -36,7 +36,7 @@ def _pages() -> list[Path]:
 
 
 @pytest.mark.parametrize("page", _pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_between_documents_lead_somewhere(page: Path) -> None:
+def test_links_between_documents_resolve(page: Path) -> None:
     for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8")):
         if "://" not in target and not target.startswith("mailto:"):
             assert (page.parent / target).exists(), f"{page.relative_to(ROOT)} links to {target}"

@@ -1,7 +1,4 @@
-"""Every command in a hint is made from its words, exists, and reaches the program as it was meant.
-
-`first_steps/test_hints.py` provokes errors, and runs their hints.
-"""
+"""Every suggested command is built with `command_line`, is accepted by the parser, and survives shell quoting."""
 
 from __future__ import annotations
 
@@ -113,7 +110,7 @@ def test_a_name_never_becomes_an_option(name: str, tmp_path: Path, monkeypatch: 
 def test_a_shell_passes_each_word_on_unchanged(shell: str, words: list[str]) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
-    if shell in ("sh", "fish"):  # they do not read $'...'
+    if shell in ("sh", "fish"):  # These shells do not support $'...'.
         words = [word for word in words if word.isprintable()]
     line = shell_line("env", "printf", r"%s\0", "first", *words)
     assert line.isprintable()

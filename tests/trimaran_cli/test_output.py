@@ -50,7 +50,7 @@ def test_piped_rows_are_not_cut(capsys: pytest.CaptureFixture[str]) -> None:
 def test_piped_rows_are_aligned_without_rich_tables(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "rich.table", None)  # seconds for thousands of rows
+    monkeypatch.setitem(sys.modules, "rich.table", None)  # Rich takes seconds for thousands of rows.
     Output().table(("NAME", "SIZE", ""), [("船体.iso", "9 B", "x"), ("a", "10.5 KiB", "")], empty="")
     assert capsys.readouterr().out == "NAME          SIZE\n船体.iso       9 B  x\na         10.5 KiB\n"
 
@@ -62,7 +62,7 @@ def test_an_empty_table_prints_a_note_on_stderr(capsys: pytest.CaptureFixture[st
     assert (printed.out, printed.err) == ("", "Nothing yet.\n")
 
 
-def test_each_answer_is_one_json_document_on_one_line(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_each_result_is_one_json_document_on_one_line(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     source = SourceReport(peer_id="p", bytes=1, pieces=1)
     Output(json=True).answer([source], "never")
     Output(json=True).answer({"revision": 3}, "never")
@@ -73,10 +73,10 @@ def test_each_answer_is_one_json_document_on_one_line(capsysbinary: pytest.Captu
 
 def test_an_error_is_two_lines_or_one_json_document(capsys: pytest.CaptureFixture[str]) -> None:
     error = TrimaranError(
-        "It broke\x07.", exit_code=Exit.CONFLICT, code="conflict", outcome="indefinite", hint="Mend it."
+        "It broke\x07.", exit_code=Exit.CONFLICT, code="conflict", outcome="indefinite", hint="Fix it."
     )
     Output().error(error)
-    assert capsys.readouterr() == ("", "error: It broke\\x07. It may have taken effect.\n  Mend it.\n")
+    assert capsys.readouterr() == ("", "error: It broke\\x07. It may have taken effect.\n  Fix it.\n")
     Output(json=True).error(error)
     printed = capsys.readouterr()
     assert printed.out == ""
@@ -85,7 +85,7 @@ def test_an_error_is_two_lines_or_one_json_document(capsys: pytest.CaptureFixtur
             "code": "conflict",
             "message": "It broke\x07.",
             "outcome": "indefinite",
-            "hint": "Mend it.",
+            "hint": "Fix it.",
         }
     }
 
@@ -93,7 +93,7 @@ def test_an_error_is_two_lines_or_one_json_document(capsys: pytest.CaptureFixtur
 def test_without_a_terminal_a_line_says_why_a_download_waits(capsys: pytest.CaptureFixture[str]) -> None:
     now = 0.0
 
-    def told(state: State, message: str, seconds: float) -> None:
+    def report(state: State, message: str, seconds: float) -> None:
         nonlocal now
         progress = Progress(
             group="crew",
@@ -112,12 +112,13 @@ def test_without_a_terminal_a_line_says_why_a_download_waits(capsys: pytest.Capt
             now += seconds / 3
 
     with ProgressDisplay(Output(), clock=lambda: now) as display:
-        told(State.DOWNLOADING, "", 30.0)
-        told(State.WAITING, "all peers are busy", WAIT_SECONDS_MIN / 2)  # over before anybody would care
-        told(State.DOWNLOADING, "", 30.0)
-        told(State.WAITING, "no peer of this file can be reached", 90.0)
-        told(State.WAITING, "the token has expired", 90.0)
-        told(State.DOWNLOADING, "", 30.0)
+        report(State.DOWNLOADING, "", 30.0)
+        # This wait is too short to be reported.
+        report(State.WAITING, "all peers are busy", WAIT_SECONDS_MIN / 2)
+        report(State.DOWNLOADING, "", 30.0)
+        report(State.WAITING, "no peer of this file can be reached", 90.0)
+        report(State.WAITING, "the token has expired", 90.0)
+        report(State.DOWNLOADING, "", 30.0)
     printed = capsys.readouterr()
     assert printed.out == ""
     assert printed.err.splitlines() == [
@@ -130,5 +131,5 @@ def test_without_a_terminal_a_line_says_why_a_download_waits(capsys: pytest.Capt
         ProgressDisplay(Output(json=True), clock=lambda: now),
     ):
         with display:
-            told(State.WAITING, "all peers are busy", 90.0)
+            report(State.WAITING, "all peers are busy", 90.0)
     assert capsys.readouterr().err == ""

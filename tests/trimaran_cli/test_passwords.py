@@ -1,4 +1,4 @@
-"""Questions on a real terminal: a password is not shown, and signals end the waiting for it."""
+"""The password prompt on a real terminal: input is not echoed, and signals abort the prompt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ASKING = "import asyncio\nfrom trimaran_cli.commands.passwords import type_passw
 
 
 @pytest.mark.parametrize("how", [None, signal.SIGINT, signal.SIGTERM])
-def test_a_typed_password_is_not_shown_and_signals_end_the_question(how: int | None) -> None:
+def test_password_is_not_echoed_and_signals_abort_the_prompt(how: int | None) -> None:
     pid, descriptor = pty.fork()
     if pid == 0:
         os.execv(sys.executable, [sys.executable, "-c", ASKING])
@@ -31,7 +31,7 @@ def test_a_typed_password_is_not_shown_and_signals_end_the_question(how: int | N
         while part := os.read(descriptor, 65536):
             shown += part
     except OSError:
-        pass  # EIO: the other side is gone
+        pass  # EIO means that the child has exited.
     os.close(descriptor)
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     assert shown.count(b"hush") == (how is None), shown

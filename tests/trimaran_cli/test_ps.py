@@ -1,4 +1,4 @@
-"""How `ps` shows what a peer has."""
+"""The output of `transfer list`."""
 
 from __future__ import annotations
 
@@ -102,13 +102,13 @@ def test_watching_prints_the_list_whenever_it_changes(
     first, second = [row("tree", "a", "/ana/tree")], [row("tree", "b", "/ana/tree")]
     answers = iter([first, first, second])
 
-    def ps(_: Transfers) -> list[PsRow]:
+    def list_transfers(_: Transfers) -> list[PsRow]:
         try:
             return next(answers)
         except StopIteration:
             raise KeyboardInterrupt from None
 
-    monkeypatch.setattr(Transfers, "list", ps)
+    monkeypatch.setattr(Transfers, "list", list_transfers)
     monkeypatch.setattr(transfer, "WATCH_SECONDS", 0.0)
     transfer.list_transfers(watch=True, common=CommonOptions(json=True))
     printed = [json.loads(line)[0]["manifest_id"][0] for line in capsys.readouterr().out.splitlines()]

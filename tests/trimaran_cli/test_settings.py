@@ -25,7 +25,7 @@ def parsed(*argv: str) -> dict[str, Any]:
     return bound.arguments | {"common": bound.arguments.get("common", CommonOptions()).resolved()}
 
 
-def test_a_flag_overrides_the_environment_and_that_the_file(tmp_path: Path) -> None:
+def test_flag_overrides_environment_which_overrides_file(tmp_path: Path) -> None:
     ana = Person(tmp_path / "home")
 
     def shown(*flags: str) -> tuple[str, str]:
@@ -100,7 +100,7 @@ def test_trackers_are_saved_once(tmp_path: Path) -> None:
     assert "elsewhere" not in (tmp_path / "config.toml").read_text()
 
 
-def test_a_home_keeps_the_content_of_the_ca_file_so_the_file_may_be_deleted(tmp_path: Path) -> None:
+def test_home_copies_the_ca_file_so_the_original_may_be_deleted(tmp_path: Path) -> None:
     downloaded, home = tmp_path / "ca.pem", tmp_path / "home"
     downloaded.write_text("the certificate")
     settings_file.save_trackers(CommonOptions(home=str(home), trackers="localhost:7000", ca=str(downloaded)))
@@ -110,7 +110,7 @@ def test_a_home_keeps_the_content_of_the_ca_file_so_the_file_may_be_deleted(tmp_
     assert again.ca_file.read_text() == "the certificate"
 
 
-def test_trackers_and_the_peers_address_are_added_to_settings_that_exist(tmp_path: Path) -> None:
+def test_saving_trackers_and_listen_address_preserves_other_settings(tmp_path: Path) -> None:
     common = CommonOptions(home=str(tmp_path), trackers="localhost:7000")
     (tmp_path / "config.toml").write_text('limit_upload = "1M"')
     settings_file.save_settings(tmp_path, listen="0.0.0.0:7300")
@@ -128,13 +128,13 @@ def test_trackers_and_the_peers_address_are_added_to_settings_that_exist(tmp_pat
         ("get", "g/n", "-o=d", "--json", "--home", "/h"),
     ],
 )
-def test_options_may_stand_anywhere(argv: tuple[str, ...]) -> None:
+def test_options_may_appear_anywhere(argv: tuple[str, ...]) -> None:
     got = parsed(*argv)
     assert (got["shared"], got["output"]) == (("g/n",), Path("d"))
     assert (got["common"].json, got["common"].home) == (True, "/h")
 
 
-def test_common_options_may_stand_before_the_subcommand() -> None:
+def test_global_options_may_precede_the_subcommand() -> None:
     assert parsed("group", "--json", "show", "crew") == {
         "group": "crew",
         "common": CommonOptions(json=True).resolved(),

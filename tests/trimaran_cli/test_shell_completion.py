@@ -16,7 +16,7 @@ from testkit.people import Person
 from testkit.ports import free_base_port
 
 HOSTILE_NAME = "x$(touch ran)"
-# Each prints what the shell offers after TYPED. zsh completes only in a terminal, so it gets one of its own.
+# Each script prints the completions for TYPED. zsh completes only in a terminal, so it runs in a pseudo-terminal.
 OFFERS = {
     "bash": """source SCRIPT; COMP_LINE='TYPED'; COMP_POINT=${#COMP_LINE}; COMP_WORDS=($COMP_LINE)
         COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); $(complete -p trimaran | sed 's/.*-F \\([^ ]*\\).*/\\1/'); echo ${COMPREPLY[@]}""",
@@ -64,7 +64,7 @@ def test_a_shell_completes_commands_options_and_names(shell: str, ana: Person, t
             check=False,
         )
         assert word in re.findall(r"[\w-]+", offered.stdout), offered
-    assert not (tmp_path / "ran").exists()  # the zsh of this test has run the completed line
+    assert not (tmp_path / "ran").exists()  # The zsh script has executed the completed line.
 
 
 def installed_script(folder: Path, shell: str) -> Path:

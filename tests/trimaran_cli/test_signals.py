@@ -1,4 +1,4 @@
-"""Signals end a command in an orderly way, at any moment."""
+"""Signals stop a command cleanly at any point."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_sigterm_stops_all_nodes_also_when_it_is_repeated(tmp_path: Path) -> Non
 
 
 def test_sigint_ends_a_command_in_the_background_of_a_script(tmp_path: Path) -> None:
-    """A shell without job control starts `command &` with SIGINT ignored; `kill -INT` must end it all the same."""
+    """A shell without job control starts `command &` with SIGINT ignored, but `kill -INT` must still stop it."""
     port = free_base_port(1)
     local = f"-m trimaran tracker local --nodes 1 --data-dir '{tmp_path}/c' --base-port {port} --json"
     script = f"'{sys.executable}' {local} & wait $!; echo ended $?"
@@ -75,8 +75,8 @@ def test_sigint_ends_a_command_in_the_background_of_a_script(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("number", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("late", ["threading.Thread(target=late).start()", "sys.ending = End()"])
-def test_a_signal_after_the_answer_changes_nothing(late: str, number: str) -> None:
-    """Python ends its threads then, and would print a traceback; and then its modules, and would die of the signal."""
+def test_signal_after_the_result_changes_nothing(late: str, number: str) -> None:
+    """During interpreter shutdown, a signal would cause a traceback or kill the process."""
     script = """
 import os, signal, sys, threading, time
 class End:

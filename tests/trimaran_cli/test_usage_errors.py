@@ -1,4 +1,4 @@
-"""Mistakes in a command line: the message, the hint and the exit code."""
+"""The message, hint and exit code for an invalid command line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from trimaran_cli.cli import main as front
     "argv",
     [
         ("nonsense",),
-        ("nonsense\udcff",),  # bytes that are not UTF-8
+        ("nonsense\udcff",),  # These bytes are not valid UTF-8.
         ("group", "nonsense"),
         ("get",),
         ("get", "no-slash"),
@@ -27,12 +27,9 @@ from trimaran_cli.cli import main as front
         ("ls", "a", "b"),
         ("share", "x"),
         ("transfer", "list", "--trackers", "https://a:99999"),
-        (
-            "transfer",
-            "list",
-        ),  # no trackers are known
+        ("transfer", "list"),  # No trackers are configured.
         ("register", "ana", "--trackers", "ftp://a:1"),
-        ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # plain, without --insecure
+        ("login", "ana", "--trackers", "http://127.0.0.1:1"),  # Plain HTTP requires --insecure.
         ("tracker", "run"),
         ("tracker", "run", "--data-dir", "/nowhere"),
         ("tracker", "init", "--data-dir", "/proc/nowhere", "--node-id", "N 1"),
@@ -105,7 +102,7 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
         (("--quiet", "--versio"), "The command is missing.", "See: trimaran --help"),
         (("ls", ""), 'Invalid value "" for PATH. A name cannot be empty.', "See: trimaran ls --help"),
         (
-            ("share", "", "-g", "crew"),  # not the folder where one happens to be
+            ("share", "", "-g", "crew"),  # This must not share the working directory.
             "A path cannot be empty.",
             "See: trimaran share --help",
         ),

@@ -1,4 +1,4 @@
-"""The error and the exit code that a user gets for an exception."""
+"""How exceptions are converted to error messages and exit codes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trimaran_cli.cli import main as front
 
 
 @pytest.mark.parametrize(
-    ("said", "told"),
+    ("text", "expected"),
     [
         ("the name is taken", "The name is taken."),
         ("'ana' is no member", "'ana' is no member."),
@@ -27,11 +27,11 @@ from trimaran_cli.cli import main as front
         ("", ""),
     ],
 )
-def test_messages_are_sentences(said: str, told: str) -> None:
-    assert sentence(said) == told
+def test_messages_are_sentences(text: str, expected: str) -> None:
+    assert sentence(text) == expected
 
 
-def test_an_unforeseen_error_leaves_a_crash_log_and_no_traceback(
+def test_unexpected_error_writes_a_crash_log_instead_of_a_traceback(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def broken(_argv: list[str]) -> int:
@@ -90,10 +90,10 @@ def test_each_exception_has_its_exit_code(
     [
         (["share", __file__, "--wait", "--timeout", "15"], "is not a time for --timeout."),
         (["invite", "create", "crew", "--expires", "15"], "is not a time for --expires."),
-        (["cluster", "remove", "n1"], "Type this on a computer with a tracker."),
+        (["cluster", "remove", "n1"], "Run this on a device with a tracker."),
     ],
 )
-def test_a_refusal_fits_what_was_typed(
+def test_error_message_fits_the_command(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], words: list[str], said: str
 ) -> None:
     assert front.dispatch([*words, "--home", str(tmp_path)]) == Exit.USAGE

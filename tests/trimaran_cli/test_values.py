@@ -1,4 +1,4 @@
-"""Rates, URLs, addresses and names as people type them."""
+"""Parsing of rates, URLs, addresses and share names."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ def test_rates(text: str, bytes_per_second: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "fast", "-1", "1T", "M", "1 2", "1e9", "٣M" + "x", "nan"])
-def test_wrong_rates_are_refused(text: str) -> None:
+def test_invalid_rates_are_rejected(text: str) -> None:
     with pytest.raises(TrimaranError) as caught:
         parse_rate(text)
     assert caught.value.exit_code is Exit.USAGE
 
 
 @given(st.text(max_size=40))
-def test_any_wrong_text_is_a_usage_error(text: str) -> None:
+def test_any_invalid_text_is_a_usage_error(text: str) -> None:
     for reader in (parse_rate, parse_urls, parse_shared_name):
         try:
             reader(text)

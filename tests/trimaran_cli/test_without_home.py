@@ -1,4 +1,4 @@
-"""A user without a home folder, as in a container: trackers work, and other commands say what to do."""
+"""A user without a home directory, as in a container: tracker commands work, and others ask for `--home`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_peers_command_asks_for_a_home() -> None:
+def test_client_command_asks_for_a_home() -> None:
     done = run("transfer", "list")
     assert (done.returncode, "TRIMARAN_HOME" in done.stderr) == (2, True), done.stderr
 

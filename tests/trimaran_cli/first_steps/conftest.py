@@ -1,4 +1,4 @@
-"""`ana`, who has started a peer and a tracker of her own, and homes for others."""
+"""Fixtures: `ana`, who runs a daemon with its own tracker, and a factory for other users' homes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from testkit.ports import free_base_port, free_ports
 
 @pytest.fixture(scope="module")
 def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], Person]]:
-    """Make people. Their background peers are stopped at the end."""
+    """Yield a factory for users with empty homes. Their daemons are stopped afterwards."""
     people: list[Person] = []
 
     def make(name: str) -> Person:
@@ -22,8 +22,8 @@ def person(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str],
         return people[-1]
 
     yield make
-    for each in reversed(people):
-        each.run("stop")
+    for user in reversed(people):
+        user.run("stop")
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""The service file for the next login: systemd accepts it, and `stop` removes all of it."""
+"""The autostart service file is valid for systemd and launchd, and can be removed completely."""
 
 from __future__ import annotations
 

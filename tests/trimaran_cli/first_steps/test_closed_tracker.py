@@ -1,4 +1,4 @@
-"""The tracker of `start` lets in only invited people and machines, and a link that it refuses changes nothing."""
+"""The tracker that `start` creates admits only invited users and devices, and a rejected invite changes nothing."""
 
 from __future__ import annotations
 
@@ -34,27 +34,27 @@ def ben(link: str, person: Callable[[str], Person]) -> Person:
     return ben
 
 
-def stranger(ana: Person, link: str) -> TrackerClient:
+def anonymous_client(ana: Person, link: str) -> TrackerClient:
     return TrackerClient([parse_link(link).tracker], ca=ana.home / "ca.pem")
 
 
-async def ask_for_the_cas_key(ana: Person, link: str) -> None:
+async def request_ca_key(ana: Person, link: str) -> None:
     request = certificates.make_request(certificates.new_key(), "x")
     addresses = {"http": "https://127.0.0.1:1", "raft": "127.0.0.1:2"}
     body = JoinBody(
         id="x", secret=parse_link(link).secret, csr_pem=request, peer_ca_csr_pem=request, **addresses
     )
-    async with stranger(ana, link) as client:
+    async with anonymous_client(ana, link) as client:
         await client.join_node(body)
 
 
-async def test_a_stranger_gets_no_account(ana: Person, link: str) -> None:
-    async with stranger(ana, link) as client:
+async def test_registration_requires_an_invite(ana: Person, link: str) -> None:
+    async with anonymous_client(ana, link) as client:
         with pytest.raises(TrackerError, match="needs an invite"):
             await client.register("mal", "any-password")
 
 
-def test_the_link_of_a_plain_member_makes_no_account(ben: Person, person: Callable[[str], Person]) -> None:
+def test_invite_of_a_plain_member_creates_no_account(ben: Person, person: Callable[[str], Person]) -> None:
     ben.answer("group", "create", "band")
     made = ben.run("invite", "create", "band")
     (sent,) = (word for word in made.stdout.split() if "trimaran-join:" in word)
@@ -62,14 +62,14 @@ def test_the_link_of_a_plain_member_makes_no_account(ben: Person, person: Callab
     assert "only for people who have an account" in made.stderr
 
 
-@pytest.mark.parametrize("group", ["party", "crew"])  # a member enters his group with any secret
-def test_the_address_of_a_forged_link_is_not_kept(ben: Person, link: str, group: str) -> None:
+@pytest.mark.parametrize("group", ["party", "crew"])  # For an existing member, any secret succeeds.
+def test_address_in_a_forged_invite_is_not_saved(ben: Person, link: str, group: str) -> None:
     forged = parse_link(link)._replace(tracker="https://127.0.0.66:9", subject=group, secret=new_secret())
     ben.run("join", str(forged))
     assert "127.0.0.66" not in (ben.home / "config.toml").read_text()
 
 
-async def test_a_member_takes_a_working_address_only_from_a_real_link(ben: Person, link: str) -> None:
+async def test_member_saves_a_new_tracker_address_only_from_a_valid_invite(ben: Person, link: str) -> None:
     settings = ben.home / "config.toml"
     before, common = settings.read_text(), options_of_home(ben.home)
     moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
@@ -79,7 +79,7 @@ async def test_a_member_takes_a_working_address_only_from_a_real_link(ben: Perso
     assert moved.tracker in settings.read_text()
 
 
-def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: str) -> None:
+def test_rejected_invite_preserves_the_account_of_a_logged_out_home(ben: Person, link: str) -> None:
     account = (ben.home / "account.json").read_bytes()
     ben.answer("stop")
     (ben.home / "session.json").unlink()
@@ -88,12 +88,14 @@ def test_a_refused_link_leaves_a_signed_out_home_its_account(ben: Person, link: 
     assert ben.answer("join", link)["user"] == "ben"
 
 
-async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person, tmp_path: Path) -> None:
+async def test_taken_name_does_not_consume_the_tracker_invite_or_leave_a_key(
+    ana: Person, tmp_path: Path
+) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
     assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
     assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
-    await ask_for_the_cas_key(ana, sent)
-    assert [(act["action"], act["outcome"]) for act in ana.answer("cluster", "log")["acts"][:2]] == [
+    await request_ca_key(ana, sent)
+    assert [(entry["action"], entry["outcome"]) for entry in ana.answer("cluster", "log")["acts"][:2]] == [
         ("join_node", "done"),
         ("create_cluster_invite", "done"),
     ]
@@ -110,7 +112,7 @@ async def test_a_taken_name_costs_no_tracker_link_and_leaves_no_key(ana: Person,
         (["--tracker"], "join_node", None),
     ],
 )
-async def test_after_a_lost_answer_the_same_link_goes_on(
+async def test_invite_can_be_retried_after_a_lost_response(
     ana: Person,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -121,12 +123,12 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
     sent = parse_link(ana.answer("invite", "create", *words)["link"])
     common, send = CommonOptions(home=str(tmp_path)), getattr(TrackerClient, call)
 
-    async def lose_answer(*arguments: Any) -> None:
+    async def lose_response(*arguments: Any) -> None:
         await send(*arguments)
         raise UnknownOutcome("the connection broke")
 
     with monkeypatch.context() as patch:
-        patch.setattr(TrackerClient, call, lose_answer)
+        patch.setattr(TrackerClient, call, lose_response)
         with pytest.raises(UnknownOutcome):
             await use_link(common, sent, name, None, print)
     assert not (tmp_path / "config.toml").exists()
@@ -136,19 +138,19 @@ async def test_after_a_lost_answer_the_same_link_goes_on(
     assert not list(tmp_path.glob("joining-*"))
 
 
-async def test_a_tracker_link_is_short_lived_listed_and_revoked(ana: Person, tmp_path: Path) -> None:
+async def test_tracker_invite_is_short_lived_listed_and_revocable(ana: Person, tmp_path: Path) -> None:
     made = ana.answer("invite", "create", "--tracker")
     assert datetime.fromisoformat(made["expires_at"]) <= datetime.now(UTC) + timedelta(hours=1)
-    assert made["id"] in [each["id"] for each in ana.answer("invite", "list", "--tracker")]
+    assert made["id"] in [invite["id"] for invite in ana.answer("invite", "list", "--tracker")]
     assert ana.answer("invite", "revoke", made["id"], "--tracker")["invites_revoked"] == 1
     with pytest.raises(TrackerError, match="expired, was revoked"):
-        await ask_for_the_cas_key(ana, made["link"])
+        await request_ca_key(ana, made["link"])
     refused = Person(tmp_path / "home").run("join", made["link"])
     assert refused.returncode == 4 and "--device" not in refused.stderr
     assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
 
 
-def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) -> None:
+def test_tracker_init_accepts_an_invite_for_any_node(ana: Person, tmp_path: Path) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
     node = ["--node-id", "n7", "--http", "127.0.0.1:1", "--raft", "127.0.0.1:2"]
     made = Person(tmp_path / "home").answer(
@@ -157,8 +159,8 @@ def test_tracker_init_takes_a_link_for_any_machine(ana: Person, tmp_path: Path) 
     assert made["cluster_id"] == ana.answer("cluster", "status")["cluster_id"]
 
 
-async def test_a_tracker_link_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
+async def test_tracker_invite_does_not_yield_the_key_of_a_later_ca(ana: Person) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
     ana.answer("cluster", "rotate-ca")
     with pytest.raises(TrackerError, match="expired, was revoked"):
-        await ask_for_the_cas_key(ana, sent)
+        await request_ca_key(ana, sent)

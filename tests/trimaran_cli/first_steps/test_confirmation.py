@@ -1,4 +1,4 @@
-"""Acts that cannot be undone ask first, on a terminal."""
+"""Irreversible commands ask for confirmation on a terminal."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ def groups_of(person: Person) -> set[str]:
         "tracker restore .",
     ],
 )
-def test_only_the_command_line_spares_the_question(
+def test_only_the_yes_flag_skips_the_confirmation(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("TRIMARAN_YES", "1")
     monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
-    (tmp_path / "cluster.json").touch()  # for `tracker restore`
+    (tmp_path / "cluster.json").touch()  # `tracker restore` looks for this file.
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
     words = [*command.split(), "--home", str(tmp_path), "--json"]
     assert dispatch(words) == 2
     assert '[y/N] {"error":{"code":"declined"' in capsys.readouterr().err
-    dispatch([*words, "--yes"])  # fails later, because there is no cluster
+    dispatch([*words, "--yes"])  # The command fails later, because there is no cluster.
     said = capsys.readouterr().err
     assert "[y/N]" not in said
     assert "--yes" not in said
@@ -54,7 +54,7 @@ def test_only_the_command_line_spares_the_question(
 @pytest.mark.parametrize(
     "command", ["rm crew", "transfer cancel crew", "tracker restore", "tracker restore nowhere"]
 )
-def test_a_command_that_cannot_work_asks_nothing(
+def test_invalid_command_fails_without_prompting(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
@@ -63,9 +63,10 @@ def test_a_command_that_cannot_work_asks_nothing(
     assert "[y/N]" not in capsys.readouterr().err
 
 
-def test_a_group_is_deleted_and_a_mistyped_one_created_only_after_a_yes(ana: Person, tmp_path: Path) -> None:
+def test_deleting_a_group_or_creating_a_mistyped_one_needs_confirmation(ana: Person, tmp_path: Path) -> None:
     (note := tmp_path / "note").write_text("hello")
-    assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")  # the first group is no typo
+    # The first group cannot be a typo.
+    assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")
     assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
     assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
     assert ana.refusal("share", "typo", "-g", "family")[0] == 3

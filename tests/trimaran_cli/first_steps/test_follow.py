@@ -1,4 +1,4 @@
-"""`follow`, with two homes: what arrives, what is held back, and what a kick and a restart change."""
+"""A synced folder across new versions, a restart, a conflict and the removal of its user."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from testkit.waiting import until
 
 
 @pytest.mark.slow
-async def test_a_followed_group_survives_what_people_do(
+async def test_synced_folder_survives_updates_restarts_and_removal(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     notes, film, crew = tmp_path / "notes.txt", tmp_path / "film.mkv", tmp_path / "crew"
@@ -41,7 +41,7 @@ async def test_a_followed_group_survives_what_people_do(
 
     await reported(lambda report: report["here"] == 1)
 
-    # A new version in the middle of the old one, and a restart in the middle of the new one, which a third replaces.
+    # Each version is published while the previous one is still downloading, and the daemon restarts in between.
     ben.answer("config", "limit_download", "200K")
     old, new = os.urandom(8 << 20), os.urandom(8 << 20)
     share(film, old)

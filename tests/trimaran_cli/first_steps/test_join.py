@@ -1,4 +1,4 @@
-"""From nothing to a file that another person has: five commands, no password typed, no file copied."""
+"""Joining a group with an invite, without typing a password or copying a file."""
 
 from __future__ import annotations
 
@@ -15,35 +15,35 @@ from testkit.waiting import until
 
 
 @pytest.fixture(scope="module")
-def link_to_crew(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A link for two people. The group has a file."""
+def invite_to_crew(ana: Person, tmp_path_factory: pytest.TempPathFactory) -> str:
+    """An invite for two users, to a group with one file."""
     film = tmp_path_factory.mktemp("films") / "holiday.mkv"
     film.write_bytes(bytes(range(256)) * 4096)
-    ana.answer("share", str(film), "--group", "crew")  # creates the group
+    ana.answer("share", str(film), "--group", "crew")  # This creates the group.
     link: str = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")["link"]
     return link
 
 
-def test_a_link_is_all_that_another_person_needs(
-    link_to_crew: str, person: Callable[[str], Person], tmp_path: Path
+def test_invite_is_all_that_a_new_user_needs(
+    invite_to_crew: str, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     ben = person("ben")
     (port,) = free_ports(1)
     ben.home.mkdir()
     (ben.home / "config.toml").write_text(f'listen = "0.0.0.0:{port}"\n')
-    joined = ben.answer("join", link_to_crew, "--name", "ben")
+    joined = ben.answer("join", invite_to_crew, "--name", "ben")
     assert (joined["members"], [file["name"] for file in joined["files"]]) == (2, ["holiday.mkv"])
     shown = ben.on_terminal("get", "crew/holiday.mkv", "-o", str(tmp_path), "--limit-download", "2M")
     assert (tmp_path / "holiday.mkv").read_bytes() == bytes(range(256)) * 4096
     _, said, after = shown.partition("holiday.mkv: 1.0 MiB, verified")
     assert said
     assert "\x1b" not in after, "nothing erases the answer"
-    assert not ben.answer("join", link_to_crew)["asked"]  # joining twice does no harm
+    assert not ben.answer("join", invite_to_crew)["asked"]  # Joining is idempotent.
     ben.answer("stop")
 
 
-async def test_whoever_may_accept_is_told_that_somebody_asks(
-    ana: Person, person: Callable[[str], Person], link_to_crew: str
+async def test_admins_are_notified_of_a_join_request(
+    ana: Person, person: Callable[[str], Person], invite_to_crew: str
 ) -> None:
     link = ana.answer("invite", "create", "crew", "--ask")["link"]
     cho = person("cho")
@@ -76,26 +76,26 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
     ],
     ids=["cut", "invented", "another cluster", "unreachable"],
 )
-def test_a_link_that_does_not_work_leaves_nothing(
-    link_to_crew: str, tmp_path: Path, change: Callable[[InviteLink], str], code: int, says: str
+def test_invalid_invite_leaves_the_home_unchanged(
+    invite_to_crew: str, tmp_path: Path, change: Callable[[InviteLink], str], code: int, says: str
 ) -> None:
-    stranger = Person(tmp_path / "home")
-    got_code, message = stranger.refusal("join", change(parse_link(link_to_crew)), "--name", "cia")
+    newcomer = Person(tmp_path / "home")
+    got_code, message = newcomer.refusal("join", change(parse_link(invite_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
-    assert {path.name for path in stranger.home.rglob("*")} <= FILES_OF_AN_UNUSED_HOME
+    assert {path.name for path in newcomer.home.rglob("*")} <= FILES_OF_AN_UNUSED_HOME
 
 
-def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew: str, tmp_path: Path) -> None:
+def test_invite_is_not_sent_to_trackers_named_by_an_option(invite_to_crew: str, tmp_path: Path) -> None:
     code, message = Person(tmp_path / "home").refusal(
-        "join", link_to_crew, "--trackers", "https://127.0.0.1:9"
+        "join", invite_to_crew, "--trackers", "https://127.0.0.1:9"
     )
     assert (code, "belongs to another cluster" in message) == (5, True)
 
 
 @pytest.mark.slow
 def test_a_home_belongs_to_two_clusters(
-    ana: Person, link_to_crew: str, person: Callable[[str], Person], tmp_path: Path
+    ana: Person, invite_to_crew: str, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     dan = person("dan")
     dan.answer("start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
@@ -110,37 +110,37 @@ def test_a_home_belongs_to_two_clusters(
     ana.answer("group", "config", "choir", "public_links", "true")
     dan.answer("link", "revoke", dan.answer("link", "create", "choir/notes")["id"])
 
-    # Both clusters have a group crew. The name keeps its meaning.
+    # Both clusters have a group crew. The name still refers to the first one.
     said = dan.run("join", ana.answer("invite", "create", "crew")["link"]).stdout
     other_home = said.split("--home ")[1].split()[0]
     assert [file["name"] for file in dan.answer("ls", "crew")] == ["notes"]
     assert [file["name"] for file in dan.answer("ls", "crew", "--home", other_home)] == ["holiday.mkv"]
     dan.answer("group", "leave", "crew", "--home", other_home)
-    # Nor does a link to the first cluster take a name, unless the user agrees.
+    # An invite to the primary cluster does not take over a name either, unless the user agrees.
     own = parse_link(dan.answer("invite", "create", "crew")["link"])._replace(subject="choir")
     assert "another cluster" in dan.refusal("join", str(own))[1]
     assert "Nothing was done" in dan.on_terminal("join", str(own), typed="n\n")
-    # A group of the first cluster gets a name that leads to the other one.
+    # A group in the primary cluster gets a name that refers to the other cluster.
     dan.answer("group", "create", "choir", "--config", str(dan.home / "config.toml"))
     assert "in two clusters" in dan.refusal("share", str(tmp_path / "notes"), "--group", "choir")[1]
     dan.answer("stop")
     assert dan.answer("status", "--home", other_home)["pid"] is None
 
 
-def test_the_link_can_be_typed_so_that_no_process_list_shows_it(link_to_crew: str, tmp_path: Path) -> None:
-    done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=link_to_crew[:-9] + "\n")
+def test_invite_can_be_passed_on_stdin(invite_to_crew: str, tmp_path: Path) -> None:
+    done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=invite_to_crew[:-9] + "\n")
     assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "That is not a whole link.")
 
 
-def test_links_are_listed_and_revoked_without_their_secrets(ana: Person, link_to_crew: str) -> None:
+def test_invites_are_listed_and_revoked_without_their_secrets(ana: Person, invite_to_crew: str) -> None:
     made = ana.answer("invite", "create", "crew", "--expires", "1h")
     listed = ana.answer("invite", "list", "crew")
-    assert made["id"] in [each["id"] for each in listed]
+    assert made["id"] in [invite["id"] for invite in listed]
     assert parse_link(made["link"]).secret not in json.dumps(listed)
     assert ana.answer("invite", "revoke", "crew", made["id"])["invites_revoked"] == 1
 
 
-async def test_status_tells_of_a_new_version(
+async def test_status_reports_a_new_version(
     ana: Person, person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     plan = tmp_path / "plan"

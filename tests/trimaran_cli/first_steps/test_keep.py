@@ -1,4 +1,4 @@
-"""Keepers as people use them: each hint of `status` is followed, until the group can lose a computer, and then does."""
+"""Following the hints of `status` makes a group redundant, and the group then survives the loss of a device."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from testkit.ports import free_base_port, free_ports
 from testkit.processes import wait_until
 
 
-def safety(person: Person) -> str:
+def redundancy(person: Person) -> str:
     return str(person.answer("status")["safety"][0]["sentence"])
 
 
@@ -26,12 +26,12 @@ def follow_hint(person: Person, sentence: str) -> None:
 
 
 @pytest.mark.slow
-def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_path: Path) -> None:
+def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Person], tmp_path: Path) -> None:
     ana, ben, cho, dan = people = [person(name) for name in ("ana", "ben", "cho", "dan")]
-    for each, name, port in zip(people, ("ana", "ben", "cho", "cho"), free_ports(4), strict=True):
-        each.variables = {"TRIMARAN_MACHINE": f"{name}s", "HOME": str(tmp_path / name)}
-        each.home.mkdir()
-        (each.home / "config.toml").write_text(
+    for user, name, port in zip(people, ("ana", "ben", "cho", "cho"), free_ports(4), strict=True):
+        user.variables = {"TRIMARAN_MACHINE": f"{name}s", "HOME": str(tmp_path / name)}
+        user.home.mkdir()
+        (user.home / "config.toml").write_text(
             f'listen = "0.0.0.0:{port}"\nbase_port = {free_base_port(1)}\n'
         )
     film = tmp_path / "film.mkv"
@@ -46,16 +46,16 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
 
     link = ana.answer("invite", "create", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
-    follow_hint(ben, safety(ana))  # keep
-    follow_hint(ana, safety(ana))  # accept
-    assert "it needs two keepers, and only ben/bens keeps it" in safety(ana)
+    follow_hint(ben, redundancy(ana))  # This adds a replica.
+    follow_hint(ana, redundancy(ana))  # This approves the replica.
+    assert "it needs two keepers, and only ben/bens keeps it" in redundancy(ana)
     joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
-    assert "signed in as ben" in joined.stdout and "keep crew" not in joined.stderr
-    # Cho's computer is a fresh server. One link and one yes are enough.
+    assert "logged in as ben" in joined.stdout and "keep crew" not in joined.stderr
+    # Cho's device is a fresh server. One invite and one confirmation are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
-    assert "signed in as ana" in said and "crew is kept in" in said and "must accept" not in said
-    assert "You can switch this computer off." in ana.run("share", str(film), "--wait").stdout
-    wait_until(lambda: safety(ana) == "crew can lose any one computer.", 60, "three trackers")
+    assert "logged in as ana" in said and "crew is kept in" in said and "must accept" not in said
+    assert "You can switch this device off." in ana.run("share", str(film), "--wait").stdout
+    wait_until(lambda: redundancy(ana) == "crew can lose any one computer.", 60, "three trackers")
 
     ana.answer("stop")
     shutil.rmtree(ana.home)
@@ -66,17 +66,17 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
 
-    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
-    wait_until(lambda: "the tracker anas-1 at" in safety(ben), 60, "the lost tracker is named")
-    removal = safety(ben).split("`")[1]
+    # Ben's tracker joined by invite, and has no operator yet. Dan's home is on Cho's machine.
+    wait_until(lambda: "the tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
+    removal = redundancy(ben).split("`")[1]
     assert "anas-1 is no longer a node" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
-    wait_until(lambda: "2 trackers, and needs three" in safety(ben), 60, "two trackers")
+    wait_until(lambda: "2 trackers, and needs three" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]
     assert dan.answer("status")["user"] == "dan"
     together = re.compile(r"the trackers chos-\w+, chos-\w+ run on one computer")
-    wait_until(lambda: together.search(safety(ben)), 60, "two trackers on one computer")
+    wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one computer")
 
     cho.answer("rm", "crew/film.mkv")
     assert "ben/bens" in cho.run("ls", "--deleted").stdout

@@ -1,6 +1,6 @@
-"""A tracker on a laptop that starts without a network, moves and sleeps. Nobody types a command to repair anything.
+"""A tracker on a laptop starts offline, changes networks and sleeps, and members recover without manual steps.
 
-Each computer is a network namespace. Run with `-s` to see how long the members took after each return.
+Each device is a network namespace. Run with `-s` to see how long each recovery takes.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ def people(tmp_path: Path) -> Iterator[list[Person]]:
             Person(tmp_path / name, host=host)
             for name, host in zip(("ana", "ben", "cho", "dan"), hosts, strict=True)
         ]
-        for each in made:
-            stack.callback(lambda each: each.home.exists() and each.run("stop"), each)
+        for user in made:
+            stack.callback(lambda user: user.home.exists() and user.run("stop"), user)
         yield made
 
 
@@ -54,7 +54,7 @@ def on(person: Person, *words: str, stdin: str = "") -> str:
 
 
 def connect(person: Person, *hosts: str) -> None:
-    """Give the computer these addresses in place of its present ones."""
+    """Replace the device's IP addresses."""
     added = "".join(f"addr add {host}/16 dev eth0\n" for host in hosts)
     route = "route add default via 10.77.255.254\n" if hosts else ""
     on(person, "ip", "-b", "-", stdin=f"addr flush dev eth0\n{added}{route}")
@@ -81,8 +81,8 @@ def addresses_in(made: dict[str, str]) -> list[str]:
 def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> None:
     ana, ben, cho, _ = people
     clock = wall_clock.WallClock(wall_clock.build(tmp_path), tmp_path / "clock")
-    for each in people:
-        each.variables = clock.environment
+    for user in people:
+        user.variables = clock.environment
 
     def share(person: Person, name: str) -> None:
         (tmp_path / name).write_text(name)
@@ -97,18 +97,18 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
     share(ana, "first")
     assert "only on this device" in ana.run("invite", "create", "crew").stderr
 
-    connect(ana, "10.77.0.2", "10.78.0.2")  # only the first one is in the network of the others
+    connect(ana, "10.77.0.2", "10.78.0.2")  # Only the first address is in the others' network.
     wait_for(
         "links have both addresses", lambda: len(addresses_in(ana.answer("invite", "create", "crew"))) == 2
     )
     made = ana.answer("invite", "create", "crew", "--uses", "2", "--no-ask")
     assert (addresses_in(made), made["warning"]) == (["10.77.0.2", "10.78.0.2"], None)
     link = parse_link(made["link"])
-    on(cho, "nft", "-f", "-", stdin=FIREWALL)  # the tracker cannot call Cho, who must ask Ben
-    for each in (ben, cho):
+    on(cho, "nft", "-f", "-", stdin=FIREWALL)  # The tracker cannot connect to Cho, who must ask Ben.
+    for member in (ben, cho):
         wrong_first = link._replace(tracker=link.others[0], others=(link.tracker,))
-        each.answer("join", str(wrong_first), "--name", each.home.name)
-        each.answer("sync", "add", "crew", str(each.home.with_suffix(".crew")))
+        member.answer("join", str(wrong_first), "--name", member.home.name)
+        member.answer("sync", "add", "crew", str(member.home.with_suffix(".crew")))
     share(ben, "of-ben")
     wait_for("Cho has the files", lambda: has(cho, "first") and has(cho, "of-ben"))
 
@@ -121,9 +121,8 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
 
     return_at("10.77.0.77")
     assert addresses_in(ana.answer("invite", "create", "crew")) == ["10.77.0.77"]
-    on(
-        ben, "curl", "-sSf", "--cacert", str(ben.home / "ca.pem"), "https://10.77.0.77:7000/readyz"
-    )  # a stock client
+    # A third-party client must accept the certificate for the new address too.
+    on(ben, "curl", "-sSf", "--cacert", str(ben.home / "ca.pem"), "https://10.77.0.77:7000/readyz")
 
     sleepers = [int((ana.home / lock).read_text()) for lock in ("lock", "tracker/lock")]
     evening = datetime.fromisoformat(ana.answer("status")["tracker_reached_at"])
@@ -148,8 +147,8 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
 def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> None:
     ana, ben, cho, dan = people
     ana.answer("start", "--name", "ana")
-    for each in (ben, cho):
-        each.answer("join", ana.answer("invite", "create", "--tracker")["link"], "--name", each.home.name)
+    for member in (ben, cho):
+        member.answer("join", ana.answer("invite", "create", "--tracker")["link"], "--name", member.home.name)
     ana.answer("group", "create", "crew")
     dan.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "dan")
 
@@ -167,7 +166,7 @@ def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> No
         "10.77.0.77",
     ]
 
-    # Now the moved tracker is needed for a majority. And it is the only relay that Dan can reach.
+    # The moved tracker is now needed for a quorum, and is the only relay that Dan can reach.
     ben.answer("stop")
     on(dan, "nft", "-f", "-", stdin=FIREWALL)
     on(dan, "ip", "route", "add", "unreachable", "10.77.0.4")

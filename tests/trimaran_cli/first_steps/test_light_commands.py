@@ -1,4 +1,4 @@
-"""What a command may leave out or repeat, and what it tells a plain member."""
+"""Default and repeated arguments, hints for plain members, and the replacement of an outdated daemon."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_any_command_replaces_a_daemon_of_another_version(
     assert status["trackers"] == {"answering": 1, "all": 1}
 
 
-def test_a_port_in_use_is_not_kept_for_the_tracker(person: Callable[[str], Person]) -> None:
+def test_busy_port_is_not_saved_for_the_tracker(person: Callable[[str], Person]) -> None:
     dan = person("dan")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert dan.refusal("start", "--name", "dan", "--base-port", str(taken.getsockname()[1]))[0] == 5

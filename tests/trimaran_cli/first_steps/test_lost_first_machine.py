@@ -1,4 +1,4 @@
-"""Two homes have a tracker each, and the one in which all began is lost."""
+"""Two homes each run a tracker, and the one that created the cluster is lost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from testkit.ports import free_base_port
 from testkit.waiting import until
 
 
-async def test_the_home_that_is_left_recovers_and_members_go_on(
+async def test_surviving_home_restores_the_cluster_and_members_continue(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     ben, cho = person("ben"), person("cho")

@@ -1,4 +1,4 @@
-"""From one tracker to three: whoever has the first one sends a line to each of the other machines."""
+"""Growing a cluster from one tracker to three with tracker invites."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from testkit.ports import free_base_port, free_ports
 @pytest.mark.slow
 def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], Person]) -> None:
     ben, cho = person("ben"), person("cho")
-    for each in (ben, cho):
+    for user in (ben, cho):
         (port,) = free_ports(1)
-        each.home.mkdir()
-        (each.home / "config.toml").write_text(
+        user.home.mkdir()
+        (user.home / "config.toml").write_text(
             f'listen = "0.0.0.0:{port}"\nbase_port = {free_base_port(1)}\n'
         )
 
     link = ana.answer("invite", "create", "--tracker")["link"]
     assert ben.answer("join", link, "--name", "ben")["admitted"]
-    assert ben.refusal("join", link)[0] == 5  # it has a tracker
-    assert cho.refusal("join", link, "--name", "cho")[0] == 4  # the link was used
+    assert ben.refusal("join", link)[0] == 5  # This home already has a tracker.
+    assert cho.refusal("join", link, "--name", "cho")[0] == 4  # The invite has been used.
 
-    # Ben's tracker came by a link, too, and can make one as well.
+    # Ben's tracker joined by invite, and can create invites too.
     assert cho.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "cho")[
         "admitted"
     ]
@@ -37,7 +37,7 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     dan = person("dan")
     dan.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "dan")
     dan.answer("stop")
-    ana.answer("stop")  # the machine on which all began
+    ana.answer("stop")  # This machine created the cluster.
     assert cho.answer("group", "create", "choir")
     ben.answer("group", "create", "band")
     assert parse_link(link).tracker != parse_link(ben.answer("invite", "create", "band")["link"]).tracker, (
@@ -45,7 +45,7 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     )
     assert "-1 offline); another failure would block changes" in cho.run("status").stdout
 
-    # It was stolen. What `device remove` advises works as it is printed.
+    # The machine was stolen. The commands that `device remove` suggests work as printed.
     said = desktop.run("device", "remove", stolen).stderr
     assert "dan (" in said and "-1 (https" in said, said
     advised = [line.split()[1:] for line in said.splitlines() if line.startswith("  trimaran ")]
@@ -68,5 +68,5 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
         ([True] * 5, "5 of 5 online; tolerates 2 failures"),
     ],
 )
-def test_the_health_of_the_trackers_in_words(answers: list[bool], says: str) -> None:
+def test_tracker_health_summary(answers: list[bool], says: str) -> None:
     assert says in health_in_words({f"n{number}": answer for number, answer in enumerate(answers, 1)})

@@ -1,4 +1,4 @@
-"""Who can tell a peer that a tracker has moved, and what a person sees of a link."""
+"""Who may notify a peer of a tracker's new address, and how an invite is displayed."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ def ben(ana: Person, person: Callable[[str], Person]) -> Person:
 @pytest.fixture
 def credentials(ana: Person, tmp_path: Path) -> dict[str, Credential]:
     node, key = DataFolder(ana.home / "tracker"), certificates.new_key()
-    removed = tmp_path / "removed.pem", tmp_path / "removed.key"  # it has the CA's key, and takes any name
+    # A removed node has the CA key, so it can use any name.
+    removed = tmp_path / "removed.pem", tmp_path / "removed.key"
     request = certificates.make_request(key, "n1")
     removed[0].write_text(load_cluster_authority(node).issue_node(request, "n1", ["127.0.0.1"]))
     removed[1].write_bytes(certificates.key_pem(key))
@@ -50,8 +51,8 @@ def credentials(ana: Person, tmp_path: Path) -> dict[str, Credential]:
 
 
 @asynccontextmanager
-async def answering(ana: Person, credential: Credential) -> AsyncIterator[str]:
-    """Yield the URL of a server that says, with this certificate, that the tracker is `ELSEWHERE`."""
+async def fake_tracker(ana: Person, credential: Credential) -> AsyncIterator[str]:
+    """Yield the URL of a server with this certificate that reports the tracker's address as `ELSEWHERE`."""
     cluster = load_cluster(ana.home)
     assert cluster is not None
     async with TrackerClient(cluster.trackers, ca=ana.home / "ca.pem") as client:
@@ -71,30 +72,32 @@ async def answering(ana: Person, credential: Credential) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-async def tell(ben: Person, credential: Credential, url: str) -> list[str] | None:
+async def notify(ben: Person, credential: Credential, url: str) -> list[str] | None:
     status = ben.answer("status")
     tls = certificates.peer_client_context(ben.home / "ca.pem", *credential)
     address = f"https://127.0.0.1:{status['listen'].rpartition(':')[2]}"
     return await call_peer(tls, status["peer_id"], [address], TrackerUrls([url]))
 
 
-async def test_only_a_present_node_announces_a_move(
+async def test_only_a_current_node_can_announce_a_move(
     ana: Person, ben: Person, credentials: dict[str, Credential]
 ) -> None:
     node = credentials.pop("node")
-    async with answering(ana, node) as real:
+    async with fake_tracker(ana, node) as real:
         for who, credential in credentials.items():
-            assert await tell(ben, credential, real) is None, f"a {who} brings the news"
-            async with answering(ana, credential) as posing:
-                assert await tell(ben, node, posing) is None, f"a {who} answers at the new address"
-        known = await tell(ben, node, real)
+            assert await notify(ben, credential, real) is None, f"a {who} announces the move"
+            async with fake_tracker(ana, credential) as impostor:
+                assert await notify(ben, node, impostor) is None, f"a {who} answers at the new address"
+        known = await notify(ben, node, real)
     assert known is not None
     assert ELSEWHERE in known and real not in known, "only what the node itself names is kept"
-    assert await tell(ben, node, real) is None, "old news leads nowhere"
+    assert await notify(ben, node, real) is None, "a repeated announcement is ignored"
 
 
 @pytest.mark.parametrize(("rows", "has_code"), [(24, False), (50, True)])
-def test_the_link_stays_on_the_screen(ana: Person, ben: Person, rows: int, has_code: bool) -> None:
+def test_qr_code_never_scrolls_the_invite_off_screen(
+    ana: Person, ben: Person, rows: int, has_code: bool
+) -> None:
     at_terminal = Person(ana.home, variables={"COLUMNS": "80", "LINES": str(rows)})
     shown = at_terminal.on_terminal("invite", "create", "crew")
     assert ("█" in shown) is has_code
@@ -102,7 +105,7 @@ def test_the_link_stays_on_the_screen(ana: Person, ben: Person, rows: int, has_c
     assert parse_link(next(word for word in shown.split() if "trimaran-join:" in word))
 
 
-async def test_on_another_computer_the_tracker_waits_for_a_member(ana: Person, ben: Person) -> None:
+async def test_tracker_on_a_different_machine_waits_for_a_member_to_connect(ana: Person, ben: Person) -> None:
     ben.answer("stop")
     ana.answer("stop")
     copy = Person(ana.home, variables={"TRIMARAN_MACHINE": "another"})

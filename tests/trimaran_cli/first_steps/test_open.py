@@ -1,4 +1,4 @@
-"""`open`: the address of the page, from the peer that runs in the background."""
+"""`trimaran ui` returns a single-use URL of the daemon's web UI."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import orjson
 from testkit.people import Person
 
 
-def test_the_background_peer_serves_the_page(ana: Person) -> None:
+def test_daemon_serves_the_web_ui(ana: Person) -> None:
     first, second = ana.answer("ui")["address"], ana.answer("ui", "--print")["address"]
     site, code = first.split("#")
     assert site.startswith("http://127.0.0.1:")
@@ -22,9 +22,7 @@ def test_the_background_peer_serves_the_page(ana: Person) -> None:
     assert code not in (ana.home / "background.log").read_text()
 
 
-def test_the_page_makes_a_link_that_another_person_can_use(
-    ana: Person, person: Callable[[str], Person]
-) -> None:
+def test_web_ui_creates_a_working_invite(ana: Person, person: Callable[[str], Person]) -> None:
     ana.answer("group", "create", "readers")
     site, code = ana.answer("ui", "--print")["address"].split("#")
 

@@ -1,4 +1,4 @@
-"""The operators' commands write times and counts as all others do, and their hints help members, too."""
+"""The output, settings and hints of the operator commands."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from testkit.ports import free_ports
 from trimaran.formatting import format_time
 
 
-def test_a_member_whose_trackers_do_not_answer_learns_what_helps(tmp_path: Path) -> None:
+def test_outage_hint_suggests_a_new_invite(tmp_path: Path) -> None:
     nowhere = f"http://127.0.0.1:{free_ports(1)[0]}"
     done = Person(tmp_path / "ben").run("cluster", "status", "--trackers", nowhere, "--insecure")
     assert done.returncode == 6
@@ -36,7 +36,7 @@ def test_cluster_config_shows_and_changes_settings(ana: Person) -> None:
     assert ana.answer("cluster", "user", "list", "ana")["user"]["groups"] == {"crew": "owner"}
 
 
-def test_times_and_counts_are_for_people(ana: Person, tmp_path: Path) -> None:
+def test_times_and_counts_are_human_readable(ana: Person, tmp_path: Path) -> None:
     (user,) = ana.answer("cluster", "user", "list")
     assert format_time(user["registered_at"]) in ana.run("cluster", "user", "list").stdout
     saved = ana.answer("cluster", "snapshot", str(tmp_path / "saved.snapshot"))

@@ -1,4 +1,4 @@
-"""The home's tracker behind a router that changes its address, or answers late."""
+"""The home's tracker behind a router that changes its external address or stops responding."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from testkit.waiting import until
 from trimaran_cli.common_options import CommonOptions
 
 
-async def test_links_follow_the_address_of_the_router(
+async def test_invites_track_the_external_address_of_the_router(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = "11.0.0.1"

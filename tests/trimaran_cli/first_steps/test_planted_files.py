@@ -1,4 +1,4 @@
-"""What a peer imports, reads as settings or executes does not depend on a folder that others can put files into."""
+"""Files that others plant in a download folder or in /tmp are never imported, executed or read as settings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a 
 
 
 def plant(folder: Path, *modules: str) -> Path:
-    """Put modules into a folder, as a download does. Return the file that they create when they run."""
+    """Write modules into a folder, as a download could. Return the file that they create if they are imported."""
     ran = folder / "ran"
     for module in modules:
         (folder / f"{module}.py").write_text(f"open({str(ran)!r}, 'a').write('{module} ')")
@@ -36,7 +36,7 @@ def plant(folder: Path, *modules: str) -> Path:
     [("", ("trimaran", "brotli")), (":/nowhere", ("brotli",)), ("{downloads}", ())],
     ids=["no PYTHONPATH", "an empty entry", "the folder is named"],
 )
-def test_a_peer_that_starts_in_a_folder_of_downloads_runs_none_of_them(
+def test_daemon_started_in_a_download_folder_imports_nothing_from_it(
     person: Callable[[str], Person], tmp_path: Path, python_path: str, more: tuple[str, ...]
 ) -> None:
     ben, ran = person("ben"), plant(tmp_path, *MODULES, *more)
@@ -52,7 +52,7 @@ def test_a_peer_that_starts_in_a_folder_of_downloads_runs_none_of_them(
     assert done.returncode == 0, done.stderr
 
 
-def test_nor_do_local_trackers(tmp_path: Path) -> None:
+def test_local_trackers_import_nothing_from_the_working_directory(tmp_path: Path) -> None:
     ran = plant(tmp_path, *MODULES)
     options = ["--nodes=1", "--data-dir=data", "--home=home", f"--base-port={free_base_port(1)}", "--json"]
     with subprocess.Popen(
@@ -64,7 +64,7 @@ def test_nor_do_local_trackers(tmp_path: Path) -> None:
     assert b'"nodes"' in ready
 
 
-def test_a_path_in_the_settings_file_begins_at_that_file(tmp_path: Path) -> None:
+def test_paths_in_the_settings_file_are_relative_to_that_file(tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text('ca = "ca.pem"\nlink_key = "~/key.pem"\n')
     saved = settings.saved_settings(tmp_path)
     assert (saved["ca"].value, saved["link_key"].value) == (
@@ -132,6 +132,6 @@ async def test_nothing_is_sent_to_the_socket_of_another_user(
         assert connect_to_peer(path.parent) is None
 
 
-def test_other_users_cannot_test_a_guess_of_what_was_sent(tmp_path: Path) -> None:
+def test_sent_file_metadata_is_private_to_the_user(tmp_path: Path) -> None:
     sent = home_for_sending(tmp_path, tmp_path / "diary", new_link=False)
     assert sent.folder.parent.stat().st_mode & 0o777 == 0o700

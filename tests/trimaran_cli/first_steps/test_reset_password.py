@@ -1,4 +1,4 @@
-"""A home keeps a random password, and an operator gives the account another one."""
+"""An operator resets the password of an account whose home stores a random one."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from testkit.people import Person
 from testkit.ports import free_base_port
 
 
-def test_the_new_password_works_in_the_home_that_kept_the_old_one(
+def test_new_password_works_in_the_home_that_stored_the_old_one(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     ben = person("ben")
@@ -21,7 +21,7 @@ def test_the_new_password_works_in_the_home_that_kept_the_old_one(
     done = ana.run("cluster", "user", "reset", "ben", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr
 
-    # The kept password fails, so `login` asks.
+    # The stored password fails, so `login` prompts.
     assert ben.refusal("login", "ben") == (2, "There is no terminal on which to type the password.")
 
     done = ben.run("login", "ben", "--password-stdin", stdin="from the operator\n")
@@ -31,7 +31,7 @@ def test_the_new_password_works_in_the_home_that_kept_the_old_one(
 
 
 @pytest.mark.slow
-def test_the_kept_password_is_only_for_the_cluster_of_the_home(
+def test_stored_password_is_never_sent_to_another_cluster(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     other = person("other")
@@ -48,11 +48,11 @@ def test_the_kept_password_is_only_for_the_cluster_of_the_home(
     assert "no longer works" not in said, "it was sent"
 
 
-def test_a_home_whose_session_has_ended_signs_in_at_its_own_stopped_tracker(ana: Person) -> None:
+def test_home_with_a_revoked_session_logs_in_at_its_own_stopped_tracker(ana: Person) -> None:
     done = ana.run("cluster", "user", "reset", "ana", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr
     ana.answer("stop")
-    (ana.home / "keep-running").touch()  # as after a restart of the machine
+    (ana.home / "keep-running").touch()  # This simulates a reboot.
 
     done = ana.run("login", "ana", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr

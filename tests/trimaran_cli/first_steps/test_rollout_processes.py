@@ -1,4 +1,4 @@
-"""`follow --exec` and `rollout`, with a follower that has an access key, and is killed."""
+"""`sync add --exec` and `rollout`, on a device that uses an access key and is killed repeatedly."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from testkit.people import Person
 from testkit.processes import wait_until
 from trimaran.home import lock_holder
 
-# It notes what it finds at its start and at its end. Between them it waits for a file with the number of its version.
+# The hook logs its start and its end. In between, it waits for a file named after its version.
 COMMAND = """cd {folder}; echo $PPID > supervisor
 echo "begin $TRIMARAN_EVENT_VERSION$TRIMARAN_KEY" >> log
 until [ -e go-$TRIMARAN_EVENT_VERSION ]; do sleep 0.02; done
@@ -22,7 +22,9 @@ cat go-$TRIMARAN_EVENT_VERSION; test ! -s go-$TRIMARAN_EVENT_VERSION || exit 3""
 
 
 @pytest.mark.slow
-def test_no_kill_loses_a_run(ana: Person, person: Callable[[str], Person], tmp_path: Path) -> None:
+def test_hook_runs_for_every_version_despite_kills(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
     model, log, server = tmp_path / "model", tmp_path / "log", person("server")
     log.touch()
 
@@ -43,21 +45,21 @@ def test_no_kill_loses_a_run(ana: Person, person: Callable[[str], Person], tmp_p
         "TRIMARAN_EXEC": f"touch {tmp_path}/from-the-environment",
     }
     assert ana.refusal("rollout", "fleet/model", "--wait")[0] == 3
-    follow = "sync", "add", "fleet", str(tmp_path / "fleet")
-    assert server.answer(*follow)["command"] == ""
-    server.answer(*follow, "--exec", COMMAND.format(folder=tmp_path))
+    sync_add = "sync", "add", "fleet", str(tmp_path / "fleet")
+    assert server.answer(*sync_add)["command"] == ""
+    server.answer(*sync_add, "--exec", COMMAND.format(folder=tmp_path))
     try:
-        # The command outlasts the peer. The next peer waits for it, and takes its success.
+        # The hook outlives the daemon. The next daemon waits for it, and accepts its result.
         logs("begin 1")
         kill_peer()
         share("two")
         server.answer("start")
-        wait_until(lambda: server.answer("sync", "list")[0]["coming"] == 1, 60, "news of version 2")
+        wait_until(lambda: server.answer("sync", "list")[0]["coming"] == 1, 60, "version 2 to be pending")
         assert ana.refusal("rollout", "fleet/model@1", "--wait", "--timeout", "1s")[0] == 7
         (tmp_path / "go-1").touch()
         logs("begin 1", "end one", "begin 2")
 
-        # Both are killed. Version 2 gets its run, although the group has a newer one by then.
+        # Both are killed. The hook still runs for version 2, although the group has a newer version by then.
         kill_peer()
         os.killpg(int((tmp_path / "supervisor").read_text()), signal.SIGKILL)
         share("three")

@@ -1,4 +1,4 @@
-"""A person has several computers: the next one, a stolen one, a lost one, and a copied home."""
+"""A user with several devices: adding one, losing one, having one stolen, and copying a home."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def computer(person: Callable[[str], Person]) -> Computer:
 
 @pytest.fixture(scope="module")
 def ana(computer: Computer) -> Person:
-    """Her tracker asks for announcements often, because a copy is found by their answers."""
+    """A user whose tracker requests frequent announces, because they are how a copied home is detected."""
     ana = computer("anas")
     ana.answer("start", "--name", "ana", "--listen", any_port(), "--base-port", str(free_base_port(1)))
     ana.answer("stop")
@@ -65,8 +65,8 @@ def computers(person: Person) -> set[str]:
     return {peer["name"] for peer in person.answer("device", "list")}
 
 
-def ask(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
-    """Call the tracker as a thief would, without the commands."""
+def call_tracker(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
+    """Call the tracker's API directly, as a thief could."""
 
     async def called() -> Any:
         urls = tomllib.loads((ana.home / "config.toml").read_text())["trackers"]
@@ -76,11 +76,11 @@ def ask(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
     return asyncio.run(called())
 
 
-def kept(person: Person, file: str, field: str) -> Any:
+def stored(person: Person, file: str, field: str) -> Any:
     return json.loads((person.home / file).read_bytes())[field]
 
 
-def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
+def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
     ana: Person, computer: Computer
 ) -> None:
     laptop, desktop, third = member(ana, computer("laptop"), "ben"), computer("desktop"), computer("third")
@@ -108,14 +108,12 @@ def test_the_hints_on_a_new_computer_lead_to_a_link_that_signs_it_in_for_good(
     assert (started["signed_in"], started["computer"], started["groups"]) == (True, "desktop", ["crew"])
 
 
-def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
-    ana: Person, computer: Computer
-) -> None:
+def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, computer: Computer) -> None:
     laptop, desktop = member(ana, computer("laptop"), "cho"), computer("desktop")
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
-    password = kept(laptop, "account.json", "password")
-    session = ask(ana, lambda at: at.login("cho", password)).session
-    attic = computer("attic")  # the thief's, under a name that the user knows
+    password = stored(laptop, "account.json", "password")
+    session = call_tracker(ana, lambda at: at.login("cho", password)).session
+    attic = computer("attic")  # The thief's device has a name that the user recognizes.
     attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
     unused = laptop.answer("invite", "create", "--device")["link"]
 
@@ -127,7 +125,7 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
 
     for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
         with pytest.raises(ApiProblem) as refusal:
-            ask(ana, call)
+            call_tracker(ana, call)
         assert refusal.value.status == 401
     assert computer("thiefs").refusal("join", unused)[0] == DENIED
     assert "trimaran invite create --device" in laptop.run("login", "cho").stderr
@@ -135,17 +133,17 @@ def test_a_stolen_computer_is_locked_out_with_all_that_its_thief_got_from_it(
     desktop.answer("login", "cho")
     assert computers(desktop) == {"desktop"}
 
-    # The laptop is found again.
+    # The laptop is recovered.
     assert (
         laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["computer"] == "laptop"
     )
 
 
-def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, computer: Computer) -> None:
+def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, computer: Computer) -> None:
     laptop, desktop = member(ana, computer("laptop"), "dan"), computer("desktop")
     assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
-    own, session = kept(desktop, "account.json", "password"), kept(desktop, "session.json", "session")
+    own, session = stored(desktop, "account.json", "password"), stored(desktop, "session.json", "session")
     peer_id = desktop.answer("status")["peer_id"]
 
     async def take_over(at: TrackerClient) -> None:
@@ -154,13 +152,15 @@ def test_a_computers_own_password_does_not_replace_a_chosen_one(ana: Person, com
         await at.as_session(session).change_password(own, "chosen by a thief")
 
     with pytest.raises(ApiProblem, match="present password is wrong"):
-        ask(ana, take_over)
+        call_tracker(ana, take_over)
     done = desktop.run("passwd", "--password-stdin", stdin="chosen by dan\nanother of dan\n")
     assert done.returncode == 0, done.stderr
-    ask(ana, lambda at: at.login("dan", "another of dan"))
+    call_tracker(ana, lambda at: at.login("dan", "another of dan"))
 
 
-def test_who_lost_the_only_computer_gets_a_link_from_the_operator(ana: Person, computer: Computer) -> None:
+def test_user_who_lost_their_only_device_gets_an_invite_from_the_operator(
+    ana: Person, computer: Computer
+) -> None:
     lost, new = member(ana, computer("lost"), "eli"), computer("new")
     link = ana.answer("cluster", "user", "reset", "eli")["link"]
     assert lost.refusal("group", "list")[0] == DENIED
@@ -169,27 +169,25 @@ def test_who_lost_the_only_computer_gets_a_link_from_the_operator(ana: Person, c
 
 
 @pytest.mark.slow
-def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
+def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
     ana: Person, computer: Computer, tmp_path: Path
 ) -> None:
     old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
     desktop.answer("join", old.answer("invite", "create", "--device")["link"])
     peer_id = old.answer("status")["peer_id"]
     old.answer("stop")
-    moved, twin = (
-        copy_home(old, computer("first")),
-        copy_home(old, computer("first")),
-    )  # as clones of one disk
-    for name, each in (("a", moved), ("b", twin)):
-        each.answer("start", "--listen", any_port())
+    # Both copies are like clones of one disk.
+    moved, twin = copy_home(old, computer("first")), copy_home(old, computer("first"))
+    for name, clone in (("a", moved), ("b", twin)):
+        clone.answer("start", "--listen", any_port())
         (tmp_path / name).write_text(name)
-        each.answer("share", str(tmp_path / name), "--group", "crew")
+        clone.answer("share", str(tmp_path / name), "--group", "crew")
 
     wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
     assert moved.answer("status")["peer_id"] == peer_id
     assert "is a copy of that on first." in twin.run("status").stdout
     assert "was copied to first-2" in moved.run("status").stdout
-    assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
+    assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 

@@ -1,4 +1,4 @@
-"""`start` and `stop`: one background peer for each home, which other commands use."""
+"""`start` and `stop`: each home has one daemon, which the other commands use."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from testkit.waiting import until
 
 
 def move_to_another_network(tracker: Path) -> None:
-    """As if the machine had had another address when its tracker was last started."""
+    """Make it look as if the machine had a different address when its tracker last ran."""
     host, settings = http_address(load_config(tracker, environment={}).http).host, tracker / "node.toml"
     settings.write_text(settings.read_text().replace(f"{host}:", "127.0.0.99:"))
 
 
-def test_a_name_is_enough_and_no_password_is_readable_by_others(ana: Person) -> None:
+def test_start_needs_only_a_name_and_stores_the_password_privately(ana: Person) -> None:
     assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
     assert (ana.home / "account.json").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_second_start_finds_the_running_peer(ana: Person) -> None:
+def test_second_start_finds_the_running_daemon(ana: Person) -> None:
     first, second = ana.answer("start"), ana.answer("start")
     assert first["pid"] == second["pid"]
     assert not first["started"]
@@ -48,11 +48,11 @@ def test_settings_in_the_environment_reach_the_daemon(person: Callable[[str], Pe
     gil.answer("stop")
 
 
-def test_a_name_that_cannot_count_is_not_ignored_silently(ana: Person) -> None:
+def test_start_warns_when_the_name_option_is_ignored(ana: Person) -> None:
     assert "has the account ana already" in ana.run("start", "--name", "anna").stderr
 
 
-def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callable[[str], Person]) -> None:
+def test_status_reports_a_revoked_session(ana: Person, person: Callable[[str], Person]) -> None:
     dan = person("dan")
     assert "trimaran start" in dan.run("status").stderr
     ana.answer("group", "create", "leavers")
@@ -64,7 +64,7 @@ def test_the_status_says_that_the_session_has_ended(ana: Person, person: Callabl
 
 
 @pytest.mark.slow
-def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
+def test_working_listen_address_is_saved_and_status_reports_a_stalled_sync(
     person: Callable[[str], Person], tmp_path: Path
 ) -> None:
     eve, base = person("eve"), free_base_port(1)
@@ -85,21 +85,19 @@ def test_the_address_that_works_is_kept_and_the_status_names_what_waits(
     eve.answer("stop")
 
 
-def test_other_commands_use_the_background_peer(ana: Person, tmp_path: Path) -> None:
+def test_other_commands_use_the_daemon(ana: Person, tmp_path: Path) -> None:
     (tmp_path / "song.flac").write_bytes(b"la" * 1000)
     ana.answer("group", "create", "choir")
-    ana.answer("share", str(tmp_path / "song.flac"), "--group", "choir")  # ends at once
+    ana.answer("share", str(tmp_path / "song.flac"), "--group", "choir")  # The command returns immediately.
     assert [row["name"] for row in ana.answer("transfer", "list")] == ["song.flac"]
 
 
-def test_the_status_names_who_waits_and_what_to_type(ana: Person) -> None:
+def test_status_reports_user_trackers_and_requests(ana: Person) -> None:
     status = ana.answer("status")
     assert (status["user"], status["trackers"], status["requests"]) == ("ana", {"answering": 1, "all": 1}, [])
 
 
-def test_a_chosen_password_takes_the_place_of_the_random_one(
-    ana: Person, person: Callable[[str], Person]
-) -> None:
+def test_chosen_password_replaces_the_random_one(ana: Person, person: Callable[[str], Person]) -> None:
     cho = person("cho")
     ana.answer("group", "create", "locksmiths")
     cho.answer("join", ana.answer("invite", "create", "locksmiths")["link"], "--name", "cho")
@@ -111,10 +109,10 @@ def test_a_chosen_password_takes_the_place_of_the_random_one(
     assert done.returncode == 0, done.stderr
 
 
-async def test_a_command_starts_the_peer_again_after_a_crash_but_not_after_stop(ana: Person) -> None:
+async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana: Person) -> None:
     port = ana.answer("start")
     tracker = int((ana.home / "tracker/lock").read_text())
-    os.kill(tracker, signal.SIGSTOP)  # it is slow to notice that its peer is gone
+    os.kill(tracker, signal.SIGSTOP)  # This delays the tracker in noticing that its daemon has died.
     os.kill(port["pid"], signal.SIGKILL)
 
     async def has_ended() -> bool:
@@ -144,7 +142,7 @@ def let_session_expire(home: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_peer_signs_in_after_a_long_absence_but_does_not_bring_back_a_deleted_user(
+def test_daemon_renews_an_expired_session_unless_the_user_was_deleted(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     ben = person("ben")
@@ -175,7 +173,8 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
     assert again["started"]
 
     dev.answer("stop")
-    with socket.create_server(("", int(again["listen"].rpartition(":")[2]))):  # another program takes it
+    # Another program takes the port.
+    with socket.create_server(("", int(again["listen"].rpartition(":")[2]))):
         started = dev.run("start")
         assert started.returncode == 0, started.stderr
         assert "is in use" in started.stderr
@@ -185,7 +184,7 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
 
 
 @pytest.mark.slow
-def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Person]) -> None:
+def test_reader_is_not_advised_to_add_a_replica(ana: Person, person: Callable[[str], Person]) -> None:
     ana.answer("group", "create", "library")
     ray, next_computer = person("ray"), person("ray2")
     ray.answer("join", ana.answer("invite", "create", "library", "--read-only")["link"], "--name", "ray")
@@ -196,7 +195,7 @@ def test_a_reader_is_not_advised_to_keep(ana: Person, person: Callable[[str], Pe
 
 
 @pytest.mark.slow
-def test_a_link_with_a_new_address_reaches_the_running_peer(
+def test_invite_with_a_new_address_updates_the_running_daemon(
     ana: Person, person: Callable[[str], Person]
 ) -> None:
     ana.answer("group", "create", "nomads")

@@ -1,4 +1,4 @@
-"""The only tracker is on Ana's laptop, and that is off. Real processes, whose wall clocks are moved on together."""
+"""The only tracker is offline for days. The processes are real, and their wall clocks are advanced together."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ pytestmark = pytest.mark.slow
 HOUR = 3600
 
 
-def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path: Path) -> None:
+def test_members_keep_exchanging_files_for_three_days(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
     try:
         shim = wall_clock.build(tmp_path)
     except wall_clock.Unavailable as error:
@@ -37,21 +39,21 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
         return [file["name"] for file in who.answer("ls")]
 
     with closing(wall_clock.WallClock(shim, tmp_path / "clock")) as clock:
-        for each in people:
-            each.variables |= clock.environment
+        for user in people:
+            user.variables |= clock.environment
         ana.answer("start", "--name", "ana", "--base-port", str(free_base_port(1)))
         ana.answer("group", "create", "crew")
         assert ana.answer("group", "config", "crew", "token_lifetime_seconds") == {
             "token_lifetime_seconds": 72 * HOUR
         }
-        for each, name in ((cho, "cho"), (ben, "ben")):
-            each.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
+        for user, name in ((cho, "cho"), (ben, "ben")):
+            user.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
         assert (
             cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
         )
         assert ben.refusal("group", "config", "crew", "token_lifetime_seconds", "1h")[0] == 4
-        assert ben.answer("ls")[0]["as_of"] is None  # Ben has downloaded nothing
-        cho.answer("stop")  # so the last news of Cho's peer is that it has left
+        assert ben.answer("ls")[0]["as_of"] is None  # Ben has downloaded nothing yet.
+        cho.answer("stop")  # The last event about Cho's peer is thus that it has left.
         ana.answer("stop")
 
         clock.step(0.75 * HOUR)
@@ -60,9 +62,9 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
 
         clock.step(14 * HOUR)
         shared = ben.run("share", str(tmp_path / "notes"), "-g", "crew")
-        assert shared.returncode == 0 and "crew/notes (1 file, 195.3 KiB) waits" in shared.stdout, shared
+        assert shared.returncode == 0 and "crew/notes (1 file, 195.3 KiB) is queued" in shared.stdout, shared
         ben.answer("stop")
-        listed = ben.run("ls", "crew")  # no peer runs
+        listed = ben.run("ls", "crew")  # No daemon is running.
         assert "film" in listed.stdout and "was cached" in listed.stderr, listed
         assert "crew/notes: not shared yet" in ben.run("start").stdout + ben.run("status").stdout
         heard_at = datetime.fromisoformat(ben.answer("ls", "--peers", "crew/film")["as_of"])
