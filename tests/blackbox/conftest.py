@@ -15,7 +15,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def person(cluster: Cluster, tmp_path: Path) -> Iterator[Callable[[str], Person]]:
-    """Makes a registered, signed-in person with a home of their own."""
+    """Yield a factory for registered, logged-in users, each with its own home."""
     people: list[Person] = []
 
     def make(name: str) -> Person:

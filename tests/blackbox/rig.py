@@ -1,6 +1,6 @@
-"""The product from outside: the installed command, real processes, nothing imported from it.
+"""The harness for black-box tests, which run the installed command in real processes.
 
-Everything here and in the tests beside it was written against the documented interface alone.
+These tests should rely only on the documented interface.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ CLEAN = {
     name: value
     for name, value in os.environ.items()
     if not name.startswith("TRIMARAN_")
-    and name not in ("COLUMNS", "LINES", "PYTHONUNBUFFERED")  # a runner sets them
+    and name not in ("COLUMNS", "LINES", "PYTHONUNBUFFERED")  # A test runner may set these.
 }
 
 
@@ -39,7 +39,7 @@ class Done:
 
     @property
     def json(self) -> Any:
-        """The one document on stdout."""
+        """The single JSON document on stdout."""
         lines = self.out.splitlines()
         assert len(lines) == 1, (self.out, self.err)
         return json.loads(lines[0])
@@ -54,7 +54,7 @@ class Done:
 
 
 class Process:
-    """A long-running command that says one JSON line when it is ready."""
+    """A long-running command that prints one JSON line when it is ready."""
 
     def __init__(self, argv: list[str], environment: dict[str, str]) -> None:
         self.process = subprocess.Popen(
@@ -76,7 +76,7 @@ class Process:
         self.process.communicate()
 
     def stop(self) -> int:
-        """As Ctrl-C. Answers the exit code."""
+        """Send SIGINT, and return the exit code."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGINT)
         try:
@@ -148,7 +148,7 @@ def run(
 
 
 class Person:
-    """A user with a home, which is a peer, on this machine."""
+    """A user with a home on this machine."""
 
     def __init__(self, options: dict[str, str], home: Path, name: str) -> None:
         self.name = name
@@ -188,15 +188,13 @@ class Person:
         return False
 
     def row(self, group: str, name: str) -> dict[str, Any] | None:
-        """The file's row in `ps`."""
-        rows = [
-            each for each in self.ok("transfer", "list") if (each["group"], each["name"]) == (group, name)
-        ]
+        """Return the share's row in `transfer list`, or None."""
+        rows = [row for row in self.ok("transfer", "list") if (row["group"], row["name"]) == (group, name)]
         return rows[0] if rows else None
 
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = 30.0) -> Any:
-    """Until the condition holds. Answers what it answered."""
+    """Poll until the condition returns a true value, and return that value."""
     deadline = time.monotonic() + seconds
     while True:
         if found := condition():

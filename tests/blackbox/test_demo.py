@@ -1,4 +1,4 @@
-"""The demo, as it is run, and as it is broken off."""
+"""The demo runs to completion, and cleans up after an interruption."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def demo(*argv: str, folder: Path) -> subprocess.Popen[str]:
     )
 
 
-def gone(pid: int) -> bool:
+def has_exited(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -35,23 +35,23 @@ def gone(pid: int) -> bool:
 
 
 @pytest.mark.timeout(240)
-def test_the_demo_does_what_it_tells(tmp_path: Path) -> None:
+def test_demo_verifies_the_copy_and_cleans_up(tmp_path: Path) -> None:
     source = tmp_path / "source.bin"
     source.write_bytes(os.urandom(24 << 20))
     running = demo("--json", "--file", str(source), folder=tmp_path / "t")
-    printed, story = running.communicate(timeout=200)
-    assert running.returncode == 0, story
-    told = json.loads(printed)
-    assert told["equal"] is True
-    assert told["sha256_source"] == told["sha256_copy"] == hashlib.sha256(source.read_bytes()).hexdigest()
-    assert told["leader_killed"] != told["new_leader"]
-    assert told["seeder_killed"] == "ben"
-    assert {each["user"] for each in told["sources"]} == {"ana", "ben"}
-    assert isinstance(told["refused_after_kick_seconds"], float)
-    assert told["got_after_sharer_was_lost"] is True
-    pids = [int(pid) for pid in re.findall(r"process (\d+)", story)]
+    printed, narration = running.communicate(timeout=200)
+    assert running.returncode == 0, narration
+    result = json.loads(printed)
+    assert result["equal"] is True
+    assert result["sha256_source"] == result["sha256_copy"] == hashlib.sha256(source.read_bytes()).hexdigest()
+    assert result["leader_killed"] != result["new_leader"]
+    assert result["seeder_killed"] == "ben"
+    assert {download["user"] for download in result["sources"]} == {"ana", "ben"}
+    assert isinstance(result["refused_after_kick_seconds"], float)
+    assert result["got_after_sharer_was_lost"] is True
+    pids = [int(pid) for pid in re.findall(r"process (\d+)", narration)]
     assert len(pids) == 6
-    assert all(gone(pid) for pid in pids)
+    assert all(has_exited(pid) for pid in pids)
     assert list((tmp_path / "t").iterdir()) == []
     assert source.exists()
 
@@ -63,22 +63,22 @@ def test_ctrl_c_stops_everything_it_started(tmp_path: Path) -> None:
     source.mkdir()
     (source / "file.bin").write_bytes(os.urandom(16 << 20))
     running = demo("--file", str(source), folder=tmp_path / "t")
-    story = ""
+    narration = ""
     assert running.stdout is not None
-    while "cho downloads it" not in story:
+    while "cho downloads it" not in narration:
         line = running.stdout.readline()
-        assert line, (story, running.communicate())
-        story += line
+        assert line, (narration, running.communicate())
+        narration += line
     running.send_signal(signal.SIGINT)
     rest, errors = running.communicate(timeout=60)
-    assert running.returncode == 130, (story + rest, errors)
-    pids = [int(pid) for pid in re.findall(r"process (\d+)", story)]
+    assert running.returncode == 130, (narration + rest, errors)
+    pids = [int(pid) for pid in re.findall(r"process (\d+)", narration)]
     assert len(pids) == 6
-    wait_for(lambda: all(gone(pid) for pid in pids), "all processes to end", seconds=10)
+    wait_for(lambda: all(has_exited(pid) for pid in pids), "all processes to end", seconds=10)
     assert list((tmp_path / "t").iterdir()) == []
 
 
-def test_a_file_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_file_is_reported(tmp_path: Path) -> None:
     running = demo("--json", "--file", str(tmp_path / "none"), folder=tmp_path / "t")
     printed, errors = running.communicate(timeout=60)
     assert (running.returncode, printed) == (3, "")

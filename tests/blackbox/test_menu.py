@@ -1,4 +1,4 @@
-"""The menu on a real terminal, used by someone who read nothing."""
+"""The interactive menu, driven through a pseudo-terminal."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ _STYLES = re.compile(r"\x1b\[[0-9;?]*[a-zA-Z]|\x1b\][^\x07]*\x07")
 
 
 class Terminal:
-    """`trimaran` in a terminal of 120 columns, and a person at it."""
+    """Runs `trimaran` in a pseudo-terminal, and types into it."""
 
     def __init__(self, environment: dict[str, str], *argv: str, lines: int = 50, columns: int = 120) -> None:
         self.pid, self.descriptor = pty.fork()
         if self.pid == 0:
-            # Here, not by the parent: who starts first must not decide how wide the terminal is.
+            # The child sets the size, because the parent could lose the race against the program's start.
             fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
             os.execve(COMMAND, [COMMAND, *argv], CLEAN | {"TERM": "xterm-256color"} | environment)
         self.seen = ""
         self._read_until = 0
 
     def expect(self, text: str, seconds: float = 60.0) -> str:
-        """Read until `text` is on the terminal; answers what came before it."""
+        """Read until `text` appears, and return the output before it."""
         deadline = time.monotonic() + seconds
         while True:
             at = self.seen.find(text, self._read_until)
@@ -48,7 +48,7 @@ class Terminal:
             assert self._read(0.2), f"it ended without {text!r}:\n{self.seen[self._read_until :]}"
 
     def _read(self, seconds: float) -> bool:
-        """False when the other side is gone."""
+        """Read the available output. Return False if the program has closed the terminal."""
         readable, _, _ = select.select([self.descriptor], [], [], seconds)
         if not readable:
             return True
@@ -64,8 +64,8 @@ class Terminal:
     def type(self, text: str) -> None:
         os.write(self.descriptor, f"{text}\n".encode())
 
-    def vanish(self) -> None:
-        """As when its window is closed."""
+    def hang_up(self) -> None:
+        """Close the terminal, as when its window is closed."""
         nothing = os.open(os.devnull, os.O_RDONLY)
         os.dup2(nothing, self.descriptor)
         os.close(nothing)
@@ -75,13 +75,13 @@ class Terminal:
         os.write(self.descriptor, b"\x03")
 
     def choose(self, title: str) -> None:
-        """Type the number that stands before this title in the menu; Enter first, if the menu is not there."""
+        """Select the menu entry with this title, showing the menu first if necessary."""
         menu = self.expect("What would you like to do")
         if title not in menu:
             self.type("")
             menu = self.expect("What would you like to do")
         if title not in menu:
-            self.type("6")  # more choices
+            self.type("6")  # This entry shows more choices.
             menu = self.expect("What would you like to do")
         match = re.search(rf"(\d+)  {re.escape(title)}", menu)
         assert match is not None, f"no {title!r} in:\n{menu}"
@@ -112,11 +112,11 @@ def terminal() -> Iterator[Callable[..., Terminal]]:
         return opened[-1]
 
     yield open_one
-    for each in opened:
-        each.close()
+    for session in opened:
+        session.close()
 
 
-def test_from_nothing_to_a_shared_file(
+def test_new_user_registers_and_shares_a_file(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     source = tmp_path / "letter to all.txt"
@@ -124,7 +124,7 @@ def test_from_nothing_to_a_shared_file(
     home = tmp_path / "home"
     menu: Terminal = terminal({"TRIMARAN_HOME": str(home)})
 
-    # no cluster is known yet: it asks for one
+    # No cluster is configured yet, so the menu asks for one.
     menu.expect("How do you want to begin?")
     menu.expect("Your choice")
     menu.type("3")
@@ -138,9 +138,9 @@ def test_from_nothing_to_a_shared_file(
     menu.type("menu-ana")
     menu.expect("Password:")
     menu.type(PASSWORD)
-    menu.expect("The same again:")
+    menu.expect("Repeat the password:")
     menu.type(PASSWORD)
-    menu.expect("signed in as menu-ana")
+    menu.expect("logged in as menu-ana")
 
     menu.choose("Create a group")
     menu.expect("The new group's name")
@@ -148,7 +148,7 @@ def test_from_nothing_to_a_shared_file(
     menu.expect("$ trimaran group create menu-crew")
     menu.expect("Created the group menu-crew.")
 
-    # going back from a question, and an answer that is none
+    # Returning from a prompt, and an invalid choice.
     menu.choose("Download files")
     menu.expect("1  menu-crew")
     menu.type("1")
@@ -180,7 +180,7 @@ def test_from_nothing_to_a_shared_file(
     menu.type("1")
     menu.expect("letter to all.txt")
 
-    # another person gets it, while the menu is open
+    # Another user downloads the file while the menu is open.
     ben = Person(cluster.options, tmp_path / "ben", "menu-ben")
     ben.ok("register", "menu-ben")
     ben.ok("group", "join", "menu-crew")
@@ -204,7 +204,7 @@ def test_from_nothing_to_a_shared_file(
 
 
 @pytest.mark.slow
-def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
+def test_menu_fits_a_small_terminal_and_output_stays_visible(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     ana = Person(cluster.options, tmp_path / "home", "small-ana")
@@ -215,7 +215,7 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     menu.expect("\n")
     shown = menu.expect("What would you like to do")
     assert "Log out" in shown
-    assert len(shown.splitlines()) < 24  # and the question itself
+    assert len(shown.splitlines()) < 24  # The prompt takes one more line.
     assert max(len(line.rstrip()) for line in shown.splitlines()) <= 80
 
     menu.type("")
@@ -227,9 +227,9 @@ def test_on_a_small_terminal_the_menu_fits_and_answers_stay(
     assert len(menu.expect("What would you like to do").splitlines()) < 5
     menu.type("")
 
-    # A number that was typed blind means nothing after signing out: the menu is another.
+    # After logging out the menu is different, so a number from the old menu only redisplays it.
     menu.choose("Log out")
-    menu.expect("igned out")
+    menu.expect("ogged out")
     menu.expect("What would you like to do")
     menu.type("1")
     assert "Create an account" in menu.expect("What would you like to do")
@@ -292,7 +292,7 @@ def test_the_menu_offers_to_replace(
     of_ben.expect("verified")
     assert got.read_text() == "second"
 
-    # What the user changed is kept.
+    # Local changes are preserved in the trash.
     got.write_text("ben's own")
     get(of_ben)
     of_ben.expect("Replace the existing content")
@@ -310,26 +310,26 @@ def test_ctrl_c_leaves_the_menu(cluster: Cluster, terminal: Callable[..., Termin
     assert "Traceback" not in menu.seen
 
 
-def test_ctrl_c_leaves_the_question_for_a_password(
+def test_ctrl_c_aborts_the_password_prompt(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     home = cluster.options | {"TRIMARAN_HOME": str(tmp_path / "home")}
-    asked: Terminal = terminal(home, "login", "asked-ana")
-    asked.expect("Password:")
-    asked.press_ctrl_c()
-    assert asked.exit_code() == 130
-    told: Terminal = terminal(home, "register", "asked-ana")
-    told.expect("Password:")
-    told.type("half of")
-    told.expect("The same again:")
-    assert "half of" not in told.seen
-    wait_until_blocked(told.pid)
-    os.kill(told.pid, signal.SIGTERM)
-    assert told.exit_code() == 130
-    assert "Traceback" not in asked.seen + told.seen
+    login: Terminal = terminal(home, "login", "asked-ana")
+    login.expect("Password:")
+    login.press_ctrl_c()
+    assert login.exit_code() == 130
+    register: Terminal = terminal(home, "register", "asked-ana")
+    register.expect("Password:")
+    register.type("half of")
+    register.expect("Repeat the password:")
+    assert "half of" not in register.seen
+    wait_until_blocked(register.pid)
+    os.kill(register.pid, signal.SIGTERM)
+    assert register.exit_code() == 130
+    assert "Traceback" not in login.seen + register.seen
 
 
-def test_a_closed_terminal_leaves_nothing_behind(
+def test_closing_the_terminal_stops_the_idle_daemon(
     cluster: Cluster, terminal: Callable[..., Terminal], tmp_path: Path
 ) -> None:
     ana = Person(cluster.options, tmp_path / "home", "closing-ana")
@@ -340,10 +340,10 @@ def test_a_closed_terminal_leaves_nothing_behind(
     menu.expect("What would you like to do")
     wait_for(lambda: ana.ok("status")["pid"], "the daemon to serve")
     menu.type("")
-    menu.choose("Show the status")  # a command has handlers of its own for signals
+    menu.choose("Show the status")  # A command installs its own signal handlers.
     menu.expect("closing-ana on ")
     menu.expect("What would you like to do")
-    menu.vanish()
+    menu.hang_up()
     assert menu.exit_code() == 0
     assert not ana.has_daemon()
 

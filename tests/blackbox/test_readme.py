@@ -26,7 +26,7 @@ def block_of(heading: str) -> str:
 
 
 @pytest.mark.slow
-def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_in(tmp_path: Path) -> None:
+def test_team_example_transfers_a_folder_and_rejects_uninvited_users(tmp_path: Path) -> None:
     lines = block_of("A team").replace("holiday.mkv", "docs").splitlines()
     start, share, invite, join, get = (
         words[1:] for line in lines if (words := shlex.split(line, comments=True))
@@ -50,9 +50,9 @@ def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_
             cat = block_of("Read without downloading").split(" | ")[0].replace("data/x.csv", "docs/start.md")
             assert ben.run(*cat.split()[1:]).stdout == (docs / "start.md").read_text()
             ben.answer(*get)
-            stranger = Person(tmp_path / "mal", host=hosts[1], variables={"TRIMARAN_PASSWORD": PASSWORD})
+            outsider = Person(tmp_path / "mal", host=hosts[1], variables={"TRIMARAN_PASSWORD": PASSWORD})
             cluster = ("--trackers", f"{hosts[0].address}:{port}", "--ca", str(ben.home / "ca.pem"))
-            assert stranger.refusal("register", "mal", *cluster)[0] == 4
+            assert outsider.refusal("register", "mal", *cluster)[0] == 4
         finally:
             ben.run("stop")
             ana.run("stop")

@@ -1,7 +1,6 @@
-"""The main job on real input, sized for every day; `TRIMARAN_FULL=1` takes the full sizes (minutes, gigabytes).
+"""End-to-end transfers of real data. `TRIMARAN_FULL=1` selects the full sizes, which take minutes and gigabytes.
 
-Folder and file from two seeders at once; `kill -9` in the middle and only the rest again; three downloaders who help each
-other behind one slow seeder. Bytes are counted where they are sent.
+The scenarios are two seeders at once, resuming after SIGKILL, and three leechers behind one slow seeder.
 """
 
 from __future__ import annotations
@@ -26,9 +25,8 @@ MIB = 1 << 20
 FILE_BYTES = 1024 * MIB if FULL else 96 * MIB
 RESUMED_BYTES = 512 * MIB if FULL else 32 * MIB
 RESUMED_RATE = "20M" if FULL else "3M"
-EACH_SEEDERS_RATE = (
-    "0" if FULL else "20M"
-)  # small files are over before the scheduler of a busy machine is fair
+# Without a limit, a small transfer ends before a busy machine has scheduled both seeders fairly.
+EACH_SEEDERS_RATE = "0" if FULL else "20M"
 SWARM_BYTES = 256 * MIB if FULL else 64 * MIB
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900 if FULL else 240)]
@@ -47,18 +45,18 @@ def sum_of(path: Path) -> str:
 
 
 def sums_of(folder: Path) -> dict[str, str]:
-    """Every file's sum, every folder, every executable bit."""
+    """Return the hash and executable bit of each file below a folder, and a marker for each subfolder."""
     return {
-        each.relative_to(folder).as_posix(): (
-            "folder" if each.is_dir() else f"{sum_of(each)} {each.stat().st_mode & 0o100}"
+        path.relative_to(folder).as_posix(): (
+            "folder" if path.is_dir() else f"{sum_of(path)} {path.stat().st_mode & 0o100}"
         )
-        for each in folder.rglob("*")
-        if not each.is_symlink()
+        for path in folder.rglob("*")
+        if not path.is_symlink()
     }
 
 
 def library(folder: Path) -> Path:
-    """Python's own library: as it is installed, or its sources alone."""
+    """Copy Python's standard library: all of it in a full run, and otherwise only its sources."""
     real = Path(sysconfig.get_path("stdlib"))
     copy = folder / "library"
     left_out = (
@@ -66,16 +64,16 @@ def library(folder: Path) -> Path:
         if FULL
         else ("site-packages", "dist-packages", "__pycache__", "test*")
     )
-    # Links out of the folder, which some installations have, are refused at share.
+    # Some installations have links that point outside the folder, which `share` rejects.
     shutil.copytree(real, copy, symlinks=False, ignore=shutil.ignore_patterns(*left_out))
     return copy
 
 
 def group_of(owner: Person, group: str, *others: Person) -> None:
     owner.ok("group", "create", group)
-    for each in others:
-        each.ok("group", "join", group)
-        owner.ok("member", "accept", group, each.name)
+    for member in others:
+        member.ok("group", "join", group)
+        owner.ok("member", "accept", group, member.name)
 
 
 def uploaded(person: Person) -> int:
@@ -91,21 +89,21 @@ def test_a_folder_and_a_large_file_from_two_seeders(person: MakePerson, tmp_path
         seeder.start_peer("--limit-upload", EACH_SEEDERS_RATE)
         seeder.ok("share", str(folder), "--group", "two", timeout_seconds=600)
         seeder.ok("share", str(file), "--group", "two", timeout_seconds=600)
-    assert {each["name"]: each["seeders"] for each in cho.ok("ls", "two")} == {
+    assert {share["name"]: share["seeders"] for share in cho.ok("ls", "two")} == {
         "library": 2,
         "large.bin": 2,
     }
     for name in ("library", "large.bin"):
         got = cho.ok("get", f"two/{name}", "-o", str(tmp_path / "out"), timeout_seconds=600)
         assert got["received_bytes"] + got["reused_bytes"] >= got["size_bytes"]
-        shares = sorted(each["bytes"] / got["received_bytes"] for each in got["sources"])
+        shares = sorted(source["bytes"] / got["received_bytes"] for source in got["sources"])
         assert len(shares) == 2, got["sources"]
         assert shares[0] >= 0.30, (name, got["sources"])
     assert sum_of(tmp_path / "out" / "large.bin") == sum_of(file)
     assert sums_of(tmp_path / "out" / "library") == sums_of(folder)
 
 
-def test_killed_at_half_only_the_rest_is_sent_again(person: MakePerson, tmp_path: Path) -> None:
+def test_download_killed_halfway_fetches_only_the_rest(person: MakePerson, tmp_path: Path) -> None:
     ana, ben, cho = person("kill-ana"), person("kill-ben"), person("kill-cho")
     group_of(ana, "kill", ben, cho)
     file = random_file(tmp_path / "file.bin", RESUMED_BYTES)
@@ -150,15 +148,15 @@ def test_downloaders_help_each_other_behind_a_slow_seeder(person: MakePerson, tm
         done = someone.run("get", "swarm/file.bin", "-o", str(tmp_path / someone.name), timeout_seconds=600)
         reports.append(json.loads(done.out) if done.code == 0 else {"failed": done})
 
-    threads = [threading.Thread(target=get, args=(each,)) for each in downloaders]
+    threads = [threading.Thread(target=get, args=(downloader,)) for downloader in downloaders]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     assert all("path" in report for report in reports), reports
-    sources = [each for report in reports for each in report["sources"]]  # type: ignore[attr-defined]
-    whole = sum(each["bytes"] for each in sources)
-    helped = sum(each["bytes"] for each in sources if each["peer_id"] != seeder)
+    sources = [source for report in reports for source in report["sources"]]  # type: ignore[attr-defined]
+    whole = sum(source["bytes"] for source in sources)
+    helped = sum(source["bytes"] for source in sources if source["peer_id"] != seeder)
     assert whole >= 3 * SWARM_BYTES
     assert helped >= 0.40 * whole, f"only {helped / whole:.0%} came from other downloaders"
     for someone in downloaders:

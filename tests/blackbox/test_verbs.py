@@ -1,4 +1,4 @@
-"""Every verb with `--json` on a real cluster of three: documented answers and exit codes."""
+"""The JSON output and exit codes of the commands, against a real three-node cluster."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ REVISION_ONLY = {"revision"}
 
 
 def crew(owner: Person, group: str, *others: Person) -> None:
-    """A group with these members, by the documented verbs."""
+    """Create a group with these members."""
     assert owner.ok("group", "create", group).keys() >= REVISION_ONLY
-    for each in others:
-        assert each.ok("group", "join", group).keys() >= REVISION_ONLY
-        assert owner.ok("member", "accept", group, each.name).keys() >= REVISION_ONLY
+    for member in others:
+        assert member.ok("group", "join", group).keys() >= REVISION_ONLY
+        assert owner.ok("member", "accept", group, member.name).keys() >= REVISION_ONLY
 
 
-def test_people(cluster: Cluster, tmp_path: Path) -> None:
+def test_accounts(cluster: Cluster, tmp_path: Path) -> None:
     ana = Person(cluster.options, tmp_path / "ana", "people-ana")
     ana.refused(4, "status")
     ana.refused(4, "group", "list")
@@ -36,7 +36,7 @@ def test_people(cluster: Cluster, tmp_path: Path) -> None:
     assert ana.ok("login", ana.name) == made
     assert ana.ok("status").items() >= (made | {"signed_in": True}).items()
 
-    # a password never stands among the arguments: stdin, or the environment
+    # A password comes from stdin or the environment, never from the arguments.
     other = {"TRIMARAN_PASSWORD": "not the password"}
     ana.refused(4, "login", ana.name, environment=other)
     ana.refused(4, "login", "nobody-of-this-name")
@@ -56,14 +56,14 @@ def test_people(cluster: Cluster, tmp_path: Path) -> None:
     assert ana.ok("logout").keys() >= REVISION_ONLY
     ana.refused(4, "status")
 
-    # two homes are two peers of one user
+    # Two homes are two peers of the same user.
     elsewhere = Person(cluster.options, tmp_path / "elsewhere", ana.name)
     elsewhere.environment["TRIMARAN_PASSWORD"] = new
     assert elsewhere.ok("login", ana.name)["peer_id"] != made["peer_id"]
 
 
-def test_an_account_is_not_made_in_the_home_of_another(person: MakePerson, tmp_path: Path) -> None:
-    """It was made, could not sign in there, and its name was taken when it was made in the right home."""
+def test_register_is_rejected_in_another_users_home(person: MakePerson, tmp_path: Path) -> None:
+    """The rejection must come before the account is created, or the name would be taken for the retry."""
     ana = person("owner-ana")
     refusal = ana.refused(5, "register", "owner-eve")
     assert ana.name in refusal["message"]
@@ -80,22 +80,22 @@ def test_groups(person: MakePerson) -> None:
     ana.ok("group", "create", "sailors")
     ana.refused(5, "group", "create", "sailors")
     ana.refused(2, "group", "create", "bad\tname")
-    (listed,) = [each for each in ben.ok("group", "list") if each["name"] == "sailors"]
+    (listed,) = [group for group in ben.ok("group", "list") if group["name"] == "sailors"]
     assert (listed["owner"], listed["members"], listed["role"]) == (ana.name, 1, None)
 
     ben.refused(3, "member", "list", "no-such-group")
 
-    # a stranger cannot tell what exists: membership is checked before existence
+    # Membership is checked first, so a non-member cannot tell what exists.
     ben.refused(4, "ls", "sailors")
     ben.refused(4, "ls", "no-such-group")
     ben.refused(4, "ls", "--peers", "sailors/nothing")
     ana.refused(3, "ls", "--peers", "sailors/nothing")
 
-    # asking, withdrawing, asking twice, rejecting, accepting
+    # Join requests can be repeated, withdrawn, rejected and accepted.
     ben.ok("group", "join", "sailors")
     ben.ok("group", "join", "sailors")
     asking = ana.ok("member", "list", "sailors")["requests"]
-    assert [each["user"] for each in asking] == [ben.name]
+    assert [request["user"] for request in asking] == [ben.name]
     assert asking[0]["requested_at"]
     assert ben.ok("member", "list", "sailors")["requests"] == []
     ben.ok("group", "leave", "sailors")
@@ -113,14 +113,14 @@ def test_groups(person: MakePerson) -> None:
     ana.ok("member", "accept", "sailors", cho.name)
     shown = ben.ok("member", "list", "sailors")
     assert (shown["name"], shown["owner"]) == ("sailors", ana.name)
-    assert {each["user"]: each["role"] for each in shown["members"]} == {
+    assert {member["user"]: member["role"] for member in shown["members"]} == {
         ana.name: "owner",
         ben.name: "member",
         cho.name: "member",
     }
-    assert all(each["since"] for each in shown["members"])
+    assert all(member["since"] for member in shown["members"])
 
-    # roles
+    # Roles limit who may manage members.
     ben.refused(4, "member", "role", "sailors", ben.name, "admin")
     ben.refused(4, "member", "remove", "sailors", cho.name)
     ana.ok("member", "role", "sailors", ben.name, "admin")
@@ -135,15 +135,15 @@ def test_groups(person: MakePerson) -> None:
     assert cho.ok("member", "list", "sailors")["members"] == []
     ana.refused(3, "member", "remove", "sailors", cho.name)
     entries = ben.ok("group", "log", "sailors")
-    assert any((ben.name, cho.name) == (each["actor"], each["parameters"].get("user")) for each in entries)
+    assert any((ben.name, cho.name) == (entry["actor"], entry["parameters"].get("user")) for entry in entries)
     ana.ok("member", "role", "sailors", ben.name, "owner")
     ana.refused(4, "group", "delete", "sailors")
 
-    # the owner leaves: the longest-standing admin takes over; the last one out removes the group
+    # When the owner leaves, the longest-serving admin takes over. When the last member leaves, the group is deleted.
     ben.ok("group", "leave", "sailors")
     assert ana.ok("member", "list", "sailors")["owner"] == ana.name
     ana.ok("group", "leave", "sailors")
-    assert not [each for each in ana.ok("group", "list") if each["name"] == "sailors"]
+    assert not [group for group in ana.ok("group", "list") if group["name"] == "sailors"]
     ana.ok("group", "create", "rowers")
     ana.ok("group", "delete", "rowers")
     ana.refused(3, "member", "list", "rowers")
@@ -209,11 +209,11 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     assert listed["manifest_id"] == report["manifest_id"]
     assert (listed["kind"], listed["size_bytes"], listed["pieces"]) == ("file", 5_120_000, report["pieces"])
     assert (listed["seeders"], listed["leechers"], listed["shared_by"]) == (1, 0, ana.name)
-    told = ben.ok("ls", "--peers", shared)
-    assert [(each["user"], each["complete"]) for each in told["peers"]] == [(ana.name, True)]
-    assert told["peers"][0]["peer_id"] == ready["peer_id"]
+    details = ben.ok("ls", "--peers", shared)
+    assert [(peer["user"], peer["complete"]) for peer in details["peers"]] == [(ana.name, True)]
+    assert details["peers"][0]["peer_id"] == ready["peer_id"]
 
-    # downloading, without a running peer
+    # A download needs no running daemon.
     downloads = tmp_path / "downloads"
     got = ben.ok("get", shared, "-o", str(downloads), "--checksum")
     assert Path(got["path"]) == downloads / source.name
@@ -221,8 +221,10 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     assert got["sha256"] == hashlib.sha256(source.read_bytes()).hexdigest()
     assert (got["verified"], got["size_bytes"], got["received_bytes"]) == (True, 5_120_000, 5_120_000)
     assert got["reused_bytes"] == 0
-    assert [(each["peer_id"], each["bytes"]) for each in got["sources"]] == [(ready["peer_id"], 5_120_000)]
-    assert sum(each["pieces"] for each in got["sources"]) == report["pieces"]
+    assert [(origin["peer_id"], origin["bytes"]) for origin in got["sources"]] == [
+        (ready["peer_id"], 5_120_000)
+    ]
+    assert sum(origin["pieces"] for origin in got["sources"]) == report["pieces"]
     again = ben.ok("get", "-o", str(downloads), shared)
     assert (again["received_bytes"], again["verified"]) == (0, True)
     assert "sha256" not in again
@@ -234,7 +236,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     ben.refused(3, "get", "files/none")
     cho.refused(4, "get", shared)
 
-    # several names, one line each, and the first failure's exit code
+    # Several names give one line each, and the exit code of the first failure.
     second = tmp_path / "second.txt"
     second.write_text("second")
     ana.ok("share", str(second), "--group", "files", "--name", "second")
@@ -243,7 +245,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     assert [json.loads(line)["size_bytes"] for line in several.out.splitlines()] == [5_120_000, 6]
     assert json.loads(several.err.splitlines()[-1])["error"]["code"]
 
-    # the same content adds a seeder; other content under the name is refused, unless it replaces
+    # The same content adds a seeder. Different content under the same name needs --replace.
     copy = tmp_path / "copy"
     copy.write_bytes(source.read_bytes())
     ben.start_peer()
@@ -258,14 +260,14 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     )
     assert replaced["manifest_id"] != report["manifest_id"]
     assert ben.ok("ls", "--peers", shared)["manifest_id"] == replaced["manifest_id"]
-    assert [(each["version"], each["message"]) for each in ben.ok("log", shared)] == [
+    assert [(version["version"], version["message"]) for version in ben.ok("log", shared)] == [
         (1, ""),
         (2, "short"),
     ]
     assert ana.ok("group", "config", "files", "editors", "all") == {"editors": "all"}
     ben.refused(4, "rm", f"{shared}@1")
 
-    # ps, unshare, remove
+    # Listing, verifying, unsharing and deleting.
     row = ana.row("files", "second")
     assert row is not None
     assert row.keys() >= {
@@ -278,7 +280,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     ana_peer = ready["peer_id"]
     wait_for(
         lambda: (
-            ana_peer not in {each["peer_id"] for each in ben.ok("ls", "--peers", "files/second")["peers"]}
+            ana_peer not in {peer["peer_id"] for peer in ben.ok("ls", "--peers", "files/second")["peers"]}
         ),
         "the seeder to be gone",
     )
@@ -289,7 +291,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
 
 
 @pytest.mark.smoke
-def test_a_folder_keeps_its_shape(person: MakePerson, tmp_path: Path) -> None:
+def test_folder_keeps_its_structure_and_modes(person: MakePerson, tmp_path: Path) -> None:
     ana, ben = person("folder-ana"), person("folder-ben")
     crew(ana, "folders", ben)
     folder = tmp_path / "tree"
@@ -310,16 +312,16 @@ def test_a_folder_keeps_its_shape(person: MakePerson, tmp_path: Path) -> None:
 
     def shape(root: Path) -> dict[str, object]:
         return {
-            each.relative_to(root).as_posix(): (
-                each.is_dir() or (each.read_bytes(), bool(each.stat().st_mode & 0o100))
+            path.relative_to(root).as_posix(): (
+                path.is_dir() or (path.read_bytes(), bool(path.stat().st_mode & 0o100))
             )
-            for each in root.rglob("*")
+            for path in root.rglob("*")
         }
 
     assert shape(copy) == shape(folder)
 
 
-def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: Path) -> None:
+def test_pause_resume_cancel_and_rate_limits(person: MakePerson, tmp_path: Path) -> None:
     ana, ben = person("transfers-ana"), person("transfers-ben")
     crew(ana, "transfers", ben)
     source = tmp_path / "big"
@@ -356,7 +358,7 @@ def test_a_peer_pauses_resumes_cancels_and_limits(person: MakePerson, tmp_path: 
     ben.refused(3, "transfer", "cancel", "transfers/none")
 
 
-def test_interrupting_a_get_keeps_what_is_there(person: MakePerson, tmp_path: Path) -> None:
+def test_interrupted_download_keeps_its_progress(person: MakePerson, tmp_path: Path) -> None:
     ana, ben = person("interrupt-ana"), person("interrupt-ben")
     crew(ana, "interrupts", ben)
     source = tmp_path / "big"
@@ -421,14 +423,14 @@ def test_a_foreground_daemon_takes_over_the_shares(person: MakePerson, tmp_path:
     ana.ok("share", str(source), "--group", "foreground")
     assert ana.start_peer()["pid"] == ana.ok("status")["pid"]
     wait_for(lambda: ben.ok("ls", "--peers", "foreground/f")["seeders"] >= 1, "sharing again")
-    # what changed on disk is said, and not offered
+    # A file that changed on disk is reported, and is not seeded.
     ana.stop_peer()
     source.write_bytes(b"changed")
     ana.start_peer()
     wait_for(lambda: (ana.row("foreground", "f") or {}).get("state") == "changed", "the change to be noticed")
 
 
-def test_a_get_goes_on_when_the_command_that_started_the_daemon_ends(
+def test_download_continues_after_the_command_that_started_the_daemon_exits(
     person: MakePerson, tmp_path: Path
 ) -> None:
     ana, ben = person("handed-ana"), person("handed-ben")
@@ -457,11 +459,11 @@ def test_a_get_goes_on_when_the_command_that_started_the_daemon_ends(
             )
         )
         wait_for(lambda name=name: (ben.row("handed", name) or {}).get("done_bytes"), f"{name} to begin")
-    for each, code in zip(gets, (130, 0), strict=True):
+    for process, code in zip(gets, (130, 0), strict=True):
         if code:
-            each.send_signal(2)
-        _, errors = each.communicate(timeout=60)
-        assert each.returncode == code, errors
+            process.send_signal(2)
+        _, errors = process.communicate(timeout=60)
+        assert process.returncode == code, errors
     assert (tmp_path / "out/two").read_bytes() == (tmp_path / "two").read_bytes()
 
 
@@ -486,11 +488,11 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     assert sum(node["role"] == "leader" for node in status["nodes"]) == 1
     watched = cluster.run("cluster", "status", "--watch", "--count", "1")
     assert watched.json["leader"]
-    # any one node answers for all
+    # Any single node can report on all nodes.
     for node in cluster.nodes:
         alone = run("cluster", "status", environment=cluster.options | {"TRIMARAN_TRACKERS": node["http"]})
         assert len(alone.json["nodes"]) == 3
-    # operators alone
+    # Only operators can move the leader.
     home = {"TRIMARAN_HOME": str(tmp_path / "stranger")}
     follower = next(node["id"] for node in status["nodes"] if node["role"] == "follower")
     refused = run("cluster", "move-leader", follower, environment=cluster.options | home)
@@ -500,9 +502,9 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
     assert moved.code == 0, moved
     assert moved.json.keys() >= REVISION_ONLY
     wait_for(lambda: cluster.status()["leader"] == follower, "the new leader")
-    # a second process on a data folder is refused
+    # A second process cannot use the same data directory.
     second = run("tracker", "run", "--data-dir", cluster.nodes[0]["data_dir"], environment={})
     assert second.code == 5, second
-    # a dead cluster
+    # An unreachable cluster has its own exit code.
     dead = run("cluster", "status", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
     assert dead.code == 6

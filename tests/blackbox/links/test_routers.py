@@ -1,4 +1,4 @@
-"""Peers behind real routers: by relay, then through a port that the router opens."""
+"""Peers behind real NAT routers connect by relay, or through a forwarded port."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def two_homes(stack: ExitStack, protocol: str, folder: Path) -> tuple[Host, Host
     """Return a public host, Ana's router, and Ana and Ben, each behind a router."""
     try:
         routers, public = stack.enter_context(limited([UPLINK_BYTES_PER_SECOND] * 2, network=OUTSIDE))
-        anas, bens = (stack.enter_context(behind(each, f"192.168.{n}")) for n, each in enumerate(routers))
+        anas, bens = (stack.enter_context(behind(router, f"192.168.{n}")) for n, router in enumerate(routers))
         stack.enter_context(opening_ports(routers[0], protocol, folder))
     except Unavailable as reason:
         pytest.skip(str(reason))
     return public, routers[0], Person(folder / "ana", host=anas), Person(folder / "ben", host=bens)
 
 
-def test_a_file_travels_by_relay_and_then_through_a_port_of_the_router(
+def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
     stack: ExitStack, tmp_path: Path
 ) -> None:
     public, router, ana, ben = two_homes(stack, "natpmp", tmp_path)
@@ -46,9 +46,16 @@ def test_a_file_travels_by_relay_and_then_through_a_port_of_the_router(
     stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)
     first_answer(tracker)
     cho = Person(tmp_path / "cho", host=ana.host)
-    for person, verb in ((ana, "register"), (ben, "login"), (cho, "login")):
+    for person, command in ((ana, "register"), (ben, "login"), (cho, "login")):
         done = person.run(
-            verb, "ana", "--trackers", http, "--ca", f"{data}/ca.pem", "--password-stdin", stdin="long enough"
+            command,
+            "ana",
+            "--trackers",
+            http,
+            "--ca",
+            f"{data}/ca.pem",
+            "--password-stdin",
+            stdin="long enough",
         )
         assert done.returncode == 0, done.stderr
     stack.callback(ana.run, "stop")
@@ -67,7 +74,7 @@ def test_a_file_travels_by_relay_and_then_through_a_port_of_the_router(
     ana.answer("start", "--map-port")
     transfer("second", f"can reach this one at https://{router.address}:")
 
-    # Behind the same router, the file does not pass the uplink.
+    # Between peers behind the same router, the file does not cross the uplink.
     before = received_from_outside(router)
     nearby = cho.answer("get", "crew/second", "-o", str(tmp_path / "nearby"))
     assert received_from_outside(router) - before < nearby["size_bytes"] / 2

@@ -1,4 +1,4 @@
-"""`trimaran send` and `trimaran get LINK`: files for people without an account, on hosts without trackers."""
+"""Send links: `trimaran send` and `trimaran get LINK`, without accounts or trackers."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ GETTERS = 8
 
 @pytest.mark.parametrize("way", ["address", "lan", "dht"])
 @pytest.mark.slow
-def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way: str, tmp_path: Path) -> None:
+def test_eight_recipients_get_a_folder_after_the_sender_leaves(way: str, tmp_path: Path) -> None:
     folder = tmp_path / "Für 100% Elise"
     (folder / "sub").mkdir(parents=True)
     (folder / "ü").write_bytes(b"small")
     (folder / "sub/film.mkv").write_bytes(os.urandom(2 << 20))
     with ExitStack() as stack:
-        anas, strangers, *hosts = stack.enter_context(hosts_or_loopback(GETTERS + 2))
+        anas, attackers, *hosts = stack.enter_context(hosts_or_loopback(GETTERS + 2))
         options = []
         if way != "address" and anas is LOOPBACK:
             pytest.skip("this needs network namespaces, so that no packet leaves this machine")
         if way == "dht":
             pytest.importorskip("libtorrent")
-            dht, port = stack.enter_context(private_dht(strangers, tmp_path / "dht.log"))
-            options = ["--dht-nodes", f"{strangers.address}:{port}"]
+            dht, port = stack.enter_context(private_dht(attackers, tmp_path / "dht.log"))
+            options = ["--dht-nodes", f"{attackers.address}:{port}"]
         flags = [] if way == "address" else [f"--{way}"]
         sender = Person(tmp_path / "ana", host=anas).start("send", str(folder), *flags, *options)
         stack.callback(sender.kill)
@@ -49,14 +49,14 @@ def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way:
             getters.append(person.start("get", text, "-o", str(tmp_path / f"copy{number}"), *options, *words))
             stack.callback(getters[-1].kill)
 
-        if flags:  # the others come when the sender has left
+        if flags:  # The other recipients arrive after the sender has left.
             get("--seed")
-        else:  # the others are still downloading when the sender leaves
+        else:  # The other recipients are still downloading when the sender leaves.
             for _ in range(GETTERS - 1):
                 get("--limit-download", "250K")
             wait_until(lambda: sender.output().count("downloads it") == GETTERS - 1, 60, "all", [sender])
             get()
-            # On a slow computer, the others may be done and gone before this one has begun.
+            # On a slow machine, the others may finish and exit before this recipient has started.
             wait_until(lambda: '"verified"' in getters[-1].output(), 60, "the fast copy", [sender])
         wait_until(lambda: "has all of it" in sender.output(), 60, "the first copy", [sender])
         if way == "dht":
@@ -66,28 +66,28 @@ def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way:
                 link.manifest_id[:16].encode(),
                 b"Elise",
             ]
-            check_what_a_stranger_learns(dht, secrets, [*strangers.prefix, "curl", "-sk", link.addresses[0]])
+            check_what_an_attacker_learns(dht, secrets, [*attackers.prefix, "curl", "-sk", link.addresses[0]])
         assert sender.stop(20, signal.SIGINT) == 0
         while len(getters) < GETTERS:
             get()
-        wait_until(lambda: not any(each.is_alive for each in getters[len(flags) :]), 90, "all copies")
+        wait_until(lambda: not any(process.is_alive for process in getters[len(flags) :]), 90, "all copies")
         for number, getter in enumerate(getters):
             assert getter.stop() == 0, getter.output()
             subprocess.run(["diff", "-r", folder, tmp_path / f"copy{number}" / folder.name], check=True)
 
 
-def check_what_a_stranger_learns(dht: Process, secrets: list[bytes], ask_the_sender: list[str]) -> None:
-    """The stranger owns every node of the DHT, and tries the address that the sender left there."""
+def check_what_an_attacker_learns(dht: Process, secrets: list[bytes], probe_command: list[str]) -> None:
+    """Check what an attacker learns who controls every DHT node, and connects to the address that the sender announced."""
     packets = [bytes.fromhex(line) for line in dht.output().split("\n")[1:-1]]
     assert not [secret for secret in secrets for packet in packets if secret in packet]
     queries = [message[b"a"] for message in map(bdecode, packets) if message.get(b"ro")]
     assert {name for query in queries for name in query} == {b"id", b"info_hash", b"port", b"token"}
-    answer = subprocess.run(ask_the_sender, capture_output=True, timeout=30)
+    answer = subprocess.run(probe_command, capture_output=True, timeout=30)
     assert answer.returncode in (35, 52, 55, 56), "TLS ends the connection"
     assert not answer.stdout
 
 
-def test_send_ends_after_its_time(tmp_path: Path) -> None:
+def test_send_exits_when_the_link_expires(tmp_path: Path) -> None:
     (tmp_path / "note").write_text("soon gone")
     assert (
         Person(tmp_path / "ana").answer("send", str(tmp_path / "note"), "--expires", "1s")["size_bytes"] == 9

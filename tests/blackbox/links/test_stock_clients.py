@@ -1,4 +1,4 @@
-"""Guest links, fetched by programs that know nothing of Trimaran."""
+"""Public links work with third-party HTTP and BitTorrent clients."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def hosts() -> Iterator[list[Host]]:
 
 @pytest.fixture(scope="module")
 def ana(hosts: list[Host], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Person]:
-    """She shares the file and the folder, which have other names on her disk."""
+    """A user who shares the file and the folder under names that differ from those on disk."""
     folder = tmp_path_factory.mktemp("ana")
     ana = Person(folder / "home", host=hosts[0])
     ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
@@ -125,7 +125,7 @@ def test_a_torrent_downloads_from_its_web_seed(
     )
 
 
-def test_a_torrent_replaces_no_file_and_then_leaves_no_link(ana: Person) -> None:
+def test_torrent_option_never_overwrites_a_file_and_creates_no_link_on_failure(ana: Person) -> None:
     before = len(ana.answer("link", "list"))
     assert ana.refusal("link", "create", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
     assert len(ana.answer("link", "list")) == before

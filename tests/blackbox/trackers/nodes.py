@@ -1,4 +1,4 @@
-"""Three tracker nodes that a test stops, kills, copies and puts back one by one."""
+"""Three tracker nodes that a test can stop, kill, copy and restore individually."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Nodes:
             wait_for(lambda node_id=node_id: self.status(node_id).get("quorum"), f"a quorum at {node_id}")
 
     def person(self, name: str) -> Person:
-        """A registered, signed-in person."""
+        """Register a user with a new home, and return it logged in."""
         person = Person(self.options, self.data / f"home-of-{name}", name)
         person.ok("register", name)
         return person
@@ -100,7 +100,7 @@ class Nodes:
 
 @contextmanager
 def three_nodes(data: Path) -> Iterator[Nodes]:
-    """Three running nodes with a quorum."""
+    """Yield three running nodes with a quorum."""
     nodes = Nodes.create(data)
     try:
         nodes.start(*IDS)

@@ -1,4 +1,4 @@
-"""The CA is replaced while people use the cluster. Afterwards its old key cannot pose as a tracker."""
+"""CA rotation while the cluster is in use. Afterwards the old key cannot impersonate a tracker."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from cluster.client.errors import Unavailable
 pytestmark = pytest.mark.slow
 
 
-def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path: Path) -> None:
+def test_peers_keep_working_through_an_interrupted_and_a_second_rotation(tmp_path: Path) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:
         operator = ("--operator", str(nodes.folder("n1")))
         first_ca = (nodes.data / "ca.pem").read_text()
         ana = nodes.person("ana")
-        ana.environment.pop("TRIMARAN_CA")  # the home has its own copy
+        ana.environment.pop("TRIMARAN_CA")  # The home has its own copy.
         (tmp_path / "film").write_bytes(os.urandom(300_000))
         ana.start_peer()
         try:
             ana.ok("share", str(tmp_path / "film"), "--group", "crew")
             (nodes.folder("n3") / "ca/ca.key").unlink()
-            (nodes.folder("n3") / "ca/ca.key").mkdir()  # so that n3 cannot write the new key
+            (nodes.folder("n3") / "ca/ca.key").mkdir()  # This prevents n3 from writing the new key.
             assert nodes.run("cluster", "rotate-ca", *operator).code == 7
             begun = (nodes.folder("n1") / "ca/ca.key").read_text()
             assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be refused"
             (nodes.folder("n3") / "ca/ca.key").rmdir()
             nodes.ok("cluster", "rotate-ca", *operator)
-            (key,) = {(nodes.folder(each) / "ca/ca.key").read_text() for each in IDS}
+            (key,) = {(nodes.folder(node_id) / "ca/ca.key").read_text() for node_id in IDS}
             assert key != begun, "a node that was lost meanwhile could have that key"
             nodes.ok("cluster", "rotate-ca", *operator)
             nodes.kill(*IDS)
@@ -55,7 +55,7 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
             wait_for(lambda: (ana.home / "ca.pem").read_text() == newest, "the home has the new CA")
         finally:
             ana.stop_peer()
-        # The first operator still counts, and a snapshot brings the new CA back.
+        # The first operator is still valid, and a snapshot restores the new CA.
         snapshot, secret = str(tmp_path / "saved"), {"TRIMARAN_SNAPSHOT_PASSPHRASE": PASSWORD}
         nodes.ok("cluster", "snapshot", snapshot, "--with-keys", *operator, **secret)
         nodes.kill(*IDS)
@@ -65,7 +65,7 @@ def test_people_go_on_through_an_interrupted_rotation_and_a_second_one(tmp_path:
             "tracker", "restore", snapshot, "--node-id", "n1", *addresses, "--data-dir", operator[1], **secret
         )
         nodes.start("n1")
-        (ana.home / "ca.pem").write_text(first_ca)  # as on a machine that was off all the time
+        (ana.home / "ca.pem").write_text(first_ca)  # This simulates a device that was offline throughout.
         assert [file["name"] for file in ana.ok("ls", "crew")] == ["film"]
 
 
@@ -76,16 +76,16 @@ async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Pat
         nodes.ok("cluster", "remove", "n3", *operator)
         ca = Path(shutil.copy(nodes.data / "ca.pem", tmp_path))
         async with (
-            TrackerClient([nodes.url("n1")], ca=ca) as told,
-            TrackerClient([nodes.url("n1")], ca=ca) as not_told,
+            TrackerClient([nodes.url("n1")], ca=ca) as updated,
+            TrackerClient([nodes.url("n1")], ca=ca) as outdated,
         ):
             nodes.ok("cluster", "rotate-ca", *operator)
-            await told.status()
+            await updated.status()
             nodes.kill("n1", "n2")
-            nodes.start("n3")  # the stolen disk
-            assert (await not_told.status(at=nodes.url("n3"))).node == "n3"
+            nodes.start("n3")  # An attacker runs the node from its stolen disk.
+            assert (await outdated.status(at=nodes.url("n3"))).node == "n3"
             with pytest.raises(Unavailable, match="certificate"):
-                await told.status(at=nodes.url("n3"))
+                await updated.status(at=nodes.url("n3"))
 
 
 def test_a_node_whose_folder_is_older_than_the_rotation_is_not_ready(tmp_path: Path) -> None:

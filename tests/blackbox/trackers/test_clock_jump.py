@@ -1,4 +1,4 @@
-"""All clocks are far ahead for a moment, and then right again."""
+"""All clocks jump far ahead, and are then corrected."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from cluster.node.certificates.renewal import renew_if_due
 from cluster.node.config import load_config
 
 
-def test_certificates_renewed_by_a_wrong_clock_work_when_it_is_right_again(tmp_path: Path) -> None:
+def test_certificates_renewed_under_a_wrong_clock_work_after_its_correction(tmp_path: Path) -> None:
     nodes = Nodes.create(tmp_path / "trackers")
     for node_id in IDS:
         config = load_config(nodes.folder(node_id), environment={})

@@ -1,4 +1,4 @@
-"""The cluster loses nodes, all of them, and gains one; what was acknowledged is there."""
+"""Acknowledged writes survive node failures and a full restart, and nodes can join and leave."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
     ana.ok("group", "create", "during")
     status = wait_for(lambda: (s := fresh.status())["leader"] not in (None, dead) and s, "a new leader")
     assert status["quorum"] is True
-    # the dead node comes back by hand, and catches up
+    # The dead node is restarted manually, and catches up.
     (data_dir,) = [node["data_dir"] for node in fresh.nodes if node["id"] == dead]
     back = Process(["tracker", "run", "--data-dir", data_dir], {})
     try:
@@ -41,7 +41,7 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
         )
     finally:
         assert back.stop() == 0
-    # all are killed, and started again
+    # All nodes are killed and restarted.
     for node in fresh.nodes:
         if node["id"] != dead:
             os.kill(node["pid"], signal.SIGKILL)
@@ -49,11 +49,11 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
     fresh.process.process.communicate()
     ana.refused(6, "group", "list")
     fresh.start()
-    assert {each["name"] for each in ana.ok("group", "list")} == {"before", "during"}
+    assert {group["name"] for group in ana.ok("group", "list")} == {"before", "during"}
 
 
-def test_the_one_tracker_that_was_named_dies(fresh: Cluster, tmp_path: Path) -> None:
-    """The home knew no other, and every command ended with exit 6 beside two trackers that were well."""
+def test_client_fails_over_from_its_only_configured_tracker(fresh: Cluster, tmp_path: Path) -> None:
+    """The home learns the other nodes' addresses from the one that it was given."""
     named, *_ = fresh.nodes
     cho = Person(fresh.options, tmp_path / "cho", "cho")
     cho.environment["TRIMARAN_TRACKERS"] = named["http"]
@@ -61,14 +61,14 @@ def test_the_one_tracker_that_was_named_dies(fresh: Cluster, tmp_path: Path) -> 
     del cho.environment["TRIMARAN_TRACKERS"]
     os.kill(named["pid"], signal.SIGKILL)
     cho.ok("group", "create", "crew")
-    assert [each["name"] for each in cho.ok("group", "list")] == ["crew"]
+    assert [group["name"] for group in cho.ok("group", "list")] == ["crew"]
     assert cho.ok("cluster", "status")["quorum"] is True
     assert cho.ok("login", "cho")["user"] == "cho"
-    # another cluster's trackers are named: those of this one are not asked
+    # If an option names other trackers, the home's own are not used as a fallback.
     cho.refused(6, "group", "list", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
 
 
-def test_an_operator_sees_the_cluster_when_the_own_node_is_down(fresh: Cluster) -> None:
+def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) -> None:
     home = {"TRIMARAN_HOME": str(fresh.data_dir.with_name("operator-home"))}
     noted = Path(fresh.nodes[0]["data_dir"]) / "trackers.txt"
     wait_for(lambda: noted.exists() and len(noted.read_text().split()) == 3, "the list of trackers")
@@ -150,7 +150,7 @@ def test_a_node_joins_by_invite_and_leaves(tmp_path: Path) -> None:
             return {node["id"]: node["role"] for node in status["nodes"]}
 
         wait_for(lambda: roles() == {"n1": "leader", "n2": "follower"}, "the new node")
-        # the invite is for one use
+        # The invite works only once.
         third = run(
             *("tracker", "init", "--join", str(file), "--http", f"127.0.0.1:{port + 2}"),
             *("--data-dir", str(tmp_path / "three")),

@@ -1,4 +1,4 @@
-"""`tracker doctor` says what is wrong with a node, and what to do."""
+"""`tracker doctor` diagnoses a node, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from testkit.ports import free_ports
 pytestmark = pytest.mark.slow
 
 
-def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> None:
+def test_doctor_finds_problems_and_suggests_fixes(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     folder, environment = tmp_path / "n1", {"TRIMARAN_HOME": str(tmp_path / "home")}
     addresses = ["--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}"]
@@ -25,7 +25,7 @@ def test_the_doctor_finds_what_is_broken_and_says_what_to_do(tmp_path: Path) -> 
 
     def doctor() -> tuple[int, dict[str, Any]]:
         done = run("tracker", "doctor", str(folder), environment=environment)
-        return done.code, {each["name"]: each for each in done.json["checks"]}
+        return done.code, {check["name"]: check for check in done.json["checks"]}
 
     code, found = doctor()
     assert (code, found["nodes"]["state"]) == (2, "broken"), "the node does not run"

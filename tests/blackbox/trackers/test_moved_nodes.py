@@ -1,4 +1,4 @@
-"""Nodes get other addresses: one of them, then all at once."""
+"""Nodes change their addresses, one at a time or all at once."""
 
 from __future__ import annotations
 
@@ -37,20 +37,20 @@ def test_nodes_whose_addresses_change_are_found_again(tmp_path: Path) -> None:
             lambda: sum("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()) == 2,
             "two addresses",
         )
-        # The last node starts under a leader that was not told its address.
+        # The last node starts under a leader that does not know its address.
         wait_for(lambda: _hand_over(nodes, "n2"), "n2 as the leader")
         nodes.start("n3")
         wait_for(
             lambda: all("//127.0.0.6:" in url for url in _addresses(nodes, "127.0.0.6").values()),
             "all addresses",
         )
-        del ana.environment["TRIMARAN_TRACKERS"]  # her home has only the old addresses
+        del ana.environment["TRIMARAN_TRACKERS"]  # Her home has only the old addresses.
         ana.ok("login", "ana", "--trackers", f"127.0.0.6:{nodes.port}")
         assert "127.0.0.6" in (ana.home / "config.toml").read_text()
         ana.ok("group", "create", "crew")
 
 
-def test_a_node_takes_its_address_back_from_a_copy_that_ran_for_a_while(tmp_path: Path) -> None:
+def test_node_reclaims_its_address_from_a_temporary_copy(tmp_path: Path) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:
         nodes.stop("n3")
         shutil.copytree(nodes.folder("n3"), nodes.folder("copy"))
@@ -63,7 +63,7 @@ def test_a_node_takes_its_address_back_from_a_copy_that_ran_for_a_while(tmp_path
 
 
 def _hand_over(nodes: Nodes, node_id: str) -> bool:
-    """Return whether the node leads. It may lose the election, because a node that has moved is dialled anew."""
+    """Try to move the leadership to the node. It may lose the election while the others reconnect to its new address."""
     operator = ("--operator", str(nodes.folder("n1")))
     done = nodes.run(
         "cluster", "move-leader", node_id, *operator, TRIMARAN_TRACKERS=f"https://127.0.0.6:{nodes.port}"
@@ -75,7 +75,7 @@ def _hand_over(nodes: Nodes, node_id: str) -> bool:
 def _addresses(nodes: Nodes, host: str) -> dict[str, str]:
     environment = nodes.options | {"TRIMARAN_TRACKERS": f"https://{host}:{nodes.port}"}
     done = run("cluster", "status", environment=environment)
-    return {each["id"]: each["address"] for each in done.json["nodes"]} if done.code == 0 else {"n3": "-"}
+    return {node["id"]: node["address"] for node in done.json["nodes"]} if done.code == 0 else {"n3": "-"}
 
 
 def _move(nodes: Nodes, host: str, *node_ids: str) -> None:

@@ -1,4 +1,4 @@
-"""Nodes whose folders were put back from old copies: the cluster goes on, or the node says what to do."""
+"""Nodes restored from stale copies of their data directories either catch up, or stop with instructions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 
 
 def readiness(url: str, ca: Path) -> str:
-    """What a node says to the question whether it can serve."""
+    """Return the body of the node's readiness response."""
     context = ssl.create_default_context(cafile=str(ca))
     try:
         with urllib.request.urlopen(f"{url}/readyz", context=context, timeout=5) as answer:
@@ -34,12 +34,12 @@ def readiness(url: str, ca: Path) -> str:
         return error.read().decode()
 
 
-def put_back(nodes: Nodes, node_id: str, copy: Path) -> None:
+def restore_copy(nodes: Nodes, node_id: str, copy: Path) -> None:
     shutil.rmtree(nodes.folder(node_id))
     shutil.copytree(copy, nodes.folder(node_id))
 
 
-def test_a_node_from_last_nights_image_catches_up(nodes: Nodes, tmp_path: Path) -> None:
+def test_node_restored_from_an_old_disk_image_catches_up(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     nodes.stop("n3")
     shutil.copytree(nodes.folder("n3"), tmp_path / "image")
@@ -50,14 +50,14 @@ def test_a_node_from_last_nights_image_catches_up(nodes: Nodes, tmp_path: Path) 
     reached = nodes.status("n1")["revision"]
     wait_for(lambda: nodes.status("n3")["revision"] >= reached, "n3 to confirm what the image lacks")
     nodes.kill("n3")
-    put_back(nodes, "n3", tmp_path / "image")
+    restore_copy(nodes, "n3", tmp_path / "image")
     nodes.start("n3")
     nodes.wait_for_quorum("n3")
-    nodes.stop("n2")  # now n3 is needed for every change
+    nodes.stop("n2")  # From now on, every change needs n3.
     ana.ok("group", "create", "after")
 
 
-def test_copies_of_different_hours_never_serve_different_users(nodes: Nodes, tmp_path: Path) -> None:
+def test_nodes_restored_from_different_times_never_serve_diverged_state(nodes: Nodes, tmp_path: Path) -> None:
     nodes.stop("n1", "n2", "n3")
     for node_id in ("n1", "n2"):
         shutil.copytree(nodes.folder(node_id), tmp_path / node_id)
@@ -68,7 +68,7 @@ def test_copies_of_different_hours_never_serve_different_users(nodes: Nodes, tmp
     nodes.kill("n1", "n2", "n3")
 
     for node_id in ("n1", "n2"):
-        put_back(nodes, node_id, tmp_path / node_id)
+        restore_copy(nodes, node_id, tmp_path / node_id)
     nodes.start("n1", "n2")
     nodes.wait_for_quorum("n1")
     for name in ("day1", "day2", "day3"):
@@ -87,7 +87,7 @@ def test_copies_of_different_hours_never_serve_different_users(nodes: Nodes, tmp
         assert "trimaran tracker restore" in message
 
 
-def test_a_node_that_runs_twice_is_told_so_by_both(nodes: Nodes, tmp_path: Path) -> None:
+def test_cloned_node_is_reported_by_both_instances(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     nodes.stop("n2")
     shutil.copytree(nodes.folder("n2"), tmp_path / "clone")

@@ -1,4 +1,4 @@
-"""One of three trackers runs with a wrong clock, by libfaketime. Users ask it first, and notice nothing."""
+"""One of three trackers has a wrong clock, set with libfaketime. Clients contact it first, and are unaffected."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 
 
 @pytest.mark.skipif(FAKETIME is None, reason="libfaketime is not installed (Debian: faketime)")
-def test_sharing_and_getting_go_on(tmp_path: Path) -> None:
+def test_sharing_and_downloading_work_despite_one_wrong_clock(tmp_path: Path) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:
         ana, ben = nodes.person("ana"), nodes.person("ben")
         ana.ok("group", "create", "crew")

@@ -1,6 +1,6 @@
-"""An operator types the commands of docs/operating/ as they are printed, through the life of a cluster.
+"""Runs the commands of the operator's manual verbatim, through the whole lifecycle of a cluster.
 
-Each host is a folder and two ports here, and `systemctl` starts a process.
+Each host is simulated by a directory and two ports, and `systemctl` by starting a process.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Operator:
         return self._exported | {"TRIMARAN_HOME": str(self.folder / self.host / "home")}
 
     def follow(self, page: str, heading: str, host: str = "") -> None:
-        """Type the first block of commands below a heading."""
+        """Run the first block of commands below a heading."""
         self.host = host or self.host
         section = (PAGES / page).read_text(encoding="utf-8").split(f"\n## {heading}\n")[1]
         for line in section.split("```sh\n")[1].split("```")[0].splitlines():
@@ -79,7 +79,7 @@ class Operator:
             shutil.rmtree(self.folder / host)
 
 
-def test_the_life_of_a_cluster(tmp_path: Path) -> None:
+def test_cluster_lifecycle(tmp_path: Path) -> None:
     operator = Operator(tmp_path)
     try:
         operator.follow("trackers.md", "Three nodes")
@@ -117,7 +117,7 @@ def test_the_life_of_a_cluster(tmp_path: Path) -> None:
             ("crew", "create"),
             ("crew", "accept"),
         ]
-        ana.ok("login", "ana")  # the lost first node had signed her session
+        ana.ok("login", "ana")  # The lost first node had signed her session.
         assert [(group["owner"], group["members"]) for group in ana.ok("group", "list")] == [("ana", 1)]
         assert "transfer" in [entry["action"] for entry in ana.ok("group", "log", "crew")]
         assert ana.run("group", "create", "second").error["code"] == "over-limit"

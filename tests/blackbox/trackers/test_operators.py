@@ -1,4 +1,4 @@
-"""Operators over the years: whose disk is lost, who was revoked, and what a removed machine can still do."""
+"""Operator certificates: lost disks, revocation, renewal, and what a removed machine can still do."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_an_operator_is_added_although_the_first_node_never_ran(tmp_path: Path) 
         nodes.ok("cluster", "operator", "add", "--data-dir", str(nodes.folder("n2")), "--name", "ana")
         nodes.ok("cluster", "remove", "n1")
         listed = wait_for(lambda: nodes.ok("cluster", "operator", "list")["operators"], "the list")
-        assert [each["name"] for each in listed] == ["ana"]
+        assert [operator["name"] for operator in listed] == ["ana"]
     finally:
         nodes.kill(*nodes.running)
 
@@ -46,9 +46,9 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     shutil.rmtree(nodes.folder("n1"))
     n2 = str(nodes.folder("n2"))
     doctor = nodes.run("tracker", "doctor", n2)
-    found = {each["name"]: each["detail"] for each in doctor.json["checks"]}
+    found = {check["name"]: check["detail"] for check in doctor.json["checks"]}
     assert doctor.code == 2
-    assert found["clocks"] == "not known of n1"
+    assert found["clocks"] == "unknown for n1"
     assert "n2 has no connection to n1" in found["addresses"]
     refused = nodes.run("cluster", "remove", "n1", "--operator", n2)
     assert refused.code == 4
@@ -61,18 +61,18 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
         "invite", "create", "--tracker", "--node-id", "n4", "--raft", f"127.0.0.1:{nodes.port + 100}"
     )
 
-    listed = {each["name"]: each for each in nodes.ok("cluster", "operator", "list")["operators"]}
+    listed = {operator["name"]: operator for operator in nodes.ok("cluster", "operator", "list")["operators"]}
     assert listed["ana"]["key"] == made["key"]
     assert listed["operator"]["revoked_at_ms"]
-    acts = nodes.ok("cluster", "log")["acts"]
-    assert [(act["who"], act["action"], *act["parameters"].values()) for act in acts] == [
+    entries = nodes.ok("cluster", "log")["acts"]
+    assert [(entry["who"], entry["action"], *entry["parameters"].values()) for entry in entries] == [
         ("ana", "create_cluster_invite", "tracker", invite["id"], "n4"),
         ("ana", "remove_node", "n1"),
         ("node n2", "create_operator", "ana"),
     ]
-    assert acts[0]["address"] == "127.0.0.1"
+    assert entries[0]["address"] == "127.0.0.1"
 
-    # A colleague gets a folder of her own, and is revoked.
+    # A colleague gets her own certificate, which is then revoked.
     bea = tmp_path / "bea"
     nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "bea", "-o", str(bea))
     nodes.ok("cluster", "config", "registration", "invitation", "--operator", str(bea), TRIMARAN_TRACKERS="")
@@ -81,7 +81,7 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     assert (refused.code, refused.error["code"]) == (4, "operators-only")
 
 
-def test_a_removed_machine_can_make_no_operator(nodes: Nodes, tmp_path: Path) -> None:
+def test_removed_machine_cannot_create_an_operator(nodes: Nodes, tmp_path: Path) -> None:
     nodes.person("ana")
     nodes.ok("cluster", "remove", "n3", "--operator", str(nodes.folder("n1")))
     n3 = nodes.folder("n3")
@@ -89,7 +89,7 @@ def test_a_removed_machine_can_make_no_operator(nodes: Nodes, tmp_path: Path) ->
     assert (refused.code, refused.error["code"]) == (4, "operators-only")
 
     thief = tmp_path / "thief"
-    sign_operator(n3, thief)  # with the CA's key, which every node has
+    sign_operator(n3, thief)  # Every node has the CA key.
     refused = nodes.run(
         "cluster",
         "reset-password",
@@ -117,12 +117,12 @@ def test_an_operators_certificate_is_renewed_by_using_it(nodes: Nodes, tmp_path:
     sign_operator(n1, tmp_path / "ended", age=timedelta(days=5 * 365 + 30))
     refused = nodes.run("cluster", "config", "registration", "open", "--operator", str(tmp_path / "ended"))
     assert refused.code == 4
-    assert "ended on" in refused.error["message"]
+    assert "expired on" in refused.error["message"]
     assert "cluster operator add" in refused.error["hint"]
 
 
 def sign_operator(node: Path, output: Path, age: timedelta = timedelta(0)) -> None:
-    """Make an operator's certificate with the CA's key in a node's folder, without asking the cluster."""
+    """Sign an operator certificate with the CA key in a node's directory, bypassing the cluster."""
     output.mkdir(exist_ok=True)
     key = certificates.new_key()
     authority = ClusterAuthority.load(node / "ca.pem", node / "ca" / "ca.key")

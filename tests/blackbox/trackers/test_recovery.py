@@ -1,4 +1,4 @@
-"""The cluster is lost, and its state goes on: from the folder of one node that is left, or from a saved snapshot."""
+"""Disaster recovery from a surviving node's data directory, or from a snapshot."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
         yield running
 
 
-def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
+def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> None:
     ana = nodes.person("ana")
     ana.ok("group", "create", "crew")
     old_cluster = nodes.status("n1")["cluster_id"]
@@ -58,11 +58,11 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
         == 4
     ), "a lost disk"
 
-    nodes.start("n1")  # a node of the old cluster comes back
+    nodes.start("n1")  # A node of the old cluster returns.
     assert not nodes.status("n1")["quorum"]
     assert [node["id"] for node in nodes.status("n3")["nodes"]] == ["n3"]
     invite = tmp_path / "n4.invite"
-    raft = f"127.0.0.1:{nodes.port + 101}"  # where n2 was
+    raft = f"127.0.0.1:{nodes.port + 101}"  # This was the address of n2.
     invite.write_text(
         nodes.ok("invite", "create", "--tracker", "--node-id", "n4", "--raft", raft, "--operator", n3)["link"]
     )
@@ -72,7 +72,7 @@ def test_one_node_that_is_left_becomes_a_new_cluster(nodes: Nodes, tmp_path: Pat
     wait_for(lambda: nodes.can_sign_in("ana", "n2"), "the state at the new node")
 
 
-def test_running_peers_go_on_after_a_recovery_that_was_repeated(nodes: Nodes, tmp_path: Path) -> None:
+def test_running_peers_continue_after_a_repeated_recovery(nodes: Nodes, tmp_path: Path) -> None:
     ana, ben = nodes.person("ana"), nodes.person("ben")
     ana.ok("group", "create", "crew")
     ben.ok("group", "join", "crew")
@@ -90,7 +90,7 @@ def test_running_peers_go_on_after_a_recovery_that_was_repeated(nodes: Nodes, tm
         identity = folder / "cluster.json"
         old = identity.read_bytes()
         nodes.ok("tracker", "restore", str(folder))
-        identity.write_bytes(old)  # it is written last, so a kill leaves the old one
+        identity.write_bytes(old)  # This file is written last, so a kill leaves the old one.
         content = nodes.run("tracker", "doctor", str(folder)).json
         assert (content["users"], content["damage"]) == (2, "")
         nodes.ok("tracker", "restore", str(folder))
@@ -109,7 +109,7 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     operator = ("--operator", str(nodes.folder("n1")))
     nodes.ok("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
     assert nodes.ok("tracker", "doctor", str(file))["users"] == 1
-    nodes.person("ben")  # after the snapshot, so he is lost
+    nodes.person("ben")  # This user registers after the snapshot, and is lost.
     shutil.copy(nodes.folder("n1") / "tls/node.key", nodes.folder("n1") / "ca/ca.key")
     refused = nodes.run("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
     assert "not the key of" in refused.error["message"]
@@ -146,12 +146,14 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     assert not nodes.can_sign_in("ben", "n1")
 
 
-def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Nodes, tmp_path: Path) -> None:
+def test_snapshot_directory_is_created_and_resolves_to_its_newest_snapshot(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     save = ("cluster", "snapshot", "--operator", str(nodes.folder("n1")))
     folder, letter = tmp_path / "new/snapshots", tmp_path / "letter.txt"
     first = Path(nodes.ok(*save, str(folder), "--keep", "30")["path"])
     assert first.parent == folder
-    saved = SnapshotFile(first)  # as if the clocks had been far ahead
+    saved = SnapshotFile(first)  # The copy below simulates clocks that were far ahead.
     (folder / "z.snapshot").write_bytes(
         b"".join(encode(replace(saved.description, created_at_ms=1 << 42), saved.state()))
     )
@@ -161,12 +163,12 @@ def test_a_folder_of_snapshots_is_made_and_stands_for_its_newest_one(nodes: Node
     assert Path(nodes.ok(*save, f"{tmp_path}/other/")["path"]).parent == tmp_path / "other"
     assert "no snapshot" in nodes.run("tracker", "doctor", str(folder.parent)).error["message"]
 
-    nodes.ok(*save, second)  # a snapshot may be replaced
+    nodes.ok(*save, second)  # A snapshot may be overwritten.
     letter.write_text("precious")
     assert nodes.run(*save, str(letter)).code == 5
     assert letter.read_text() == "precious"
 
-    (folder / "broken.snapshot").write_bytes(b"")  # it may be the newest one
+    (folder / "broken.snapshot").write_bytes(b"")  # The unreadable file could be the newest snapshot.
     assert "broken.snapshot" in nodes.run("tracker", "doctor", str(folder)).error["message"]
 
 
