@@ -1,4 +1,5 @@
-"""What each verb does. The library declares the verbs (`trimaran/client.py`, `trimaran/verbs/`); here is each rule, once.
+"""The daemon's RPC handlers: the server side of the methods that the client library declares.
 
-A verb is a function with `@performs`, which gets a `Host` and the arguments. `perform.py` finds and calls it.
+A handler is an async function marked with `@handles`. It receives the `Host` and the method's arguments. The
+dispatcher validates the arguments, calls the handler, and converts any exception to a `TrimaranError`.
 """

@@ -1,4 +1,8 @@
-"""The verbs for the user's account and the user's peers."""
+"""RPC handlers for the user's account: registration, login, logout and password changes.
+
+An account that `start` or `join` created has a random password, which is saved in the home. The handlers use the
+saved password when the caller passes none, and delete it once the user has a password of their own.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
     try:
         report = await session.login(user, password)
     except TrimaranError as error:
-        error.message = f"The account {user} was created, but signing in failed: {error.message}"
+        error.message = f"The account {user} was created, but the login failed: {error.message}"
         raise
     _save_cluster(host.options, on_note)
     return report
@@ -36,14 +40,15 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
 
 @performs(Account.login)
 async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
-    home, kept = host.settings.home, kept_password(host.options, user)
-    password = _given_or_kept(password, kept)
+    home = host.settings.home
+    saved_password = kept_password(host.options, user)
+    password = _given_or_saved(password, saved_password)
     await run_tracker_for_sign_in(host)
     report = await (await host.session()).login(user, password)
-    if kept not in (None, password):
+    if saved_password not in (None, password):
         forget_account(home)
     _save_cluster(host.options, on_note)
-    await host.resume()  # It may have failed for lack of a session.
+    await host.resume()  # Resuming may have failed earlier because there was no session.
     return report
 
 
@@ -51,8 +56,8 @@ async def run_tracker_for_sign_in(host: Host) -> None:
     """Run the home's own tracker even after `stop`, because only a tracker can issue a session."""
     try:
         await host.run_tracker()
-    except NodeError as error:  # It may have been started by hand, or other trackers may answer.
-        log.warning("the tracker of this home does not start: %s", error)
+    except NodeError as error:  # It may already run in another process, or other trackers may be online.
+        log.warning("the home's tracker failed to start: %s", error)
 
 
 @performs(Account._sign_in)
@@ -82,38 +87,47 @@ async def saved(host: Host) -> SavedAccount:
 
 @performs(Account.change_password)
 async def change_password(host: Host, new_password: str, password: str | None) -> Done:
-    kept = kept_password(host.options, stored_sign_in(host.options).user)
-    revision = await (await host.session()).change_password(_given_or_kept(password, kept), new_password)
-    if kept is not None:
-        forget_account(host.options.home_folder)  # from now on only the user knows the password
+    saved_password = kept_password(host.options, stored_sign_in(host.options).user)
+    revision = await (await host.session()).change_password(
+        _given_or_saved(password, saved_password), new_password
+    )
+    if saved_password is not None:
+        forget_account(host.options.home_folder)  # From now on, only the user knows the password.
     return Done(revision=revision)
 
 
 def kept_password(options: HomeOptions, user: str) -> str | None:
-    """The password that the home keeps for this user. A user of that name in another cluster is another person."""
+    """Return the password that the home has saved for `user`, or None.
+
+    The result is also None if `options` point to a different cluster, which must never receive the password.
+    """
     account = kept_account(options.home_folder)
     if account is None or account.user != user or not is_cluster_of_home(options):
         return None
     return account.password
 
 
-def _given_or_kept(given: str | None, kept: str | None) -> str:
-    if (password := kept if given is None else given) is None:
+def _given_or_saved(given: str | None, saved_password: str | None) -> str:
+    password = saved_password if given is None else given
+    if password is None:
         raise usage_error(
-            "This home keeps no password for that user.", "Pass it as `password`.", code="password-needed"
+            "This home has no saved password for that user.", "Pass it as `password`.", code="password-needed"
         )
     return password
 
 
 def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
     if (file := save_trackers(options)) is not None:
-        on_note(f"The addresses of the trackers are saved in {file}.")
+        on_note(f"Saved the tracker addresses in {file}.")
     elif save_new_addresses(options):
-        on_note("The new addresses of the trackers are saved.")
+        on_note("Saved the new tracker addresses.")
 
 
 async def add_device_grant(options: HomeOptions, secret: str) -> str:
-    """Make a tracker invite's secret a device invite too. Return the user. Raises `TrimaranError` and `TrackerError`."""
+    """Register a tracker invite's secret as a device invite too, so that the new device logs in as this user.
+
+    Returns the user's name. Raises `TrimaranError` and `TrackerError`.
+    """
     async with signed_in(options) as account:
         peers = (await account.trackers.list_peers()).peers
         if (own := next((peer for peer in peers if peer.current), None)) is None:

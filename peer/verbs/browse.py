@@ -1,4 +1,7 @@
-"""The verbs that look into a version without downloading it. They need only its manifest."""
+"""RPC handlers that list and stat the entries of a share without downloading it.
+
+They need only the manifest of the version. Lookups in large manifests are CPU-bound, so they run in a thread pool.
+"""
 
 from __future__ import annotations
 
@@ -24,34 +27,40 @@ from trimaran.verbs.files import ENTRIES_MAX, Files
 
 T = TypeVar("T")
 
-# Calls come with each key of a search. Those for one manifest take turns: so a folder is sorted once, and a large one
-# leaves threads for the others. Uploads keep their own threads.
+# Search-as-you-type sends a call for every keystroke. Calls for one manifest are serialized, so that a folder is
+# sorted only once and a large manifest cannot occupy every thread. The pool is separate from the upload threads.
 _THREADS: Final = ThreadPoolExecutor(4, "browse")
-_TURNS: Final[WeakValueDictionary[Manifest, asyncio.Lock]] = WeakValueDictionary()
+_MANIFEST_LOCKS: Final[WeakValueDictionary[Manifest, asyncio.Lock]] = WeakValueDictionary()
 _LISTINGS: Final = Listings()
 
 
 class Version(NamedTuple):
-    """A version, and a path in it that the caller has named."""
+    """A version of a share, together with the path in it that the caller asked for."""
 
     file: t.FileView
     group_id: int
     manifest: Manifest
-    share: str  # GROUP/NAME[@N], as it was typed
+    share: str  # GROUP/NAME[@N], as the user typed it.
     path: str
 
     async def stat(self) -> r.Entry:
+        """Return the entry at the path, without following a final symbolic link."""
         if (file := self.manifest.find(self.path)) is not None:
             return self._entry(file)
-        return await self._in_turn(lambda tree: self._entry(tree.item(self._found(tree.row_at(self.path)))))
+        return await self._run_on_tree(
+            lambda tree: self._entry(tree.item(self._found(tree.row_at(self.path))))
+        )
 
     async def find_file(self) -> r.Entry:
+        """Return the file at the path, following symbolic links. Raises `UsageError` for a folder."""
         if (file := self.manifest.find(self.path)) is not None:
             return self._entry(file)
-        if (leaf := await self._in_turn(lambda tree: tree.leaf(self._found(tree.follow(self.path))))) is None:
+        if (
+            leaf := await self._run_on_tree(lambda tree: tree.leaf(self._found(tree.follow(self.path))))
+        ) is None:
             raise usage_error(
                 f"{self._shown} is a folder.",
-                f"Name a file in it. To list them: {command_line('ls', self._shown)}",
+                f"Specify a file in it. To list the files: {command_line('ls', self._shown)}",
                 code="is-folder",
             )
         return self._entry(leaf)
@@ -68,35 +77,37 @@ class Version(NamedTuple):
         def listing(tree: Tree) -> r.Listing:
             if tree.leaf(self._found(tree.row_at(self.path))) is not None:
                 raise usage_error(
-                    f"{self._shown} is not a folder.", "Describe it with `files.stat`.", code="not-a-folder"
+                    "Use `files.stat` instead.", "Describe it with `files.stat`.", code="not-a-folder"
                 )
             rows = _LISTINGS.find(self.manifest, Order(self.path, recursive, sort, descending), search)
             window = rows[offset : None if limit is None else offset + limit]
             if len(window) > ENTRIES_MAX:
                 raise usage_error(
-                    f"{self._shown} has {len(rows)} such entries, and one answer holds at most {ENTRIES_MAX}.",
-                    "Ask for some with `offset` and `limit`, or for all with `files.entries`.",
+                    f"{self._shown} has {len(rows)} matching entries, but a response holds at most {ENTRIES_MAX}.",
+                    "Paginate with `offset` and `limit`, or iterate with `files.entries`.",
                     code="too-many-entries",
                 )
             return r.Listing(entries=[self._entry(tree.item(row)) for row in window], total=len(rows))
 
-        return await self._in_turn(listing)
+        return await self._run_on_tree(listing)
 
     async def reach(self, depth: int | None, offset: int, limit: int) -> r.Reach:
+        """Return one page of the entries reachable from the path, following symbolic links, down to `depth`."""
         if (file := self.manifest.find(self.path)) is not None:
             return r.Reach(top=r.Step(self._entry(file)), steps=[], total=0)
 
         def reach(tree: Tree) -> r.Reach:
-            entry = functools.cache(
-                lambda row: self._entry(tree.item(row))
-            )  # many links may lead to one folder
+            # The entries are cached because many links may lead to the same folder.
+            entry = functools.cache(lambda row: self._entry(tree.item(row)))
 
             def step(row: int, leads_to: int) -> r.Step:
-                return r.Step(entry(row), entry(leads_to) if 0 <= leads_to != row else None)
+                has_target = leads_to >= 0 and leads_to != row
+                return r.Step(entry(row), entry(leads_to) if has_target else None)
 
             top = self._found(tree.follow(self.path))
             is_entered = depth != 0 and tree.leaf(top) is None
             rows = _LISTINGS.reach(self.manifest, top, depth) if is_entered else ()
+            # `rows` is a flat list of pairs: an entry's row, and the row that the entry resolves to.
             window = rows[2 * offset : 2 * (offset + min(limit, ENTRIES_MAX))]
             return r.Reach(
                 top=step(tree.follow(self.path, is_last_followed=False), top),
@@ -104,13 +115,13 @@ class Version(NamedTuple):
                 total=len(rows) // 2,
             )
 
-        return await self._in_turn(reach)
+        return await self._run_on_tree(reach)
 
-    async def _in_turn(self, work: Callable[[Tree], T]) -> T:
+    async def _run_on_tree(self, work: Callable[[Tree], T]) -> T:
         async def in_thread() -> T:
             return await asyncio.get_running_loop().run_in_executor(_THREADS, work, Tree(self.manifest))
 
-        async with _TURNS.setdefault(self.manifest, asyncio.Lock()):
+        async with _MANIFEST_LOCKS.setdefault(self.manifest, asyncio.Lock()):
             return await finish_even_if_cancelled(in_thread())
 
     @property
@@ -118,22 +129,28 @@ class Version(NamedTuple):
         return f"{self.share}/{self.path}".removesuffix("/")
 
     def _found(self, row: int) -> int:
+        """Return `row`, or raise the error that a negative row stands for."""
         if row == LOOP:
             raise ConflictError(
-                f"{self._shown} leads through too many symbolic links.",
+                f"{self._shown} has too many levels of symbolic links.",
                 code="link-loop",
-                hint="Name the file itself.",
+                hint="Use the path of the target file.",
             )
         if row < 0:
             raise NotFoundError(
                 f"{self.share} has no {self.path[:300]!r}.",
                 code="no-such-path",
-                hint=f"To list what it has: {command_line('ls', self.share)}",
+                hint=f"To list its contents: {command_line('ls', self.share)}",
             )
         return row
 
     def _entry(self, item: Item) -> r.Entry:
-        is_link, file = isinstance(item, LinkEntry), self.file
+        file = self.file
+        kind: Literal["file", "folder", "link"] = "file"
+        if isinstance(item, LinkEntry):
+            kind = "link"
+        elif isinstance(item, Folder):
+            kind = "folder"
         mtime_ns = None if isinstance(item, LinkEntry) else item.mtime_ns
         return r.Entry(
             group=file.group,
@@ -143,7 +160,7 @@ class Version(NamedTuple):
             version=file.version,
             manifest_id=file.manifest_id,
             path=item.path,
-            kind="link" if is_link else "folder" if isinstance(item, Folder) else "file",
+            kind=kind,
             size_bytes=0 if isinstance(item, LinkEntry) else item.size_bytes,
             modified_at=file.shared_at if mtime_ns is None else rfc3339(mtime_ns // 1_000_000),
             file_hash=item.file_hash.hex() if isinstance(item, FileEntry) else "",
@@ -152,9 +169,10 @@ class Version(NamedTuple):
 
 
 async def look(host: Host, shared: str, seconds_max: float | None = None) -> Version:
-    """Find GROUP/NAME[@N][/PATH]. Raises TrimaranError.
+    """Resolve GROUP/NAME[@N][/PATH] and fetch the version's manifest. Raises `TrimaranError`.
 
-    It waits for the manifest as long as `get` does. With `seconds_max` it raises `still-fetching` after that time.
+    By default this waits for the manifest as long as `get` does. With `seconds_max`, it raises `still-fetching` after
+    that time.
     """
     group, typed, path = parse_path_in_group(shared)
     engine = await host.engine()

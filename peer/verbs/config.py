@@ -1,4 +1,4 @@
-"""Handlers that show and change the settings of a home."""
+"""RPC handlers that show and change the settings of a home."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_sec
 
 
 async def _change(host: Host, changes: dict[str, str]) -> None:
-    """Apply settings, and save them if they work. Only rate limits take effect without a restart of the engine."""
+    """Apply settings, and save them if that succeeds. Any setting but a rate limit restarts the engine."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
     peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)

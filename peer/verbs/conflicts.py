@@ -1,4 +1,8 @@
-"""What stands still in a followed group, and the ways to end it. The page calls these; in a terminal one moves files."""
+"""Lists and resolves the problems that block a synced folder: sync conflicts and skipped shares.
+
+In a conflict, the local file stays in place and the group's file is stored next to it as a conflict copy. The web UI
+uses this module to let the user pick one. CLI users move or delete the files themselves.
+"""
 
 from __future__ import annotations
 
@@ -19,31 +23,36 @@ from peer.verbs.host import Host
 from trimaran.errors import ConflictError, NotFoundError
 from trimaran.reports import FollowReport, HeldBack, State
 
-UPDATE_SECONDS_MAX: Final = 20.0  # that `settle` waits for an update of the copy
-LOOK_SECONDS: Final = 0.1
+UPDATE_SECONDS_MAX: Final = 20.0  # How long `settle` waits for a running download.
+POLL_SECONDS: Final = 0.1
 
 
 class Obstacle(Struct, frozen=True, kw_only=True):
-    name: str  # of the share
-    path: str  # relative to the followed folder
+    """A conflict or a skipped share, and the action that the web UI can offer for it."""
+
+    name: str  # The name of the share.
+    path: str  # Relative to the synced folder.
     why: str
-    # "choose": `settle` ends it. "replace": a download that sends what is in the way to the trash. "resume": it is paused.
+    # "choose": call `settle`. "replace": download again, and move what is in the way to the trash. "resume": resume
+    # the paused download. Empty if the web UI cannot help.
     remedy: Literal["choose", "replace", "resume", ""] = ""
-    is_here: bool = False  # it is a part of a copy
+    is_here: bool = False  # True for a conflict, whose path exists in a working copy.
 
 
 async def followed(host: Host, group: str) -> FollowReport | None:
-    return next((each for each in await (await host.session()).followed() if each.group == group), None)
+    """Return the sync status of a group, or None if the group is not synced."""
+    return next((report for report in await (await host.session()).followed() if report.group == group), None)
 
 
 async def _copies(host: Host, report: FollowReport) -> dict[str, Copy]:
+    """Return the working copies in the synced folder, by share name."""
     copies = (await host.engine()).catalog.copies.values()
     own = (copy for copy in copies if copy.group.name == report.group and not copy.is_removed)
     return {copy.name: copy for copy in own if copy.path.rpartition("/")[0] == report.folder.rstrip("/")}
 
 
 async def obstacles(host: Host, report: FollowReport) -> list[Obstacle]:
-    """Return the conflicts, and then the files that are held back although the user wants them."""
+    """Return the conflicts, followed by the shares that were skipped although the user wants them."""
     copies = await _copies(host, report)
     may_change = not (report.mode == "mirror" or report.command)
     found = [
@@ -70,9 +79,9 @@ def _held_back(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstac
     if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
         return Obstacle(name=name, path=name, why=held.why, remedy="resume")
     if may_change and copy is not None and copy.is_pinned:
-        return Obstacle(name=name, path=name, why="you asked for one version of it here", remedy="replace")
-    if may_change and held.why.startswith(OBEYED):  # the download asks, and names them
-        return Obstacle(name=name, path=name, why="it has a name that other programs obey", remedy="replace")
+        return Obstacle(name=name, path=name, why="pinned to a specific version", remedy="replace")
+    if may_change and held.why.startswith(OBEYED):  # The download will list the paths and ask for consent.
+        return Obstacle(name=name, path=name, why="contains an unsafe path", remedy="replace")
     is_in_the_way = held.why == NAME_TAKEN.why or (copy is not None and copy.is_watched)
     return Obstacle(
         name=name, path=name, why=held.why, remedy="replace" if may_change and is_in_the_way else ""
@@ -80,15 +89,17 @@ def _held_back(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstac
 
 
 async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mine", "group"]) -> None:
-    """End the conflict at a path. The other side goes to the trash. Raises TrimaranError and OSError."""
+    """Resolve the conflict at `path`, and move the losing file to the trash. Raises `TrimaranError` and `OSError`."""
     engine, report = await host.engine(), await followed(host, group)
     copy = (await _copies(host, report)).get(name) if report is not None and report.mode != "mirror" else None
-    ended = NotFoundError("This conflict has ended already. Nothing was changed.", code="no-conflict")
+    already_resolved = NotFoundError(
+        "This conflict is already resolved. Nothing was changed.", code="no-conflict"
+    )
     if copy is None:
-        raise ended
+        raise already_resolved
     give_up_at = time.monotonic() + UPDATE_SECONDS_MAX
     while True:
-        async with engine.catalog.lock((group, name)):  # no update begins meanwhile
+        async with engine.catalog.lock((group, name)):  # The lock keeps a download from starting meanwhile.
             if copy.update is None:
                 engine.trash.busy[str(copy.folder)] += 1
                 try:
@@ -100,18 +111,18 @@ async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mi
                 break
         if time.monotonic() > give_up_at:
             raise ConflictError(
-                f"A version of {name} is arriving. Nothing was changed.",
+                f"A new version of {name} is being downloaded. Nothing was changed.",
                 code="in-use",
-                hint="Choose when it has arrived.",
+                hint="Try again when the download has finished.",
             )
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     await look_again(host, group, name)
     if not is_moved:
-        raise ended
+        raise already_resolved
 
 
 def _move(trash: Trash, copy: Copy, path: str, keep: Literal["mine", "group"]) -> bool:
-    """Return False if the user has moved the group's side already. Blocks. Raises OSError."""
+    """Keep one side and trash the other. Return False if the conflict copy is gone. Blocks. Raises `OSError`."""
     if not os.path.lexists(copy.folder / beside(path)):
         return False
     with Tree(copy.folder) as tree:
@@ -122,4 +133,5 @@ def _move(trash: Trash, copy: Copy, path: str, keep: Literal["mine", "group"]) -
 
 
 async def look_again(host: Host, group: str, name: str) -> None:
+    """Ask the sync engine to check a share again."""
     (await host.engine()).follower.look_again(group, name)

@@ -1,4 +1,9 @@
-"""The verbs for keepers, for the copies of a group's files, and for the removed files that keepers hold."""
+"""RPC handlers for replicas, the redundancy report, and restoring or purging deleted shares.
+
+A replica is a device that stores a group's files and their history. A group has redundancy if it tolerates the loss
+of any one device: two online replicas on different devices must hold every version, and the trackers must keep their
+Raft majority. This module also implements `share --wait`, which blocks until a version is replicated.
+"""
 
 from __future__ import annotations
 
@@ -38,14 +43,14 @@ from trimaran.values import parse_shared_name
 from trimaran.verbs.files import Files
 from trimaran.verbs.replicas import Replicas
 
-WAIT_SECONDS: Final = 0.25  # between two questions of `share --wait` to the trackers, at first
+WAIT_SECONDS: Final = 0.25  # The initial polling interval of `share --wait`.
 WAIT_SECONDS_MAX: Final = 2.0
-GROUPS_JUDGED_MAX: Final = 50  # by `status`
+GROUPS_JUDGED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
 RISK_SECONDS_MAX: Final = 5.0
 NODE_SECONDS_MAX: Final = 2.0
 
 
-# --- this peer as a keeper ----------------------------------------------------------------------
+# --- the replica on this device -------------------------------------------------------------------
 
 
 @performs(Replicas.add)
@@ -59,7 +64,8 @@ async def keep(
     folder = folder or engine.keepers.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await engine.keepers.check_folder(key, folder)
-    await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)  # before the group counts on it
+    # Fail before the group relies on the replica.
+    await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
     await host.write(c.PutKeeper(group, engine.peer_id))
     if quota_bytes is None:
         before = engine.keepers.by_group.get(group)
@@ -76,11 +82,11 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
     engine = await host.engine()
     if group not in engine.keepers.by_group:
         raise NotFoundError(
-            f"This peer does not keep {group}.",
+            f"This device has no replica of {group}.",
             code="not-kept",
-            hint=f"See what it keeps: {command_line('replica list')}",
+            hint=f"To list its replicas: {command_line('replica list')}",
         )
-    with suppress(NotFoundError, DeniedError):  # the trackers have ended it already
+    with suppress(NotFoundError, DeniedError):  # The trackers have already removed the replica.
         await host.write(c.RemoveKeeper(group, engine.peer_id))
     await engine.keepers.unkeep(group)
 
@@ -90,7 +96,7 @@ async def kept(host: Host) -> list[r.KeepReport]:
     return await (await host.session()).kept()
 
 
-# --- the keepers of a group ---------------------------------------------------------------------
+# --- the replicas of a group ----------------------------------------------------------------------
 
 
 @performs(Replicas.list)
@@ -99,21 +105,24 @@ async def keepers(host: Host, group: str) -> t.KeepersAnswer:
 
 
 async def _find_keeper(host: Host, group: str, typed: str) -> str:
-    """Return the peer id. Names are not unique among users, so one that two keepers have is refused."""
+    """Return the peer id of the replica that matches an id, an id prefix, DEVICE or USER/DEVICE.
+
+    Device names are unique only per user, so an ambiguous name raises `UsageError`.
+    """
     listed = (await keepers(host, group)).keepers
-    # A whole id comes first: a member could give it to their own computer as its name.
-    found = [each for each in listed if each.peer_id == typed] or [
-        each
-        for each in listed
-        if typed in (each.computer, f"{each.user}/{each.computer}")
-        or (len(typed) > 7 and each.peer_id.startswith(typed))
+    # A full id takes precedence, because a member could name their device after another device's id.
+    found = [replica for replica in listed if replica.peer_id == typed] or [
+        replica
+        for replica in listed
+        if typed in (replica.computer, f"{replica.user}/{replica.computer}")
+        or (len(typed) > 7 and replica.peer_id.startswith(typed))
     ]
-    see = f"See its keepers: {command_line('replica list', group)}"
+    see = f"To list its replicas: {command_line('replica list', group)}"
     if not found:
-        raise NotFoundError(f"{group} has no keeper {typed}.", code="not-found", hint=see)
+        raise NotFoundError(f"{group} has no replica on {typed}.", code="not-found", hint=see)
     if len(found) > 1:
         raise usage_error(
-            f"{group} has several keepers {typed}. Nothing was changed.", f"Write USER/COMPUTER. {see}"
+            f"{typed} matches several replicas of {group}. Nothing was changed.", f"Use USER/DEVICE. {see}"
         )
     return found[0].peer_id
 
@@ -128,7 +137,7 @@ def _name(keeper: t.KeeperView | t.HolderView) -> str:
     return f"{keeper.user}/{keeper.computer}"
 
 
-# --- what could be lost -------------------------------------------------------------------------
+# --- redundancy -----------------------------------------------------------------------------------
 
 
 @performs(Replicas.last_copies)
@@ -148,58 +157,58 @@ async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
 
 
 async def refuse_last_copy(host: Host, group: str, name: str) -> None:
-    """Raise ConflictError if only this peer shares a file. Trackers that cannot tell are no obstacle."""
+    """Raise `ConflictError` if this device has the last copy of a share. Passes if the trackers are unreachable."""
     own, holders = (await host.engine()).peer_id, []
     with suppress(TrimaranError):
         async with host.account() as account:
             holders = (await account.trackers.within(RISK_SECONDS_MAX).list_copies(group, name)).holders
-    is_shared_here = any(each.peer_id == own and not each.kept for each in holders)
-    if is_shared_here and not any(each.counts for each in holders if each.peer_id != own):
+    is_shared_here = any(holder.peer_id == own and not holder.kept for holder in holders)
+    if is_shared_here and not any(holder.counts for holder in holders if holder.peer_id != own):
         raise ConflictError(
-            f"This computer has the last copy of {name} in {group}.",
+            f"This device has the last copy of {name} in {group}.",
             code="last-copy",
-            hint="Nothing was changed. Let another computer get it first, or pass `force`.",
+            hint="Nothing was changed. Download it on another device first, or pass `force`.",
         )
 
 
 class _Fault(NamedTuple):
+    """Why there is no redundancy (a lowercase phrase), and how to fix that (a sentence)."""
+
     reason: str
-    cure: str
+    fix: str
 
 
 async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
-    """Say why the cluster cannot lose a computer, and what cures that; None if it can."""
-    voters = [each for each in nodes if each.role not in ("learner", "removed")]
-    running = [each for each in voters if each.reachable]
+    """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
+    voters = [node for node in nodes if node.role not in ("learner", "removed")]
+    running = [node for node in voters if node.reachable]
     computers = await _computers_of(host, running)
-    most = max(computers, key=computers.count, default="")
-    together = [node for node, computer in zip(running, computers, strict=True) if computer == most]
-    if len(running) - len(together) > len(voters) // 2:
+    busiest = max(computers, key=computers.count, default="")
+    colocated = [node for node, computer in zip(running, computers, strict=True) if computer == busiest]
+    if len(running) - len(colocated) > len(voters) // 2:
         return None
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
-    there = "" if has_own else " on a computer with a tracker"
+    where = "" if has_own else " on a device with a tracker"
     invite = command_line("invite create", tracker=True)
-    if silent := next((each for each in voters if not each.reachable), None):
+    if offline := next((node for node in voters if not node.reachable), None):
         return _Fault(
-            f"the tracker {silent.id} at {_host_of(silent)} does not answer",
-            "Switch its computer on. If it is lost for "
-            f"good, type{there} `{command_line('cluster remove', silent.id)}`, and then for a new one: {invite}",
+            f"tracker {offline.id} at {_host_of(offline)} is offline",
+            f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
         )
     if len(voters) < 3:
         return _Fault(
-            f"it has {format_count(len(voters), 'tracker')}, and needs three",
-            f"To add one, type{there}: {invite}",
+            f"{len(voters)} of 3 trackers",
+            f"Add one{where}: {invite}",
         )
-    spare = min(reversed(together), key=lambda node: node.role == "leader")  # a leader cannot be removed
+    spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
-        f"the trackers {format_names([each.id for each in together])} run on one computer",
-        f"Type{there} `{invite}`, "
-        f"use the link on a computer that has none, and then type: {command_line('cluster remove', spare.id)}",
+        f"trackers {format_names([node.id for node in colocated])} run on the same device",
+        f"Run `{invite}`{where}, use the invite on another device, and then run: {command_line('cluster remove', spare.id)}",
     )
 
 
 async def _computers_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
-    """Ask each node for its computer. One that does not tell is known by the host in its address."""
+    """Return the machine id of each node. A node that reports none is identified by the host in its address."""
 
     async def ask(client: TrackerClient, node: t.NodeView) -> str:
         with suppress(TrackerError):
@@ -207,8 +216,8 @@ async def _computers_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ""
 
     async with host.trackers() as client:
-        told = await asyncio.gather(*(ask(client, node) for node in nodes))
-    pairs = list(zip(map(_host_of, nodes), told, strict=True))
+        machines = await asyncio.gather(*(ask(client, node) for node in nodes))
+    pairs = list(zip(map(_host_of, nodes), machines, strict=True))
     at_host = {address: machine for address, machine in pairs if machine}
     return [machine or at_host.get(address, address) for address, machine in pairs]
 
@@ -226,7 +235,7 @@ async def safety(host: Host, group: str) -> r.Safety:
 
 
 async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
-    """Say whether each of these groups can lose a computer. `of_trackers` is what `trackers_fault` says."""
+    """Return the redundancy of each group. `of_trackers` is the result of `trackers_fault`."""
     found = []
     with suppress(TrimaranError):  # The rest of the status is useful without this report.
         async with host.account() as account:
@@ -237,126 +246,139 @@ async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) ->
 
 
 def _safety(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
-    """A person's copy may change at any moment. So two running keepers must hold each version that any computer has."""
-    if fault := _copies_fault(group, risk) or of_trackers:
-        sentence = f"{group} cannot lose a computer: {fault.reason}. {fault.cure}"
+    """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
+    fault = _copies_fault(group, risk) or of_trackers
+    if fault:
+        sentence = f"{group}: none ({fault.reason}). {fault.fix}"
+    elif risk.lost:
+        lost = format_count(risk.lost, "earlier version")
+        sentence = f"{group}: tolerates the loss of one device ({lost} already lost)"
     else:
-        lost = (
-            f"{format_count(risk.lost, 'earlier version')} {'is' if risk.lost == 1 else 'are'} lost already"
-        )
-        sentence = f"{group} can lose any one computer{f', but {lost}' if risk.lost else ''}."
+        sentence = f"{group}: tolerates the loss of one device"
     return r.Safety(
         group=group,
         can_lose_computer=not fault,
         files=risk.files,
         at_risk=risk.at_risk,
         sentence=sentence,
-        waiting_keepers=[_name(each) for each in risk.keepers if not each.accepted],
+        waiting_keepers=[_name(replica) for replica in risk.keepers if not replica.accepted],
         reason=fault.reason if fault else "",
-        needs_keeper=bool(fault and fault.cure == _another_keeper(group, risk)),
+        needs_keeper=bool(fault and fault.fix == _another_keeper(group, risk)),
     )
 
 
 def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
-    """Say what the copies lack, and what cures that."""
-    weak, counting = risk.weakest, [each for each in risk.keepers if each.counts]
+    """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
+    weak = risk.weakest  # The version with the fewest copies.
+    counting = [replica for replica in risk.keepers if replica.counts]
     if weak and weak.is_claimed:
-        step = "Share it again if no keeper fetches it." if counting else _another_keeper(group, risk)
-        return _Fault(
-            f"only readers or access keys say that they have {weak.name}, and their copies do not count", step
-        )
+        step = "Share it again if no replica downloads it." if counting else _another_keeper(group, risk)
+        return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
     if weak and not weak.holder:
         return _Fault(
-            f"no computer has {weak.name} as it was shared last",
+            f"no device has the latest version of {weak.name}",
             f"Share it again, or {_do_without(group, weak)}",
         )
-    if len({each.machine for each in counting}) < 2:
+    if len({replica.machine for replica in counting}) < 2:
         if counting:
-            fault = f"it needs two keepers, and only {_name(counting[0])} keeps it"
+            fault = f"1 of 2 replicas, on {_name(counting[0])}"
+        elif risk.keepers:
+            fault = "0 of 2 replicas active"
         else:
-            none = "none that works" if risk.keepers else "none"
-            fault = f"it needs two keepers (computers that store its files), and has {none}"
+            fault = "0 of 2 replicas"
         return _Fault(fault, _another_keeper(group, risk))
     if risk.copies < 2:
         return _Fault(
-            "it wants only one copy",
-            f"An admin can ask for more: {command_line('group config', group, 'replication_factor', '2')}",
+            "the replication factor is 1",
+            f"An admin can raise it: {command_line('group config', group, 'replication_factor', '2')}",
         )
-    running = {each.machine for each in counting if not each.off_since}
+    running = {replica.machine for replica in counting if not replica.off_since}
     if len(running) < 2:
-        off = [each for each in counting if each.machine not in running]
-        return _Fault("fewer than two of its keepers run", _switch_on_or_remove(group, off))
-    if not weak or not (holder := weak.holder):
+        off = [replica for replica in counting if replica.machine not in running]
+        return _Fault(f"{len(running)} of 2 replicas online", _switch_on_or_remove(group, off))
+    if not weak or not weak.holder:
         return None
+    holder = weak.holder
     what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
     more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
-    fault = f"fewer than two running keepers hold {what}{more}"
-    # While a running peer has it, the others fetch it, unless they wait for a keeper that still counts.
-    awaited = {each.peer_id for each in weak.off if each.kept or holder.off_since}
-    if off := [each for each in risk.keepers if each.accepted and each.peer_id in awaited]:
+    fault = f"fewer than 2 online replicas have {what}{more}"
+    # The other replicas download the version from any online holder, unless they are waiting for an offline replica
+    # that still counts.
+    awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.off_since}
+    if off := [replica for replica in risk.keepers if replica.accepted and replica.peer_id in awaited]:
         return _Fault(fault, _switch_on_or_remove(group, off))
     if holder.off_since:
-        lost = "If it is lost for good" if len(weak.off) < 2 else "If all that have it are lost for good"
+        lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
         names = format_names(sorted(map(_name, weak.off or [holder])))
-        return _Fault(fault, f"Switch {names} on. {lost}, an admin can {_do_without(group, weak)}")
-    if len({each.machine for each in counting if not each.full and not each.off_since}) >= 2:
+        return _Fault(fault, f"Start {names}. {lost}, an admin can {_do_without(group, weak)}")
+    if len({replica.machine for replica in counting if not replica.full and not replica.off_since}) >= 2:
         return _Fault(
-            fault, f"They are fetching. If this lasts, ask on each keeper why: {command_line('replica list')}"
+            fault,
+            f"Replication is in progress. If it stalls, run on replica replica: {command_line('replica list')}",
         )
-    if full := next((each for each in counting if each.full), None):
-        room = command_line("replica add", group, quota="SIZE")
-        return _Fault(fault, f"{_name(full)} is full. Make room on its disk, or type there: {room}")
+    if full := next((replica for replica in counting if replica.full), None):
+        raise_quota = command_line("replica add", group, quota="SIZE")
+        return _Fault(
+            fault, f"{_name(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
+        )
     return _Fault(fault, _another_keeper(group, risk))
 
 
 def _switch_on_or_remove(group: str, off: list[t.KeeperView]) -> str:
     names = sorted(map(_name, off))
-    return (
-        f"Switch {format_names(names)} on. If {names[0] if names[1:] else 'it'} is lost for good, "
-        f"an admin types: {command_line('replica remove', group, names[0])}"
-    )
+    first = names[0] if len(names) > 1 else "it"
+    removal = command_line("replica remove", group, names[0])
+    return f"Start {format_names(names)}. If {first} is permanently lost, an admin can remove it: {removal}"
 
 
 def _do_without(group: str, weak: t.WeakVersion) -> str:
-    """Say how the group goes on without a version."""
+    """Return the step with which the group gives up a lost version, as the end of a sentence."""
     shared = f"{group}/{weak.name}"
     if not weak.is_current:
-        return f"give that version up: {command_line('rm', f'{shared}@{weak.version}')}"
+        return f"remove that version: {command_line('rm', f'{shared}@{weak.version}')}"
     if weak.last_held:
-        return f"go back: {command_line('restore', f'{shared}@{weak.last_held}')}"
-    return f"give the file up: {command_line('rm', shared)}"
+        return f"restore an earlier version: {command_line('restore', f'{shared}@{weak.last_held}')}"
+    return f"remove the share: {command_line('rm', shared)}"
 
 
 def _another_keeper(group: str, risk: t.RiskAnswer) -> str:
-    """A keeper helps only on a computer that has none yet."""
-    taken = {each.machine for each in risk.keepers if each.counts}
-    for each in risk.keepers:
-        if not each.accepted and not each.off_since and each.machine not in taken:
-            return (
-                f"An admin can accept one that waits: {command_line('replica approve', group, _name(each))}"
-            )
-    off = sorted(_name(each) for each in risk.keepers if each.accepted and each.off_since)
-    first = f"Switch {format_names(off)} on, or type" if off else "Type"
-    return f"{first} on another computer that is usually on: {command_line('replica add', group)}"
+    """Return the step that gains a replica. A replica helps only on a device that has none yet."""
+    taken = {replica.machine for replica in risk.keepers if replica.counts}
+    for replica in risk.keepers:
+        if not replica.accepted and not replica.off_since and replica.machine not in taken:
+            return f"An admin can approve a pending one: {command_line('replica approve', group, _name(replica))}"
+    off = sorted(_name(replica) for replica in risk.keepers if replica.accepted and replica.off_since)
+    adding = command_line("replica add", group)
+    if off:
+        return f"Start {format_names(off)}, or add one on another device: {adding}"
+    if taken:
+        return f"Add one on another device: {adding}"
+    return f"Add one: {adding}"
 
 
 async def require_other_keeper(host: Host, group: str) -> None:
-    """Raise TrimaranError unless a keeper on another computer counts."""
+    """Raise `TrimaranError` unless the group has an active replica on another device."""
     machine = (await host.engine()).agent.announcer.machine
     listed = [] if await groups.is_missing(host, group) else (await keepers(host, group)).keepers
-    if not any(each.counts and each.machine != machine for each in listed):
+    if not any(replica.counts and replica.machine != machine for replica in listed):
         raise ConflictError(
-            f"{group} has no keeper on another computer, so there is nothing to wait for. Nothing was shared.",
+            f"{group} has no replica on another device to wait for. Nothing was shared.",
             code="no-keeper",
-            hint=f"Share it without --wait. Or first, on a computer that is usually on: {command_line('replica add', group)}",
+            hint=f"Omit --wait, or first add a replica on another device: {command_line('replica add', group)}",
         )
 
 
 async def wait_for_keepers(
     host: Host, shared: r.ShareReport, timeout_seconds: float | None, on_progress: r.OnProgress
 ) -> r.ShareReport:
-    """Return when as many keepers hold a version as the group wants. Raises TrimaranError."""
-    engine, group, name, pause_seconds = await host.engine(), shared.group, shared.name, WAIT_SECONDS
+    """Poll the trackers until a version has reached the group's replication factor, and return the updated report.
+
+    If the share is queued because the trackers are offline, this first waits for its publication. Raises
+    `UnfinishedError` on timeout, and `ConflictError` if waiting cannot succeed.
+    """
+    engine = await host.engine()
+    group, name = shared.group, shared.name
+    pause_seconds = WAIT_SECONDS
     published = engine.waiting_shares.task_of(group, name) if shared.is_waiting else None
     waiting = r.Progress(
         group=group,
@@ -364,16 +386,17 @@ async def wait_for_keepers(
         state=r.State.WAITING,
         done_bytes=0,
         size_bytes=0,
-        message="no tracker answers; it is shared when one is back" if published else "no tracker answers",
+        message="queued until a tracker is reachable" if published else "no tracker is reachable",
     )
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_seconds):
             if shared.is_waiting:
                 while published and not published.done():
                     on_progress(waiting)
-                    await asyncio.wait({published}, timeout=WAIT_SECONDS)  # the share outlasts this call
+                    # Cancelling this call does not cancel the share.
+                    await asyncio.wait({published}, timeout=WAIT_SECONDS)
                 shared = _published(shared, published)
-                waiting = msgspec.structs.replace(waiting, message="no keeper has it yet")
+                waiting = msgspec.structs.replace(waiting, message="no replica has it yet")
             while True:
                 with suppress(UnavailableError):
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
@@ -381,28 +404,28 @@ async def wait_for_keepers(
                         return msgspec.structs.replace(shared, keepers=answer.copies.kept)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
-                await asyncio.sleep(pause_seconds := min(pause_seconds * 1.1, WAIT_SECONDS_MAX))
+                pause_seconds = min(pause_seconds * 1.1, WAIT_SECONDS_MAX)
+                await asyncio.sleep(pause_seconds)
     if shared.is_waiting:
         raise UnfinishedError(
-            f"{group}/{name} is not shared yet, because no tracker answered. This peer shares it when one is back.",
+            f"{group}/{name} is not shared yet. It is queued until a tracker is reachable.",
             code="timeout",
-            hint=f"Leave this computer on, and its peer running: {command_line('start')}",
+            hint=f"Keep this device on and its daemon running: {command_line('start')}",
         )
     raise UnfinishedError(
-        f"{group}/{name} is shared, but the wait has ended early: {waiting.message}.",
+        f"{group}/{name} is shared, but the wait for replicas timed out: {waiting.message}.",
         code="timeout",
-        hint=f"Leave this computer on. To see how far the keepers are: {command_line('ls', f'{group}/{name}', peers=True)}",
+        hint=f"Keep this device on. To see the replicas' progress: {command_line('ls', f'{group}/{name}', peers=True)}",
     )
 
 
 def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Exception] | None) -> r.ShareReport:
-    """Return what has become of a share that waited for the trackers. Raises TrimaranError."""
+    """Return the result of a queued share whose task has ended, or raise its error."""
     if task is None or task.cancelled():
         raise UnfinishedError(
-            f"The wait for {queued.group}/{queued.name} has ended: another command has shared or unshared it, "
-            "or the peer has signed in anew.",
+            f"Stopped waiting for {queued.group}/{queued.name}: another command shared or unshared it, or the daemon logged in again.",
             code="unfinished",
-            hint=f"Leave this computer on, and see what it shares: {command_line('transfer list')}",
+            hint=f"Keep this device on, and check what it shares: {command_line('transfer list')}",
         )
     if isinstance(outcome := task.result(), Exception):
         raise outcome
@@ -410,34 +433,39 @@ def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Excepti
 
 
 def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> bool:
-    """`machine` is the id of this computer. Raises TrimaranError if waiting would not help."""
+    """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
+
+    `machine` is the machine id of this device.
+    """
     name, copies = f"{shared.group}/{shared.name}", answer.copies
     if not answer.holders:
         raise ConflictError(
-            f"{name} has changed before the keepers had version {shared.version}.",
+            f"{name} changed before version {shared.version} was replicated.",
             code="source-changed",
-            hint="Share it again with --replace and --wait when nothing writes to it.",
+            hint="Share it again with --replace and --wait while nothing writes to it.",
         )
     if copies.kept < copies.wanted:
         return False
-    if not any(each.kept and each.machine != machine for each in answer.holders):
+    if not any(holder.kept and holder.machine != machine for holder in answer.holders):
         raise ConflictError(
-            f"{name} is shared, but no keeper on another computer holds it.",
+            f"{name} is shared, but no replica on another device holds it.",
             code="no-keeper",
-            hint=f"Leave this computer on, and see what the group lacks: {command_line('status')}",
+            hint=f"Keep this device on, and check the group's redundancy: {command_line('status')}",
         )
     return True
 
 
 async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -> r.Progress:
-    """Count the keepers that have it, and name those that are off or full.
+    """Report how many replicas have the version, and which are offline or full.
 
     Raises `ConflictError` if every replica has the version, but they report too few distinct devices.
     """
     group, name, copies = shared.group, shared.name, answer.copies
-    done = {each.peer_id for each in answer.holders if each.kept}
+    done = {holder.peer_id for holder in answer.holders if holder.kept}
     others = [
-        each for each in (await keepers(host, group)).keepers if each.counts and each.peer_id not in done
+        replica
+        for replica in (await keepers(host, group)).keepers
+        if replica.counts and replica.peer_id not in done
     ]
     if not others and len(done) > copies.kept:
         raise ConflictError(
@@ -446,12 +474,13 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
             code="same-device",
             hint=f"Keep this device on, and leave one replica per device: {command_line('replica list', group)}",
         )
-    notes = [
-        f"{copies.kept} of {format_count(copies.wanted, 'keeper')} {'has' if copies.kept == 1 else 'have'} it"
-    ]
-    notes += [f"{_name(each)} is full" for each in others if each.full]
+    has = "has" if copies.kept == 1 else "have"
+    notes = [f"{copies.kept} of {format_count(copies.wanted, 'replica')} {has} it"]
+    notes += [f"{_name(replica)} is full" for replica in others if replica.full]
     notes += [
-        f"{_name(each)} is off since {format_time(each.off_since)}" for each in others if each.off_since
+        f"{_name(replica)} is offline since {format_time(replica.off_since)}"
+        for replica in others
+        if replica.off_since
     ]
     return r.Progress(
         group=group,
@@ -463,17 +492,18 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
     )
 
 
-# --- removed files ------------------------------------------------------------------------------
+# --- deleted shares -------------------------------------------------------------------------------
 
 
 @performs(Files.deleted)
 async def removed(host: Host, group: str) -> list[t.RemovedView]:
-    return [each for each in (await host.read(t.ListRemoved(group))).files if not each.purged]
+    return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
 
 
 async def restore_deleted(
     host: Host, group: str, name: str, file_id: int | None, orphaned: bool
 ) -> t.FileView:
+    """Restore a deleted share. `orphaned` republishes one that only this device's replica still knows."""
     if orphaned:
         own = (await host.engine()).keepers
         return await own.publish_forgotten(own.forgotten(group, name))

@@ -1,4 +1,4 @@
-"""Handlers for the devices on which the user is logged in."""
+"""RPC handlers for the devices on which the user is logged in."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""The error that a user gets for any exception that ends a verb or a command: its message, its hint and its exit code.
+"""Converts any exception into the `TrimaranError` that the user sees, with its message, hint and exit code.
 
-Owned here: errors of a tracker node, and the crash log for exceptions that nobody foresaw. `peer/errors.py` has refusals
-by trackers and errors of the operating system. `docs/reference/exit-codes.md` lists the exit codes.
+The RPC dispatcher and the CLI both use `user_error`. An unexpected exception is written to a crash log.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ from trimaran.hints import command_line
 
 
 def user_error(error: BaseException, home: Path) -> TrimaranError:
-    """The error to print for any exception. One that nobody foresaw is written to a crash log in `home`."""
+    """Return the error to show for an exception. An unexpected exception is written to a crash log in `home`."""
     if isinstance(error, BaseExceptionGroup):
-        # The first that has a message for users, else the first.
+        # Prefer the first exception that has a message for users.
         return user_error((error.subgroup(TrimaranError) or error).exceptions[0], home)
     if isinstance(error, TrimaranError):
         return error
@@ -40,7 +39,7 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
         return interrupted()
     if isinstance(error, TrackerError):
         return translate_tracker_error(error)
-    if isinstance(error, UnicodeEncodeError):  # an argument that has to be sent to a tracker or a peer
+    if isinstance(error, UnicodeEncodeError):  # An argument could not be encoded for a tracker or a peer.
         return not_utf8(error)
     if (of_node := _of_tracker_node(error)) is not None:
         return of_node
@@ -50,13 +49,13 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
 
 
 def _of_tracker_node(error: BaseException) -> TrimaranError | None:
-    """The error for an exception from creating, joining or running a node; None for any other exception."""
+    """Convert an exception from creating, joining or running a tracker node. Return None for any other exception."""
     message = sentence(str(error))
     if isinstance(error, CertificateError):
         return UsageError(
             message,
             code="bad-certificate",
-            hint="Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
+            hint="Pass the cluster's CA with --ca FILE or TRIMARAN_CA. It is ca.pem in a tracker's data folder.",
         )
     if isinstance(error, DataFormatError):
         return UsageError(
@@ -65,13 +64,11 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
             hint="Use the version that wrote it, or create a new cluster in another directory.",
         )
     if isinstance(error, ConfigError):
-        has_no_node = error.field == "node_id"
-        return usage_error(
-            message,
-            f"Name an existing node's data folder with --data-dir. To make a new node: {command_line('tracker init', data_dir='DIR', node_id='ID')}"
-            if has_no_node
-            else "",
-        )
+        hint = ""
+        if error.field == "node_id":
+            creating = command_line("tracker init", data_dir="DIR", node_id="ID")
+            hint = f"Pass an existing node's data folder with --data-dir, or create a node: {creating}"
+        return usage_error(message, hint)
     if isinstance(error, AuthorityError):
         if error.denied:
             return DeniedError(message, code="denied", hint=error.hint)
@@ -79,7 +76,7 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
     if isinstance(error, NodeConflictError):
         return ConflictError(message, code="conflict", hint=error.hint)
     if isinstance(error, SnapshotError):
-        return usage_error(message, "Nothing was changed. Name the file of another snapshot.")
+        return usage_error(message, "Nothing was changed. Use a different snapshot file.")
     if isinstance(error, NodeError):
         return TrimaranError(
             message,
@@ -90,7 +87,7 @@ def _of_tracker_node(error: BaseException) -> TrimaranError | None:
 
 
 def _crashed(error: BaseException, home: Path) -> TrimaranError:
-    """Writes the traceback to a file in `home`, or in /tmp when `home` cannot be written."""
+    """Write the traceback to a crash log in `home`, or in /tmp if `home` is not writable, and return the error."""
     details = without_secrets("".join(traceback.format_exception(error)))
     name = f"crash-{datetime.now(UTC):%Y%m%dT%H%M%S%fZ}.log"
     hint = "No crash log could be written."
@@ -104,7 +101,7 @@ def _crashed(error: BaseException, home: Path) -> TrimaranError:
         hint = f"The details are in {folder / name}; please report them."
         break
     return TrimaranError(
-        f"Something unexpected happened ({type(error).__name__}).",
+        f"Unexpected error ({type(error).__name__}).",
         code="unexpected",
         outcome="indefinite",
         hint=hint,

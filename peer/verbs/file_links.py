@@ -1,6 +1,7 @@
-"""The verbs that need no trackers: file links and BitTorrent.
+"""RPC handlers for transfers that need no cluster: send links and BitTorrent downloads.
 
-The peer of a link has a home of its own (`peer/trackerless/file_link_homes.py`), and so a `Host` of its own.
+A send link lets anyone who has it download one file or folder directly from the sender. Each transfer runs its own
+engine, in a temporary home with a separate `Host`, so that it shares no keys or state with the user's groups.
 """
 
 from __future__ import annotations
@@ -50,13 +51,14 @@ from trimaran.hints import command_line
 from trimaran.settings import HomeOptions
 from trimaran.values import parse_host_port
 
-LOOK_SECONDS: Final = 0.2
-ARRIVAL_SECONDS: Final = 2.0  # for the others to hear of a new copy, and to connect
+POLL_SECONDS: Final = 0.2
+ARRIVAL_SECONDS: Final = 2.0  # Time for other peers to learn of a completed download and connect.
 
 
 async def _link_host(
     host: Host, settings: PeerSettings, home: FileLinkHome, link: FileLink | None, places: list[MeetingPlace]
 ) -> Host:
+    """Return a host for the temporary home of a send link. The sender passes no `link`. The caller closes the host."""
     await asyncio.to_thread(delete_unused_homes, settings.home)
     linked = host.other(HomeOptions(home=str(home.folder)))
     linked.settings = replace(settings, home=home.folder, trackers=(), insecure=False)
@@ -84,9 +86,9 @@ def _without_trackers(host: Host, up_bytes_per_second: int = 0) -> PeerSettings:
 def _places(
     meeting: r.Meeting, on_note: r.OnNote, *, lan: bool = False, dht: bool = False
 ) -> list[MeetingPlace]:
-    """The meeting places that the user chose, and those that a link names."""
+    """Return the discovery methods that the user enabled (`meeting`) or the link asks for (`lan`, `dht`)."""
     places: list[MeetingPlace] = []
-    no_zeroconf = "Looking in the local network needs zeroconf, which is not installed."
+    no_zeroconf = "Local discovery needs zeroconf, which is not installed."
     if (meeting.lan or lan) and find_spec("zeroconf") is not None:
         from peer.trackerless.lan import Lan  # noqa: PLC0415 - an optional extra
 
@@ -97,13 +99,13 @@ def _places(
         on_note(f"{no_zeroconf} Install it: {install_command('lan')}")
     if meeting.dht or dht:
         places.append(
-            Dht([parse_host_port(each, "--dht-nodes") for each in meeting.dht_nodes] or PUBLIC_NODES)
+            Dht([parse_host_port(node, "--dht-nodes") for node in meeting.dht_nodes] or PUBLIC_NODES)
         )
-        on_note("The peers meet in the DHT. Strangers there see this computer's address, but not the file.")
+        on_note("Using the DHT to find peers. DHT nodes see this device's address, but not the file.")
     return places
 
 
-# --- file links ---------------------------------------------------------------------------------
+# --- send links -----------------------------------------------------------------------------------
 
 
 @performs(Client.send)
@@ -165,14 +167,14 @@ async def send(
                     await _report_receivers(session, link.size_bytes, on_progress, on_note)
     except HomeInUseError:
         raise ConflictError(
-            f"Another command sends {path} already.",
+            f"Another command is already sending {path}.",
             code="sent-already",
-            hint="It has shown the link. To make a new link, end that command first.",
+            hint="Use the link that it printed, or stop it to create a new link.",
         ) from None
 
 
 async def _start_on_port(linked: Host, home: FileLinkHome, port: int | None) -> LinkSession:
-    """Start the peer that sends. Without `port`, on the one that it had before if that is free."""
+    """Start the sender's engine. Without `port`, reuse the previous port if it is free, so that the link stays valid."""
     wanted = home.port if port is None else port
     linked.settings = replace(linked.settings, listen=f"0.0.0.0:{wanted or 0}")
     session = await _link_session(linked)
@@ -191,7 +193,8 @@ async def _start_on_port(linked: Host, home: FileLinkHome, port: int | None) -> 
 async def _report_receivers(
     session: LinkSession, size_bytes: int, on_progress: r.OnProgress, on_note: r.OnNote
 ) -> None:
-    shares: dict[str, float] = {}  # by address
+    """Report each receiver's progress until cancelled. Raises `ConflictError` if the source file changes."""
+    fractions: dict[str, float] = {}  # The downloaded fraction, by the receiver's address.
     loop, engine = asyncio.get_running_loop(), await session.start_engine()
     inspect_at = 0.0
     while True:
@@ -201,17 +204,18 @@ async def _report_receivers(
         for copy in engine.catalog.copies.values():
             if copy.state in (r.State.CHANGED, r.State.MISSING):
                 raise ConflictError(
-                    f"{copy.reason.partition('; the rest')[0]}, so the link does not work any more.",
+                    f"{copy.reason.partition('; the rest')[0]}, so the link no longer works.",
                     code="source-changed",
-                    hint=f"To get a link to what is there now: {command_line('send', copy.path)}",
+                    hint=f"To create a link to the current content: {command_line('send', copy.path)}",
                 )
         for receiver in session.receivers():
             who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]
-            before, shares[who] = shares.get(who), receiver.share
+            before = fractions.get(who)
+            fractions[who] = receiver.share
             if receiver.share == 1 and before != 1:
-                on_note(f"{who} has all of it.")
+                on_note(f"{who} finished downloading.")
             elif before is None:
-                on_note(f"{who} downloads it.")
+                on_note(f"{who} started downloading.")
             state = r.State.COMPLETE if receiver.share == 1 else r.State.DOWNLOADING
             done_bytes = round(receiver.share * size_bytes)
             on_progress(
@@ -219,7 +223,7 @@ async def _report_receivers(
                     group="", name=who, state=state, done_bytes=done_bytes, size_bytes=size_bytes, peers=1
                 )
             )
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 @performs(Client.receive)
@@ -245,12 +249,13 @@ async def receive(
             raise ConflictError(
                 f"Another command is already downloading this link into {to}.",
                 code="receiving-already",
-                hint="Wait for that command, or end it first.",
+                hint="Wait for that command, or stop it first.",
             ) from None
-        on_ready(report := await files.get(linked, GROUP, parsed.name, to, choices, on_progress))
+        report = await files.get(linked, GROUP, parsed.name, to, choices, on_progress)
+        on_ready(report)
         if seed:
             own = session.link(parsed.name, lan=parsed.lan, dht=parsed.dht)
-            on_note(f"Complete. Sharing until Ctrl-C. A link that names this computer: {own}")
+            on_note(f"Complete. Seeding until Ctrl-C. Link with this device's address: {own}")
             await session.serve()
             await asyncio.Event().wait()
         await _serve_others(session, on_note)
@@ -264,7 +269,7 @@ async def read_link(
     parsed = _parsed(link)
     if parsed.kind == "folder":
         raise usage_error(
-            f"The link is for a folder, {parsed.name}. Only a single file can go to a pipe.",
+            f"The link is for a folder, {parsed.name}. Only a single file can be piped.",
             f"Download it: {command_line('get', 'LINK')}",
             code="is-folder",
         )
@@ -288,7 +293,7 @@ async def read_link(
             )
             on_ready(entry)
             await pipes.read(linked, entry, 0, entry.size_bytes, on_data)
-            await asyncio.sleep(ARRIVAL_SECONDS)  # so that the sender sees that all has arrived
+            await asyncio.sleep(ARRIVAL_SECONDS)  # Let the sender see that the download is complete.
     finally:
         await asyncio.to_thread(shutil.rmtree, home.folder, ignore_errors=True)
 
@@ -301,7 +306,7 @@ def _parsed(link: str) -> FileLink:
 
 
 async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
-    """Serve until no other peer downloads from this one, because the sender may leave."""
+    """Seed until no connected peer is still downloading, because the sender may leave."""
 
     def unfinished() -> int:
         return sum(receiver.is_here and receiver.share < 1 for receiver in session.receivers())
@@ -309,11 +314,10 @@ async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
     await asyncio.sleep(ARRIVAL_SECONDS)
     if count := unfinished():
         on_note(
-            f"Complete. {format_count(count, 'other')} still download{'s' if count == 1 else ''} it, also from this peer, "
-            "which ends after that. Ctrl-C ends it now; the file stays."
+            f"Complete. Seeding until {format_count(count, 'other peer')} can finish. Ctrl-C stops seeding and keeps the file."
         )
     while unfinished():  # noqa: ASYNC110
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
 
 
 # --- BitTorrent ---------------------------------------------------------------------------------
@@ -324,9 +328,10 @@ async def get_torrent(
     host: Host, source: str, to: Path, down_bytes_per_second: int, on_progress: r.OnProgress
 ) -> r.TorrentReport:
     is_magnet = source.startswith("magnet:")
-    name = (
-        parse_qs(source.partition("?")[2]).get("dn", ["magnet link"])[0] if is_magnet else Path(source).name
-    )
+    if is_magnet:
+        name = parse_qs(source.partition("?")[2]).get("dn", ["magnet link"])[0]
+    else:
+        name = Path(source).name
 
     def report_progress(running: Running) -> None:
         rate, missing = running.rate_bytes_per_second, running.size_bytes - running.done_bytes

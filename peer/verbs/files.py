@@ -1,4 +1,7 @@
-"""The verbs for the files of groups: sharing, listing, downloading and following them, and their guest links."""
+"""RPC handlers that share, list and download a group's files, control transfers, and manage public links.
+
+The handlers validate arguments and permissions, and leave the work to the engine's publisher and download manager.
+"""
 
 from __future__ import annotations
 
@@ -64,14 +67,12 @@ async def share(
     on_progress: r.OnProgress,
 ) -> r.ShareReport:
     check_message(message)
-    status = await asyncio.to_thread(path.stat)  # a mistyped path creates no group
-    is_checked = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
-    if (
-        is_checked
-        and stat.S_ISREG(status.st_mode)
-        and (reason := await asyncio.to_thread(why_secret, path, status))
-    ):
-        raise secrets_found(path, {path.name: reason})
+    status = await asyncio.to_thread(path.stat)  # This fails on a mistyped path before a group is created.
+    checks_secrets = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
+    if checks_secrets and stat.S_ISREG(status.st_mode):
+        reason = await asyncio.to_thread(why_secret, path, status)
+        if reason:
+            raise secrets_found(path, {path.name: reason})
     is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
     if is_group_new:
         await groups.create(host, group)
@@ -84,14 +85,18 @@ async def share(
 
 
 async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool) -> tuple[bool, bool]:
-    """Refuse a share before any work is done. Return whether the trackers are away, and whether the group is missing."""
+    """Reject a share that cannot succeed, before any file is hashed. Raises `TrimaranError`.
+
+    Returns whether the trackers are unreachable, and whether the group has to be created.
+    """
     is_offline = await offline.are_trackers_away(host)
     await groups.refuse_reader(host, group, is_offline=is_offline)
     if wait and not is_offline:
-        with suppress(UnavailableError):  # then the share waits, and the keepers are counted later
+        with suppress(UnavailableError):  # The share is then queued, and the replicas are checked later.
             await copies.require_other_keeper(host, group)
-    if is_missing := not is_offline and await groups.is_missing(host, group):
-        own = [each.name for each in await groups.list_groups(host, own=True) if each.role]
+    is_missing = not is_offline and await groups.is_missing(host, group)
+    if is_missing:
+        own = [view.name for view in await groups.list_groups(host, own=True) if view.role]
         if own and not creates_group:
             closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
             raise NotFoundError(
@@ -122,13 +127,14 @@ async def unshare(host: Host, shared: str, force: bool) -> r.Done:
 
 @performs(Files.forget)
 async def forget(host: Host, group: str) -> int:
+    """Delete this device's records of groups with this name that the user is no longer in. Return how many."""
     engine = await host.engine()
-    is_member = any(each.name == group and each.role for each in await groups.list_groups(host, own=True))
+    is_member = any(view.name == group and view.role for view in await groups.list_groups(host, own=True))
     token = await host.read(t.IssueToken(group, engine.peer_id)) if is_member else None
     count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
     if not count:
         raise usage_error(
-            f"You are still in {group}, or this peer has nothing of it. Nothing was changed.",
+            f"You are still in {group}, or this device has no records of it. Nothing was changed.",
             f"To stop sharing one file: {command_line('unshare', f'{group}/NAME')}",
         )
     return count
@@ -151,8 +157,9 @@ async def remove(host: Host, shared: str) -> t.Done:
 
 
 async def announce_all_versions(host: Host, group: str, name: str) -> None:
-    """Tell the trackers of old versions whose files have come back to this peer, if it runs."""
-    if (engine := host.open_session and host.open_session.engine) and engine.catalog.find(group, name):
+    """If the engine is running, announce the old versions of a share whose files have reappeared on this device."""
+    engine = host.running_engine
+    if engine and engine.catalog.find(group, name):
         for key in {copy.group for copy in engine.catalog.find(group, name)}:
             await engine.catalog.refresh(key, name, is_thorough=True)
         await engine.publisher.flush_announcements()
@@ -225,7 +232,7 @@ async def _download(
     try:
         return await downloads.get(group, name, to, wish, on_progress)
     except asyncio.CancelledError:
-        # The user interrupted the call, so the download is paused. If the peer stops, it continues at the next start.
+        # An interrupted call pauses the download. After a daemon shutdown, the download resumes at the next start.
         if not session.is_closing:
             await downloads.interrupt(group, name, to)
         raise
@@ -240,9 +247,10 @@ async def get_asking(
     consent: str,
     on_progress: r.OnProgress,
 ) -> r.GetReport:
-    """Bring a copy to the current version, for a front end that can ask. Raises TrimaranError.
+    """Update a working copy to the current version, asking for consent before overwriting. Raises `TrimaranError`.
 
-    A ConsentError is the question. Its `consent` is the answer; before that, pass "".
+    Pass an empty `consent` first. If that raises `ConsentError`, ask the user and repeat the call with the error's
+    `consent`.
     """
     wish = Wish(
         mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
@@ -272,7 +280,7 @@ async def cancel(host: Host, shared: str) -> r.Done:
 
 
 async def _done(host: Host, change: Awaitable[None]) -> r.Done:
-    """Make a change that concerns only this peer."""
+    """Apply a local change. The result has the trackers' revision if they respond in time."""
     revision = None
     with suppress(TrackerError):
         async with host.trackers() as trackers:
@@ -288,15 +296,14 @@ async def verify(host: Host, shared: str) -> r.PsRow:
     row = await engine.downloads.verify(*parse_shared_name(shared))
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
         raise IntegrityError(
-            f"{shared} has changed on this computer: {row.reason or row.state.value}.",
+            f"{shared} has changed on this device: {row.reason or row.state.value}.",
             code="integrity",
-            hint="If you changed it on purpose, share it again. If not, download it with --replace: only wrong chunks "
-            "are downloaded.",
+            hint="If the change is intended, share it again. Otherwise, repair it by downloading it with --replace.",
         )
     return row
 
 
-# --- guest links --------------------------------------------------------------------------------
+# --- public links ---------------------------------------------------------------------------------
 
 
 @performs(Links.create)
@@ -311,7 +318,7 @@ async def create_link(
     engine = await host.engine()
     if is_key_user(engine.signed_in_as):
         raise DeniedError(
-            "An access key makes no guest links.", code="denied", hint="Ask a member of the group."
+            "An access key cannot create public links.", code="denied", hint="Ask a member of the group."
         )
     await groups.refuse_reader(host, group)
     link = await engine.guest_links.make(group, name, valid_seconds)

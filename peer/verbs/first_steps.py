@@ -1,4 +1,7 @@
-"""The verbs for this machine: starting and stopping its peer, its status, and its page."""
+"""RPC handlers for the daemon itself: `start`, `status`, and opening the web UI.
+
+On a new home, `start` also bootstraps a single-node tracker cluster and the user's account.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,7 @@ BROWSER_SECONDS: Final = 120.0  # How long an idle daemon waits for a browser to
 FIRST_PEER_PORT: Final = 7300
 OTHER_HOMES_PORTS: Final = range(7400, 9900)
 NO_TRACKER: Final = (
-    "none reachable, so changes wait; downloads between members continue until their tokens expire."
+    "none reachable, so changes are paused (downloads between members work until their tokens expire)."
 )
 
 
@@ -64,6 +67,7 @@ async def start(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> StartReport:
+    """Start serving until `stop`, and save the given flags so that a restarted daemon uses them too."""
     options, home = replace(host.options, overrides=host.options.overrides | overrides), host.home.folder
     note_unused_name(options, name, on_note)
     if host.is_on_demand and uses_cluster_of_home(options):
@@ -80,7 +84,7 @@ async def start(
         flags = {key: entry.value for key, entry in options.overrides.items() if entry.source == "flag"}
         await config.save(host, {key: value for key, value in flags.items() if key not in CLUSTER_KEYS})
     engine, usual = await host.engine(), chosen_address(home)
-    if has_started and usual == host.settings.listen != engine.listen_address:
+    if has_started and usual == host.settings.listen and usual != engine.listen_address:
         on_note(
             f"{usual} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
         )
@@ -104,9 +108,9 @@ async def _start_other_clusters(home: Path, on_note: OnNote) -> None:
 
 
 def _choose_address(home: Path) -> str:
-    """Choose a port that the home keeps, so that a firewall can allow it.
+    """Choose a listen port and save it in the home, so that a firewall rule for it stays valid.
 
-    Homes begin their search at different ports, because the port of a stopped home looks free.
+    Each home starts its search at a different port, because the port of a stopped daemon looks free.
     """
     first_port = FIRST_PEER_PORT
     if home != home_folder(""):
@@ -117,15 +121,18 @@ def _choose_address(home: Path) -> str:
 
 
 def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int | None) -> HomeOptions:
-    """Choose a password, and create the home's tracker. Return the options with it. The peer registers when it starts."""
+    """Generate a password and create the home's tracker. Return the options with the tracker's address.
+
+    The account itself is registered at the first login.
+    """
     home = options.home_folder
     if options.tracker_urls and not has_tracker(home):
         raise not_signed_in()
     if name is None:
         raise name_needed(
-            f"If you were sent a link, use `{command_line('join')}`. Else: {command_line('start')}"
+            f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start')}"
         )
-    if fault := name_fault(name, "name"):  # before a tracker is made for an account that it would refuse
+    if fault := name_fault(name, "name"):  # Validate the name before a tracker is created for it.
         raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
     if len(name) > USER_NAME_CHARS_MAX:
         raise usage_error(f"A name has at most {USER_NAME_CHARS_MAX} characters.", "Choose a shorter name.")
@@ -138,26 +145,30 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
 
 def name_needed(hint: str) -> TrimaranError:
     return usage_error(
-        "This home has no account yet, and a new one needs your name.", hint, code="name-needed"
+        "This home has no account yet. A user name is needed to create one.", hint, code="name-needed"
     )
 
 
 def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
     sign_in = load_sign_in(options.home_folder)
     if name and sign_in is not None and sign_in.user != name:
-        on_note(f"This home has the account {sign_in.user} already, so --name does not count.")
+        on_note(f"Ignoring --name: this home already has the account {sign_in.user}.")
 
 
 @performs(Client.status)
 async def status(host: Host) -> Status:
+    """Collect the state of this device, the trackers and the user's groups. Works while the trackers are offline."""
     home = host.options.home_folder
     if (sign_in := load_sign_in(home)) is None:
-        first_steps = f"If you were sent a link, use `{command_line('join')}`. To begin without one: {command_line('start')}"
-        raise not_signed_in(None if host.options.tracker_urls else first_steps)
+        hint = f"To use an invite, run `{command_line('join')}`. To create a cluster: {command_line('start')}"
+        raise not_signed_in(None if host.options.tracker_urls else hint)
     own = await (await host.session()).status()
     peer = lock_holder(home) if host.running_engine or host.is_persistent else None
-    nodes: dict[str, bool] = {}  # for each tracker, whether it answers
-    names, requests, is_signed_in, safety = None, [], True, []
+    nodes: dict[str, bool] = {}  # Whether each tracker is reachable, by node id.
+    names = None
+    requests = []
+    is_signed_in = True
+    safety = []
     computers: list[t.OwnPeerView] = []
     key_warnings: list[str] = []
     try:
@@ -169,21 +180,28 @@ async def status(host: Host) -> Status:
             names = list(roles)
             own_peers = await quick.list_peers()
             computers = own_peers.peers
-            led = [name for name in names if roles[name] in ("owner", "admin")][: copies.GROUPS_JUDGED_MAX]
-            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, led)
+            administered = [name for name in names if roles[name] in ("owner", "admin")][
+                : copies.GROUPS_JUDGED_MAX
+            ]
+            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, administered)
         requests = await groups.waiting_requests(host)
-        # Readers and keys can do nothing for a group's safety.
-        if not is_key_user(sign_in.user) and (judged := [name for name in names if roles[name] != "reader"]):
-            safety = await copies.safety_of(host, judged, await copies.trackers_fault(host, views))
+        # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
+        writable = [name for name in names if roles[name] != "reader"]
+        if writable and not is_key_user(sign_in.user):
+            safety = await copies.safety_of(host, writable, await copies.trackers_fault(host, views))
     except TrimaranError as error:
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
     reached = reached_at(home)
+    if nodes:
+        trackers_health = health_in_words(nodes, may_invite=has_tracker(home))
+    else:
+        trackers_health = f"{NO_TRACKER} {_unreachable_hint(home)}"
     return Status(
         user=sign_in.user,
         signed_in=is_signed_in,
         peer_id=own.peer_id,
-        computer=next((each.name for each in computers if each.peer_id == own.peer_id), None),
-        copied_home=_copied_home_in_words(home, own.peer_id, computers),
+        computer=next((device.name for device in computers if device.peer_id == own.peer_id), None),
+        copied_home=_describe_clones(home, own.peer_id, computers),
         pid=peer.pid if peer else None,
         since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
         listen=own.listen,
@@ -192,9 +210,7 @@ async def status(host: Host) -> Status:
         reachable=own.reachable,
         reachability=own.reachability,
         trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,
-        trackers_health=health_in_words(nodes, may_invite=has_tracker(home))
-        if nodes
-        else f"{NO_TRACKER} {_way_to_trackers(home)}",
+        trackers_health=trackers_health,
         requests=requests,
         safety=safety,
         key_warnings=key_warnings,
@@ -204,41 +220,36 @@ async def status(host: Host) -> Status:
     )
 
 
-def _copied_home_in_words(home: Path, peer_id: str, computers: list[t.OwnPeerView]) -> str | None:
-    names = {each.peer_id: each.name or each.peer_id for each in computers}
+def _describe_clones(home: Path, peer_id: str, computers: list[t.OwnPeerView]) -> str | None:
+    """Describe whether this home is a clone of another device's home, or has been cloned. Return None if neither."""
+    names = {device.peer_id: device.name or device.peer_id for device in computers}
     sentences = []
     if (folder := set_aside_folder(home)).exists() and not has_tracker(home):
         sentences.append(
-            f"The tracker of this home runs on another computer, so its copy here stays off. You may delete {folder}."
+            f"This home's tracker runs on another device, so the copy here is disabled. You can delete {folder}."
         )
-    for each in computers:
-        if each.peer_id == peer_id and each.copy_of in names:
+    for device in computers:
+        if device.peer_id == peer_id and device.copy_of in names:
             sentences.append(
-                f"This home is a copy of that on {names[each.copy_of]}. Both ran at once, so it got a key of its own, "
-                f"as the computer {each.name}."
+                f"This home was cloned from {names[device.copy_of]}, and now runs with its own key as the device {device.name}."
             )
-    if copies := [names[each.peer_id] for each in computers if each.copy_of == peer_id]:
+    if clones := [names[device.peer_id] for device in computers if device.copy_of == peer_id]:
         sentences.append(
-            f"This home was copied to {', '.join(copies)}, and each copy has a key of its own. "
+            f"This home was cloned to {', '.join(clones)}. Each clone has its own key. "
             f"If that was not you, change your password: {command_line('passwd')}"
         )
     return " ".join(sentences) or None
 
 
-def _way_to_trackers(home: Path) -> str:
-    """Say why no tracker may answer, and what helps."""
+def _unreachable_hint(home: Path) -> str:
+    """Return the most likely fix when no tracker is reachable."""
     if has_tracker(home):
-        return f"The tracker on this computer runs only after: {command_line('start')}"
+        return f"Start this device's tracker: {command_line('start')}"
     if (sign_in := load_sign_in(home)) and is_key_user(sign_in.user):
-        return "If the trackers have moved, name their addresses in TRIMARAN_TRACKERS."
+        return "If the trackers have moved, set TRIMARAN_TRACKERS."
     if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
-        return (
-            "The tracker is on a member's computer, which may be off, asleep or in another network. "
-            "While this peer runs, it finds the tracker again by itself. If that computer is gone for good, your files "
-            "stay, and a member must begin the group anew. "
-            f"If it is on and this lasts, ask its owner for a new link, and type: {command_line('join')}"
-        )
-    return f"If the trackers have moved, ask an admin of your group for a new link, and type: {command_line('join')}"
+        return f"The tracker runs on a member's device, which may be offline. If it is online, ask its owner for a new invite and run: {command_line('join')}"
+    return f"If the trackers have moved, ask an admin for a new invite and run: {command_line('join')}"
 
 
 @performs(Client.trackers)
@@ -256,5 +267,6 @@ async def open_page(host: Host) -> str:
 
 @performs(Client._keep_serving)
 async def keep_serving(host: Host) -> None:
+    """Keep the daemon and its engine running until the client disconnects."""
     await host.engine()
     await asyncio.Event().wait()

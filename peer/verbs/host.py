@@ -1,4 +1,8 @@
-"""`Host`: a home as this process has opened it. Every verb gets one, and finds the trackers and the session through it."""
+"""`Host`, the context that every RPC handler receives, and the decorator that registers a handler.
+
+Through the host, a handler reaches the home, the engine and the trackers. The daemon implements the abstract methods.
+A host belongs to the event loop and is not thread-safe.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +31,18 @@ from trimaran.settings import HomeOptions
 from trimaran.verbs.verb import name_of
 
 Port = Annotated[int, Meta(ge=0, le=65_535)]
-SendData = Callable[[bytes | memoryview], Awaitable[None]]  # `on_data`; it waits while the client is slow
+# The type of `on_data`. It waits while the client is slow to read.
+SendData = Callable[[bytes | memoryview], Awaitable[None]]
 R = TypeVar("R")
 Performer = TypeVar("Performer", bound=Callable[..., Awaitable[Any]])
-PERFORMERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # by the name of the verb
+PERFORMERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
 
 
 def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
-    """Mark the function that performs a verb. After its `Host` it has the parameters of the verb, without defaults.
+    """Register the decorated function as the handler of the RPC method `declared`.
 
-    It may return any struct that has the fields of the verb's report, and raise whatever `errors.py` translates.
+    The handler takes a `Host`, followed by the method's parameters without defaults. It may return any struct that
+    has the fields of the method's result, and raise any exception that `user_error` converts.
     """
 
     def register(performer: Performer) -> Performer:
@@ -54,7 +60,7 @@ class Host(SessionEvents, ABC):
         self.options = options
         self.is_on_demand = is_on_demand
         self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
-        self.open_session: LocalSession | None = None  # see `session`
+        self.open_session: LocalSession | None = None  # None until `session` is first called.
         self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
         self.key_sign_in_lock = asyncio.Lock()
         self._opening = asyncio.Lock()
@@ -67,7 +73,7 @@ class Host(SessionEvents, ABC):
 
     @functools.cached_property
     def settings(self) -> PeerSettings:
-        """Raises TrimaranError if no tracker is known."""
+        """The parsed options. Raises `TrimaranError` if no tracker is configured."""
         return peer_settings(self.options)
 
     @functools.cached_property
@@ -84,7 +90,9 @@ class Host(SessionEvents, ABC):
         return type(self)(options)
 
     async def session(self) -> LocalSession:
-        """Return the session; lock the home first. Raises `TrimaranError`, also if no tracker is known."""
+        """Return the session. The first call locks the home. Raises `TrimaranError`, also if no tracker is
+        configured.
+        """
         async with self._opening:
             settings = self.settings
             if self.open_session is None:
@@ -101,13 +109,13 @@ class Host(SessionEvents, ABC):
         return self.open_session.engine if self.open_session is not None else None
 
     async def engine(self) -> Engine:
-        """Return the running engine; start it first."""
+        """Return the engine, starting it if necessary."""
         return await (await self.session()).start_engine(resume=self.is_on_demand)
 
     async def reconfigure(self, options: HomeOptions) -> None:
-        """Use other options, and restart a running engine if its settings change.
+        """Switch to new options, and restart a running engine if its settings change.
 
-        Raises `TrimaranError` if they do not work, and then goes on with the previous settings.
+        If the new options fail, the previous settings are restored and `TrimaranError` is raised.
         """
         async with self._opening:
             if self.open_session is not None and (options.trackers or self.running_engine):
@@ -117,14 +125,14 @@ class Host(SessionEvents, ABC):
                 del self.settings
 
     async def close(self) -> None:
-        """Stop the engine, and unlock the home. A later verb opens it again."""
+        """Stop the engine and unlock the home. A later call to `session` opens the home again."""
         if self.open_session is not None:
             await self.open_session.close()
             self.open_session = None
 
     @asynccontextmanager
     async def account(self) -> AsyncIterator[Account]:
-        """The signed-in user. Needs no lock. Errors of the trackers leave the block as `TrimaranError`."""
+        """Yield the logged-in account, without locking the home. Tracker errors in the block become `TrimaranError`."""
         with translated_errors():
             if self.open_session is not None and self.open_session.engine is not None:
                 yield await self.open_session.account()
@@ -151,7 +159,7 @@ class Host(SessionEvents, ABC):
 
     @asynccontextmanager
     async def trackers(self) -> AsyncIterator[TrackerClient]:
-        """A client of the trackers without a user. Needs no lock."""
+        """Yield an unauthenticated tracker client, without locking the home."""
         if self.open_session is not None:
             yield (await self.session()).tracker_client()
         else:
@@ -160,7 +168,7 @@ class Host(SessionEvents, ABC):
 
     @abstractmethod
     async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
-        """Take the caller's options into account before a call. `is_alone`: no other call is running."""
+        """Merge the caller's options into the daemon's before a call. `is_alone` means that no other call is running."""
 
     @abstractmethod
     async def serve(self) -> bool:
@@ -168,7 +176,7 @@ class Host(SessionEvents, ABC):
 
     @abstractmethod
     async def resume(self) -> None:
-        """Continue what the previous on-demand daemon was doing. Errors are only logged."""
+        """Resume the work of the previous on-demand daemon. Errors are only logged."""
 
     @abstractmethod
     async def run_tracker(self) -> None:
@@ -176,12 +184,12 @@ class Host(SessionEvents, ABC):
 
     @abstractmethod
     async def open_page(self) -> str:
-        """Serve the page, and return its address with a new code."""
+        """Start the web UI if necessary, and return its URL with a new login code."""
 
 
 async def call_peer(options: HomeOptions, call: Callable[[Client], R]) -> R:
-    """Call the daemon of a home, which may be this one or that of another cluster. Starts it if necessary."""
-    thread = ThreadPoolExecutor(1)  # not one of the loop's few: a download takes long
+    """Run `call` with a client of a home's daemon, which may be this process. Starts the daemon if necessary."""
+    thread = ThreadPoolExecutor(1)  # A long download must not occupy the loop's small default pool.
     try:
         with Client(Clusters(Connection(options), has_others=False)) as client:
             return await asyncio.get_running_loop().run_in_executor(thread, call, client)

@@ -1,4 +1,7 @@
-"""Handlers that create, list and revoke group invites and device invites."""
+"""RPC handlers that create, list and revoke group invites and device invites.
+
+The secret of an invite is generated on this device. The trackers store only its hash.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ async def issue(
 
 def _invite_type(group: str, device: bool) -> UserInviteType:
     if bool(group) == device:
-        raise usage_error("Name a group, or ask for a device invite, but not both.")
+        raise usage_error("Specify either a group or a device invite.")
     return "device" if device else "group"
 
 

@@ -1,7 +1,8 @@
-"""The verb `join`: entering a group with a link, signing in with one, or adding a tracker with one.
+"""The `join` RPC handler, which redeems a group invite, a device invite or a tracker invite.
 
-It finds the home for the link's cluster, and checks that this cluster answers. Only then it sends the link's secret
-(`link_use.py`).
+Each cluster has its own home. The primary home (`first`) serves the user's first cluster, and contains the homes of
+the others. The handler picks the home whose CA matches the invite's pin, redeems the invite there, starts that home's
+daemon, and records which home the group's name routes to.
 """
 
 from __future__ import annotations
@@ -52,7 +53,8 @@ async def join(
     first = host.options
     if (first_folder := first_home(first.home_folder)) != first.home_folder:
         first = options_of_home(first_folder)
-    # Its tracker says which groups the user has. The link may mend what it lacks.
+    # The primary home's tracker is needed to list the user's groups. A failure is ignored, because the invite may
+    # fix its cause.
     with suppress(TrimaranError):
         await asyncio.to_thread(restart_peer, first)
     options = await _home_for(first, parsed)
@@ -67,56 +69,58 @@ async def join(
     options, asked = await use_link(options, parsed, name, tracker_port, on_note)
     await call_peer(options, Client.start)
     if parsed.type == "tracker":
-        tracker, report = await _wait_for_new_tracker(options), JoinReport(user=stored_sign_in(options).user)
-        with suppress(TrackerError):  # the tracker is there, even if the cluster does not answer just now
+        tracker = await _wait_for_new_tracker(options)
+        report = JoinReport(user=stored_sign_in(options).user)
+        with suppress(TrackerError):  # The tracker was created even if the cluster is unreachable now.
             report = await _report_computer(options, first, on_note)
         return msgspec.structs.replace(report, tracker=tracker)
     if parsed.type == "device":
         return await _report_computer(options, first, on_note)
-    is_named = await _let_name_lead_to(home, first, parsed.subject, on_note)
+    is_named = await _route_group_to(home, first, parsed.subject, on_note)
     return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
 
 
 async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
-    """The options with the home that belongs to the link's cluster; with a new one if there is none yet."""
+    """Return the options of the home that belongs to the invite's cluster, or of a new home if there is none."""
     if not first.tracker_urls:
         return first
     homes = [first, *map(options_of_home, other_homes(first.home_folder))]
-    if not any(has_ca_of(each, link) for each in homes):
-        for each in homes:
+    if not any(has_ca_of(options, link) for options in homes):
+        for options in homes:
             with suppress(TrackerError):
-                async with tracker_client(each) as client:
-                    await client.within(TRACKER_SECONDS_MAX).status()  # updates the CA after a rotation
+                async with tracker_client(options) as client:
+                    # This fetches the new CA after a rotation.
+                    await client.within(TRACKER_SECONDS_MAX).status()
     if not uses_cluster_of_home(first):
         return first
     new = options_of_home(first.home_folder / "clusters" / link.pin)
-    return next((each for each in homes if has_ca_of(each, link)), new)
+    return next((options for options in homes if has_ca_of(options, link)), new)
 
 
 async def _may_have_group(options: HomeOptions, group: str) -> bool:
-    """False only if the trackers say that the user is not in a group of this name, and does not ask to join it."""
+    """Return False only if the trackers confirm that the user is neither in the group nor has asked to join it."""
     with suppress(TrackerError, TrimaranError):
         async with signed_in(options) as account:
             own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
-            return any(each.name == group for each in own.groups)
+            return any(view.name == group for view in own.groups)
     return True
 
 
 async def _check_name_is_free(first: HomeOptions, group: str) -> None:
-    """A group of the first cluster takes its name from a group of another one. Only a person may agree to that."""
+    """Raise `UsageError` if joining would reroute a name that belongs to a group in a secondary cluster."""
     present = home_of_group(first.home_folder, group)
     if present != first.home_folder and await _may_have_group(options_of_home(present), group):
         raise usage_error(
-            f"You have a group {group} in another cluster, and this link would take its name.",
-            f"Nothing was done. To agree, type on a terminal: {command_line('join')}",
+            f"You have a group {group} in another cluster, and this invite would take over its name.",
+            f"Nothing was done. To confirm, run in a terminal: {command_line('join')}",
             code="group-name-taken",
         )
 
 
-async def _let_name_lead_to(home: Path, first: HomeOptions, group: str, on_note: OnNote) -> bool:
-    """Let the group's name lead to the home that has joined it, and return whether it does.
+async def _route_group_to(home: Path, first: HomeOptions, group: str, on_note: OnNote) -> bool:
+    """Route the group's name to the home that joined it, if that is safe. Return whether the name now routes there.
 
-    No link takes a name away from a group unasked, because shared files would go to the wrong people.
+    An invite never takes over a name without confirmation, because files would be shared with the wrong people.
     """
     present = home_of_group(first.home_folder, group)
     if present == home:
@@ -145,11 +149,11 @@ async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: 
 
 async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinReport:
     async with signed_in(options) as account:
-        groups = [each.name for each in (await account.trackers.list_own_groups()).groups if each.role]
+        groups = [view.name for view in (await account.trackers.list_own_groups()).groups if view.role]
         peers = (await account.trackers.list_peers()).peers
     if options.home_folder != first.home_folder:
         for group in groups:
-            await _let_name_lead_to(options.home_folder, first, group, on_note)
+            await _route_group_to(options.home_folder, first, group, on_note)
     computer = next((peer.name for peer in peers if peer.current), None)
     return JoinReport(user=account.user, computer=computer, groups=groups)
 
@@ -157,14 +161,14 @@ async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: On
 def _check_has_no_tracker(home: Path) -> None:
     if has_tracker(home):
         raise ConflictError(
-            "This home has a tracker already.",
+            "This home already has a tracker.",
             code="has-tracker",
-            hint="Use the link on another computer: a second tracker helps only where it can fail alone.",
+            hint="Use the invite on another device. Two trackers on one device would fail together.",
         )
 
 
 async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
-    """Wait until the cluster has admitted the tracker that was just created."""
+    """Wait up to `ADMITTED_SECONDS_MAX` for the cluster to admit the new tracker, and return its state."""
     config = load_config(tracker_folder(options.home_folder), environment={})
     status: StatusAnswer | None = None
     async with tracker_client(options) as client:

@@ -1,4 +1,4 @@
-"""What `status` says of access keys that expire. `first_steps.py` asks."""
+"""The warnings that `status` shows about access keys that have expired or expire soon."""
 
 from __future__ import annotations
 
@@ -17,19 +17,21 @@ WARNING_TIME_MAX: Final = timedelta(weeks=1)
 
 
 def expires_soon(made_at: str, expires_at: str) -> bool:
-    """Whether a key is in the last tenth of its life, and in its last week."""
+    """Return whether a key is in both the last tenth of its lifetime and its last week. Times are RFC 3339."""
     made, end = datetime.fromisoformat(made_at), datetime.fromisoformat(expires_at)
     return end - datetime.now(UTC) <= min(WARNING_TIME_MAX, (end - made) / 10)
 
 
 def own_key_warnings(own: t.OwnPeersAnswer) -> list[str]:
     if own.key_made_at and own.key_expires_at and expires_soon(own.key_made_at, own.key_expires_at):
-        return [f"The access key of this computer expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
+        return [f"The access key of this device expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
     return []
 
 
 async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list[str]:
-    """An expired key is named as long as the trackers remember one of its computers."""
+    """Return warnings about the keys of these groups. An expired key is listed while the trackers know a device of
+    it.
+    """
     keys: list[t.InviteView] = []
     with suppress(TrackerError):  # A missing warning must not fail the command.
         for group in groups:
@@ -39,11 +41,13 @@ async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list
         if not key.expires_at:
             continue
         if key.is_expired and key.computers:
-            state = f"has expired, which cut off {format_count(key.computers, 'computer')}"
+            state = f"has expired, which disconnected {format_count(key.computers, 'device')}"
         elif not key.is_expired and expires_soon(key.made_at, key.expires_at):
-            state = f"expires on {format_time(key.expires_at)}, with {format_count(key.running, 'computer')} running"
+            state = (
+                f"expires on {format_time(key.expires_at)}, with {format_count(key.running, 'device')} online"
+            )
         else:
             continue
         making = command_line("key create", key.group, name="NAME")
-        warnings.append(f"The access key {key.name} of {key.group} {state}. To make the next one: {making}")
+        warnings.append(f"The access key {key.name} of {key.group} {state}. Create a new one: {making}")
     return warnings

@@ -1,8 +1,8 @@
-"""Using a link at the trackers. `join.py` calls `use_link`.
+"""Redeems an invite at the trackers, creating an account, a device password or a tracker node as needed.
 
-Anybody can make up a link. So the home keeps its address, its CA and the new account only after the trackers accepted it.
-While the outcome is unknown, the new account waits in `HOME/joining-PIN`, and the same command goes on with it. Its
-password is thus sent only to the cluster of that pin.
+Anyone can forge an invite, so its address, its CA and the new account are saved in the home only after the trackers
+have accepted it. Until the outcome is known, the credentials stay in the staging folder `HOME/joining-PIN`, from
+which a repeated command resumes. The password is thus only ever sent to the cluster whose CA matches the pin.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from trimaran.settings import HomeOptions, is_cluster_of_home
 
 
 def has_ca_of(options: HomeOptions, link: InviteLink) -> bool:
+    """Return whether the CA in `options` matches the invite's pin."""
     ca = options.ca_file
     return ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin
 
@@ -45,41 +46,43 @@ def has_ca_of(options: HomeOptions, link: InviteLink) -> bool:
 async def use_link(
     options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
-    """Use the link, with a new account if the home has none, and leave the home signed in.
+    """Redeem an invite, with a new account if the home has none, and leave the home logged in.
 
-    Returns the options with the link's cluster, and whether the user has only asked to join. Raises `TrimaranError`,
-    `TrackerError` and `ConfigError`.
+    `name` is the name of a new account, and `port` that of a new tracker. Returns the options with the invite's
+    cluster, and whether the join awaits an admin's approval. Raises `TrimaranError`, `TrackerError` and
+    `ConfigError`.
     """
     home = options.home_folder
     link = link._replace(tracker=await answering_address(link))
-    with _waiting_folder(home / f"joining-{link.pin}") as waiting:
-        trying = await _with_cluster_of(options, link, waiting)
+    with _staging_folder(home / f"joining-{link.pin}") as staging:
+        candidate = await _with_cluster_of(options, link, staging)
         account, asked = None, False
         if link.type == "device":
-            account = await _add_computer(trying, link, waiting, on_note)
-            trying = options if account is None else trying
+            account = await _add_computer(candidate, link, staging, on_note)
+            candidate = options if account is None else candidate
         elif load_sign_in(home) is None:
-            trying, account, asked = await _use_signed_out(
-                options, trying, link, name, port, waiting, on_note
+            candidate, account, asked = await _use_signed_out(
+                options, candidate, link, name, port, staging, on_note
             )
-            _keep_in_home(home, waiting, account)
+            _keep_in_home(home, staging, account)
         elif link.type == "tracker":
-            trying = await join_as_tracker(trying, link, None, port)
+            candidate = await join_as_tracker(candidate, link, None, port)
         else:
-            answer = await _enter(trying, link)
-            trying, asked = _without_void_address(options, trying, answer, on_note), answer.asked
-        if save_trackers(trying) is None:
-            replace_trackers(trying)
-        forget_account(waiting)
-    options = replace(options, trackers=trying.trackers)
+            answer = await _enter(candidate, link)
+            candidate = _drop_address_if_void(options, candidate, answer, on_note)
+            asked = answer.asked
+        if save_trackers(candidate) is None:
+            replace_trackers(candidate)
+        forget_account(staging)
+    options = replace(options, trackers=candidate.trackers)
     if account is not None:
         await call_peer(options, lambda client: client.account._sign_in(account.user, account.password))
     return options, asked
 
 
 @contextmanager
-def _waiting_folder(folder: Path) -> Iterator[Path]:
-    """Create the folder. At the end remove it, with the parents that were made for it, unless an account waits in it."""
+def _staging_folder(folder: Path) -> Iterator[Path]:
+    """Create the folder. On exit, remove it and any parents created for it, unless it still holds an account."""
     made = [path for path in (folder, *folder.parents) if not path.exists()]
     for path in reversed(made):
         path.mkdir(mode=0o700, exist_ok=True)
@@ -89,39 +92,39 @@ def _waiting_folder(folder: Path) -> Iterator[Path]:
         if kept_account(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
             for path in made:
-                with suppress(OSError):  # it is in use now
+                with suppress(OSError):  # The folder is no longer empty.
                     path.rmdir()
 
 
-async def _with_cluster_of(options: HomeOptions, link: InviteLink, waiting: Path) -> HomeOptions:
-    """The options with the cluster of the link. Raises `TrimaranError` if another one answers, or the options name another."""
+async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path) -> HomeOptions:
+    """Return the options with the invite's cluster. Raises `TrimaranError` if they or the tracker belong to another."""
     if options.tracker_urls:
-        # The account of the link's cluster would replace the only copy of the home's password.
+        # An account in the invite's cluster would overwrite the only copy of the home's password.
         would_lose_account = kept_account(options.home_folder) is not None and not is_cluster_of_home(options)
         if has_ca_of(options, link) and not would_lose_account:
             return await _with_address_of(options, link)
-        other = "this home" if has_ca_of(options, link) else "the trackers that you named"
+        other = "this home" if has_ca_of(options, link) else "the configured trackers"
         raise ConflictError(
-            f"The link belongs to another cluster than {other}. Nothing was sent.",
+            f"The invite belongs to a different cluster than {other}. Nothing was sent.",
             code="other-cluster",
-            hint="Leave out --trackers, --ca and --config, also in the environment (TRIMARAN_TRACKERS).",
+            hint="Omit --trackers, --ca and --config, and unset TRIMARAN_TRACKERS.",
         )
     try:
         pem = await fetch_ca(link)
     except WrongClusterError:
         raise DeniedError(
-            f"Another cluster answers at {link.tracker}. Nothing was sent.",
+            f"The tracker at {link.tracker} belongs to a different cluster. Nothing was sent.",
             code="other-cluster",
-            hint="Ask for a new link.",
+            hint="Ask for a new invite.",
         ) from None
-    write_durably(kept_ca(waiting), pem)
-    return replace(options, trackers=link.tracker, ca=str(kept_ca(waiting)))
+    write_durably(kept_ca(staging), pem)
+    return replace(options, trackers=link.tracker, ca=str(kept_ca(staging)))
 
 
 async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOptions:
-    """The options with the link's address, if a tracker of the cluster answers there. It may have moved.
+    """Add the invite's address to the options if a tracker of the cluster responds there, as it may have moved.
 
-    That the link is accepted says nothing about its address, because any tracker may have answered.
+    A successful redemption would not prove the address, because any tracker may have handled the request.
     """
     try:
         async with tracker_client(options) as client:
@@ -132,7 +135,7 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
 
 
 async def _enter(options: HomeOptions, link: InviteLink) -> EntryAnswer:
-    """Enter the group as the signed-in user."""
+    """Join the group as the logged-in user."""
     async with signed_in(options) as account:
         return await account.write(
             ("enter", link.subject),
@@ -140,52 +143,56 @@ async def _enter(options: HomeOptions, link: InviteLink) -> EntryAnswer:
         )
 
 
-def _without_void_address(
-    before: HomeOptions, trying: HomeOptions, answer: EntryAnswer, on_note: OnNote
+def _drop_address_if_void(
+    before: HomeOptions, candidate: HomeOptions, answer: EntryAnswer, on_note: OnNote
 ) -> HomeOptions:
-    """The options to keep. A member enters with any secret, and a made-up address may only pass connections on."""
+    """Return the options to save: `before` if the invite was not valid, and otherwise `candidate`.
+
+    An existing member succeeds with any secret, so the address of an invalid invite may be an attacker's proxy.
+    """
     if not answer.is_invite_void or not before.tracker_urls:
-        return trying
-    if set(trying.tracker_urls) != set(before.tracker_urls):
-        on_note("That link does not count any more, so its address is not kept.")
+        return candidate
+    if set(candidate.tracker_urls) != set(before.tracker_urls):
+        on_note("The invite is no longer valid, so its address was not saved.")
     return before
 
 
 async def _add_computer(
-    options: HomeOptions, link: InviteLink, waiting: Path, on_note: OnNote
+    options: HomeOptions, link: InviteLink, staging: Path, on_note: OnNote
 ) -> KeptAccount | None:
-    """Get a password of this computer's own, and keep it in the home. Return None if the home is signed in already."""
+    """Redeem a device invite and save the device's password in the home. Return None if already logged in."""
     home = options.home_folder
     check_home_is_of(home, options.tracker_urls, link.subject)
     if await _is_signed_in(options):
-        on_note("This home was signed in already, so the link was not used.")
+        on_note("This home is already logged in, so the invite was not used.")
         return None
-    account = await _redeem_device_invite(options, link, waiting)
-    _keep_in_home(home, waiting, account)
+    account = await _redeem_device_invite(options, link, staging)
+    _keep_in_home(home, staging, account)
     return account
 
 
-async def _redeem_device_invite(options: HomeOptions, link: InviteLink, waiting: Path) -> KeptAccount:
-    """Get a password of this computer's own. It waits in `waiting`, with the peer's key if the home has none."""
+async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> KeptAccount:
+    """Register a password for this device. It is staged, together with a new device key if the home has none."""
     home = options.home_folder
-    key_file = home / KEY_FILE if (home / KEY_FILE).exists() else waiting / KEY_FILE
-    account = kept_account(waiting)  # an interrupted command may have used the link
+    key_file = home / KEY_FILE if (home / KEY_FILE).exists() else staging / KEY_FILE
+    account = kept_account(staging)  # An interrupted command may have redeemed the invite already.
     if account is None or account.user != link.subject or await _session_of(options, account) is None:
-        account = keep_new_account(waiting, link.subject)
+        account = keep_new_account(staging, link.subject)
         body = new_computer_body(link.secret, account, certificates.load_or_make_key(key_file))
         try:
             async with tracker_client(options) as client:
                 await client.redeem_device_invite(body)
         except TrackerError as error:
             if error.outcome == "definite":
-                forget_account(waiting)
+                forget_account(staging)
             raise
     return account
 
 
-def _keep_in_home(home: Path, waiting: Path, account: KeptAccount) -> None:
-    if (waiting / KEY_FILE).exists() and not (home / KEY_FILE).exists():
-        (waiting / KEY_FILE).replace(home / KEY_FILE)
+def _keep_in_home(home: Path, staging: Path, account: KeptAccount) -> None:
+    """Move the staged device key and account into the home."""
+    if (staging / KEY_FILE).exists() and not (home / KEY_FILE).exists():
+        (staging / KEY_FILE).replace(home / KEY_FILE)
     keep_account(home, account)
 
 
@@ -208,34 +215,37 @@ async def _use_signed_out(
     link: InviteLink,
     name: str | None,
     port: int | None,
-    waiting: Path,
+    staging: Path,
     on_note: OnNote,
 ) -> tuple[HomeOptions, KeptAccount, bool]:
-    """Use the link with the account that the home has in this cluster, or else with a new one. Without `name`, a
-    tracker invite signs in as its maker. `before` are the options without the link's address."""
+    """Redeem the invite with the home's saved account in this cluster, or else with a new account.
+
+    Without `name`, a tracker invite logs in as the user who created it. `before` holds the options without the
+    invite's address. Returns the options, the account, and whether the join awaits approval.
+    """
     home = options.home_folder
     is_own_cluster = options.ca_file == kept_ca(home)
-    account = kept_account(waiting) or (kept_account(home) if is_own_cluster else None)
+    account = kept_account(staging) or (kept_account(home) if is_own_cluster else None)
     if account is not None and (session := await _session_of(options, account)) is not None:
         if link.type == "tracker":
             return await join_as_tracker(options, link, None, port), account, False
         async with tracker_client(options) as client:
             trackers = client.as_session(session)
-            if any(
-                group.name == link.subject and group.requested
-                for group in (await trackers.list_own_groups()).groups
-            ) and kept_account(waiting):
-                return options, account, True  # the interrupted command has used the link
+            own_groups = (await trackers.list_own_groups()).groups
+            has_asked = any(group.name == link.subject and group.requested for group in own_groups)
+            if has_asked and kept_account(staging):
+                return options, account, True  # An interrupted command has redeemed the invite already.
             answer = await trackers.enter_group(link.subject, link.secret)
-            return _without_void_address(before, options, answer, on_note), account, answer.asked
+            return _drop_address_if_void(before, options, answer, on_note), account, answer.asked
     if name is None and link.type == "tracker" and link.subject:
         check_home_is_of(home, options.tracker_urls, link.subject)
-        account = await _redeem_device_invite(options, link, waiting)  # before the node uses the invite up
+        # This must come first, because adding the node consumes the invite.
+        account = await _redeem_device_invite(options, link, staging)
         return await join_as_tracker(options, link, None, port), account, False
     if name is None:
         raise name_needed(f"Add it: {command_line('join', name='NAME')}")
     check_home_is_of(home, options.tracker_urls, name)
-    account = keep_new_account(waiting, name)
+    account = keep_new_account(staging, name)
     try:
         if link.type == "tracker":
             new = NewAccount(user=name, password=account.password)
@@ -245,18 +255,20 @@ async def _use_signed_out(
         return options, account, answer.asked
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
-            forget_account(waiting)
+            forget_account(staging)
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
-            taken.hint = f"Choose another name. If it is yours, you need another link. {NEXT_COMPUTER}"
+            taken.hint = (
+                f"Choose another name. If the account is yours, you need a device invite. {NEXT_COMPUTER}"
+            )
             if link.type == "tracker" and link.subject == name:
-                taken.hint = "Choose another name. If it is yours, leave out --name."
+                taken.hint = "Choose another name. If the account is yours, omit --name."
             raise taken from error
         raise
 
 
 async def _session_of(options: HomeOptions, account: KeptAccount) -> str | None:
-    """Return a session of the account; None if the trackers do not know it."""
+    """Log in and return the session token, or None if the trackers reject the credentials."""
     try:
         async with tracker_client(options) as client:
             return (await client.login(account.user, account.password)).session

@@ -1,4 +1,4 @@
-"""Handlers for the members of a group."""
+"""RPC handlers for the members of a group: join requests, roles, removals and bans."""
 
 from __future__ import annotations
 

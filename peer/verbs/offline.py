@@ -1,4 +1,4 @@
-"""What verbs answer while no tracker does: the groups and files that this peer knew (`peer/tracker/cache.py`)."""
+"""Offline fallback for RPC handlers: serves groups and files from the local cache while no tracker is reachable."""
 
 from __future__ import annotations
 
@@ -24,6 +24,8 @@ A = TypeVar("A")
 
 
 class Known(NamedTuple):
+    """The cached tracker state and the saved tokens, presented in the types that the trackers return."""
+
     cache: TrackerCache
     rights: SavedRights
 
@@ -40,13 +42,14 @@ class Known(NamedTuple):
             return None
         peers = self.cache.swarm(file.manifest_id)
         fields = msgspec.to_builtins(file) | {"peers": peers, "as_of": rfc3339(heard_at_ms)}
-        seeders = sum(peer.complete for peer in peers)  # they may have come after the numbers in the file
+        # Seeders may have joined since the file's counts were cached.
+        seeders = sum(peer.complete for peer in peers)
         fields |= {"seeders": max(seeders, file.seeders), "leechers": len(peers) - seeders}
         return msgspec.convert(fields, FileInfo, from_attributes=True)
 
 
 async def known(host: Host) -> Known:
-    """Needs no lock on the home."""
+    """Return the cached state, from the engine or else from the state database. Does not lock the home."""
     if engine := host.running_engine:
         return Known(engine.agent.cache, engine.agent.rights)
 
@@ -59,7 +62,7 @@ async def known(host: Host) -> Known:
 
 
 async def are_trackers_away(host: Host) -> bool:
-    """Whether no tracker with a quorum answers soon. Asks none while the running peer hears them."""
+    """Return whether no tracker with a quorum responds in time. Sends no probe while the engine is connected to one."""
     agent = host.running_engine.agent if host.running_engine else None
     if agent and not agent.trackers_unreachable:
         return False
@@ -77,7 +80,10 @@ async def are_trackers_away(host: Host) -> bool:
 async def ask_or_recall(
     host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[Known], A | None]
 ) -> A:
-    """Return the trackers' answer; while they give none, what this peer knew. Raises TrimaranError if that is nothing."""
+    """Return `ask()`, or `recall` of the cached state if the trackers are unreachable.
+
+    Raises `UnavailableError` if they are unreachable and the cache has nothing.
+    """
     if await are_trackers_away(host) and (recalled := recall(await known(host))):
         return recalled
     try:

@@ -1,4 +1,4 @@
-"""What this computer has of a share, beyond what `ps` says. The page marks its lines with it, and plans its downloads."""
+"""Queries about this device's working copies, which the web UI uses for status badges and to plan downloads."""
 
 from __future__ import annotations
 
@@ -15,14 +15,16 @@ from peer.storage.obeyed_names import first_obeyed
 from peer.verbs.host import Host
 from trimaran.reports import Entry, PsRow, State
 
+# The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
 Mark = Literal["", "here", "part", "old", "changed"]
-_BEST_FIRST: Final[tuple[Mark, ...]] = ("here", "changed", "old", "part")  # of several copies
+# With several working copies, the first of these marks wins.
+_BEST_FIRST: Final[tuple[Mark, ...]] = ("here", "changed", "old", "part")
 
 
 def unusual(host: Host) -> dict[str, dict[str, object]]:
-    """Return by GROUP/NAME whether a copy `is_part` of a folder."""
+    """Return `{"GROUP/NAME": {"is_part": True}}` for each working copy that has only part of its share."""
     found: dict[str, dict[str, object]] = {}
-    engine = host.open_session and host.open_session.engine
+    engine = host.running_engine
     for copy in engine.catalog.copies.values() if engine else ():
         is_part = (
             copy.version is None or copy.is_mixed or (copy.selection.only and not copy.selection.has_name)
@@ -33,41 +35,40 @@ def unusual(host: Host) -> dict[str, dict[str, object]]:
 
 
 def _is_own(copy: Copy) -> bool:
-    """Whether the user works with a copy of a file that the group has. That of a keeper is not for them."""
+    """Return whether this is a user's working copy of an existing share, as opposed to a replica's copy."""
     return copy.kept is None and not copy.is_removed
 
 
 def own_rows(host: Host, rows: Sequence[PsRow]) -> list[PsRow]:
-    """Return the rows of `ps` without the downloads of a keeper."""
-    engine = host.open_session and host.open_session.engine
-    kept = (
-        {each.copy.path for each in engine.downloads.unfinished.values() if each.copy.kept} if engine else ()
-    )
-    return [row for row in rows if row.path not in kept]
+    """Return the transfer rows without the downloads of replicas."""
+    engine = host.running_engine
+    downloads = engine.downloads.unfinished.values() if engine else ()
+    replica_paths = {download.copy.path for download in downloads if download.copy.kept}
+    return [row for row in rows if row.path not in replica_paths]
 
 
 async def name_for(host: Host, group: str, path: Path) -> str:
-    """Return the name under which `share` would publish a path. That of a copy is the present name of its share."""
+    """Return the name under which `share` would publish a path. For a working copy, it is the share's current name."""
     engine = await host.engine()
     key = GroupKey(group, engine.agent.credentials.group_id(group) or 0)
     return (await engine.publisher.choose(path, key, None, Given()))[0].name
 
 
 async def marks(host: Host, entries: Sequence[Entry]) -> list[Mark]:
-    """Return what this computer has of each of these entries of one share, as the index says."""
+    """Return the local state of each entry, according to the index. All entries must belong to one share."""
     engine = await host.engine()
     found = engine.catalog.find(entries[0].group, entries[0].name) if entries else []
     copies = [copy for copy in found if _is_own(copy) and copy.state is not State.MISSING]
 
     def best(entry: Entry) -> Mark:
         of_copies = {_mark(engine.store.index, copy, entry) for copy in copies}
-        return next((each for each in _BEST_FIRST if each in of_copies), "")
+        return next((mark for mark in _BEST_FIRST if mark in of_copies), "")
 
     return await asyncio.to_thread(lambda: [best(entry) for entry in entries])
 
 
 def _mark(index: Index, copy: Copy, entry: Entry) -> Mark:
-    """Blocks."""
+    """Return the state of an entry in one working copy. Blocks on the database."""
     path = f"{copy.top}/{entry.path}"
     if (held := index.held_at(copy, path)) is None:
         return ""
@@ -83,23 +84,24 @@ def _mark(index: Index, copy: Copy, entry: Entry) -> Mark:
 
 
 async def earlier_copy(host: Host, group: str, name: str) -> Path | None:
-    """Return where `get` updates the user's copy of a share.
+    """Return the output path with which `get` updates the user's working copy of a share, or None if there is none.
 
-    After a rename, it gives a downloaded copy the new name. So that one does not count if programs obey this name.
+    After a share is renamed, `get` renames a downloaded copy too. Such a copy is ignored if the new name is unsafe.
     """
     catalog = (await host.engine()).catalog
     copies = [
-        each
-        for each in catalog.find(group, name)
-        if _is_own(each) and (each.top == name or each.is_source or first_obeyed(name) is None)
+        copy
+        for copy in catalog.find(group, name)
+        if _is_own(copy) and (copy.top == name or copy.is_source or first_obeyed(name) is None)
     ]
-    copies.sort(key=lambda each: each.is_watched)  # its watch waits for the update
+    # Prefer a watched copy, whose file watcher is waiting for the update.
+    copies.sort(key=lambda copy: copy.is_watched)
     return copies[-1].output if copies else None
 
 
 async def gets_others(host: Host, group: str, name: str, only: tuple[str, ...]) -> bool:
-    """Whether an unfinished download of a share wants other files than these."""
-    return any(each.update.selection.only != only for each in await _unfinished(host, group, name))
+    """Return whether an unfinished download of the share selects different files than `only`."""
+    return any(download.update.selection.only != only for download in await _unfinished(host, group, name))
 
 
 async def resume_paused(host: Host, group: str, name: str) -> None:
@@ -110,4 +112,6 @@ async def resume_paused(host: Host, group: str, name: str) -> None:
 
 async def _unfinished(host: Host, group: str, name: str) -> list[Download]:
     found = (await host.engine()).downloads.find(group, name)
-    return [each for each in found if each.copy.kept is None and each.state is not State.FAILED]
+    return [
+        download for download in found if download.copy.kept is None and download.state is not State.FAILED
+    ]

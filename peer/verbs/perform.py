@@ -1,4 +1,7 @@
-"""Performing a call that came as data, from a client or from the page."""
+"""The RPC dispatcher, which validates a decoded call from a client or the web UI and runs its handler.
+
+Importing this module imports every handler module, and so registers the handlers.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ from peer.verbs.host import PERFORMERS, Host, SendData
 from trimaran.errors import usage_error
 from trimaran.verbs.verb import VERBS
 
-SendEvent = Callable[[str, Any], None]  # gets the name of a callback, and its argument
+SendEvent = Callable[[str, Any], None]  # Takes the name of a callback and its argument.
 # `include_extras` keeps the limits that `Annotated` gives a number.
 _types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
 
@@ -43,7 +46,7 @@ _types_of = functools.cache(functools.partial(get_type_hints, include_extras=Tru
 async def perform(
     host: Host, name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None = None
 ) -> Any:
-    """Check the arguments of a verb, add its defaults, and return its report. Raises only `TrimaranError`."""
+    """Validate the arguments of an RPC method, run its handler, and return the result. Raises only `TrimaranError`."""
     try:
         return await PERFORMERS[name](host, **_arguments(name, data, send_event, send_data))
     except Exception as error:
@@ -53,21 +56,22 @@ async def perform(
 def _arguments(
     name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None
 ) -> dict[str, Any]:
+    """Apply the defaults, convert each argument to the handler's type, and add the `on_*` callbacks."""
     types = _types_of(PERFORMERS[name])
     callbacks = {
-        each: send_data if each == "on_data" else functools.partial(send_event, each)
-        for each in types
-        if each.startswith("on_")
+        parameter: send_data if parameter == "on_data" else functools.partial(send_event, parameter)
+        for parameter in types
+        if parameter.startswith("on_")
     }
     try:
         arguments = VERBS[name].bind(**data, **callbacks)
     except TypeError as error:
-        raise usage_error(f"The arguments of {name} are wrong: {error}. Nothing was done.") from None
-    for each in arguments.keys() - callbacks.keys():
+        raise usage_error(f"Invalid arguments for {name}: {error}. Nothing was done.") from None
+    for parameter in arguments.keys() - callbacks.keys():
         try:
-            arguments[each] = msgspec.convert(arguments[each], types[each], dec_hook=_as_path)
+            arguments[parameter] = msgspec.convert(arguments[parameter], types[parameter], dec_hook=_as_path)
         except msgspec.ValidationError as error:
-            raise usage_error(f"The argument `{each}` is wrong: {error}. Nothing was done.") from None
+            raise usage_error(f"Invalid argument `{parameter}`: {error}. Nothing was done.") from None
     return arguments
 
 

@@ -1,4 +1,4 @@
-"""The verbs that pass the bytes of a file to a client: for `open`, `cat` and fsspec. `reading.py` fetches them."""
+"""RPC handlers that stream the bytes of a shared file to a client, for `open`, `cat` and fsspec."""
 
 from __future__ import annotations
 
@@ -27,9 +27,8 @@ async def find_file(host: Host, shared: str) -> r.Entry:
 
 @performs(Files._follow)
 async def follow(host: Host, entry: r.Entry) -> r.Entry:
+    """Resolve a symbolic link to its target file, within the version that `entry` came from."""
     version = await browse.look(host, entry.shared)
     if (version.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
-        raise NotFoundError(
-            f"This version of {entry.group}/{entry.name} does not exist any more.", code="not-found"
-        )
+        raise NotFoundError(f"This version of {entry.group}/{entry.name} no longer exists.", code="not-found")
     return await version.find_file()

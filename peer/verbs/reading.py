@@ -1,4 +1,4 @@
-"""Reading a part of a file without downloading the file. `peer/download/readings.py` does the work."""
+"""Range reads of a shared file without downloading all of it, for the streaming RPC methods and web UI previews."""
 
 from __future__ import annotations
 
@@ -14,13 +14,16 @@ from trimaran.errors import UsageError
 async def read_range(
     host: Host, entry: r.Entry, start: int, end: int, *, takes_all: bool = False
 ) -> AsyncGenerator[bytes | memoryview]:
-    """Yield the verified bytes from `start` up to `end` of a file, in order, a few MiB at most at once. Close it after use.
+    """Yield the verified bytes in `[start, end)` in order, in blocks of at most a few MiB. The caller closes the
+    generator.
 
-    `end` may lie behind the end of the file. Raises TrimaranError rather than yield less. For a caller that most
-    likely `takes_all`, unlike a browser, more is fetched ahead.
+    `end` may be past the end of the file. A failed read raises `TrimaranError` and is never cut short silently.
+    `takes_all` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
     """
     if start < 0:
-        raise UsageError(f"A read cannot begin at byte {start}.", code="usage", hint="Begin at 0 or later.")
+        raise UsageError(
+            f"A read cannot start at byte {start}.", code="usage", hint="Use an offset of 0 or more."
+        )
     try:
         async with aclosing(
             (await host.engine()).readings.read(entry, start, end, takes_all=takes_all)
@@ -32,5 +35,6 @@ async def read_range(
 
 
 def read_bytes_per_second(host: Host) -> int:
-    """Return how fast other peers send for reads now. `ps` has no row for them."""
-    return engine.readings.bytes_per_second() if (engine := host.running_engine) else 0
+    """Return the current download rate of range reads, which the transfer list does not include."""
+    engine = host.running_engine
+    return engine.readings.bytes_per_second() if engine else 0

@@ -1,4 +1,4 @@
-"""The rights of the user for the files of a group, for front ends. `peer/sharing/file_rights.py` has the rule."""
+"""Adds the user's permissions, as `FileRights` computes them, to the file descriptions that the web UI receives."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
 
 
 def with_rights(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
-    """Return a function that gives the fields of a file, with `may_replace` and `may_manage`."""
+    """Return a function that converts a file to a dict with the extra keys `may_replace` and `may_manage`."""
     rights = FileRights(user, role, editors)
     return lambda file: (
         asdict(file) | {"may_replace": rights.may_replace(file), "may_manage": rights.may_manage(file)}

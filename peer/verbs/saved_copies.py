@@ -1,7 +1,7 @@
-"""Sharing bytes that have no path: a file that is dropped on the page, and the input of `share -`.
+"""Shares data that has no path: a file dropped on the web UI, or the standard input of `share -`.
 
-They are saved in the folder of their group (`trimaran/spool.py`), and that copy is shared. It then takes the place of the
-earlier copy (`sharing/saved_place.py`). Downloads that begin on the page go to the same folder.
+The data is first spooled to a file in `~/Trimaran/GROUP`. That file is shared, and then replaces the earlier working
+copy. Downloads started from the web UI go to the same folder.
 """
 
 from __future__ import annotations
@@ -33,17 +33,19 @@ from trimaran.errors import (
 from trimaran.hints import command_line
 from trimaran.spool import Spool
 
-DOWNLOADS_FOLDER: Final = "Trimaran"  # in the user's home folder
+DOWNLOADS_FOLDER: Final = "Trimaran"  # Relative to the user's home directory.
 
 
 def group_folder(group: str) -> Path:
-    """Return the folder for the files of a group, and create it. Raises TrimaranError."""
+    """Create and return the default folder for a group's files. Raises `TrimaranError`."""
     _check_name(group, check_name)
     folder = Path("~", DOWNLOADS_FOLDER, group)
     try:
-        refuse_group_folder(group, folder := folder.expanduser())
+        folder = folder.expanduser()
+        refuse_group_folder(group, folder)
         folder.mkdir(parents=True, exist_ok=True)
-    except (OSError, RuntimeError) as error:  # a user in a container may have no home folder
+    # `RuntimeError` means that the user has no home directory, as in some containers.
+    except (OSError, RuntimeError) as error:
         raise DeniedError(
             f"The folder {folder} cannot be created: {getattr(error, 'strerror', 'this user has no home folder')}.",
             code="folder-unusable",
@@ -53,7 +55,7 @@ def group_folder(group: str) -> Path:
 
 
 async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
-    """Save a dropped file in the folder of its group, and return its path. Raises TrimaranError."""
+    """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
     _check_name(name)
     folder = await asyncio.to_thread(group_folder, group)
     try:
@@ -80,6 +82,7 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
 async def folder_for_copy(
     host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
 ) -> str:
+    """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
     _check_name(name)
     files.check_message(message)
     engine = await host.engine()
@@ -89,9 +92,10 @@ async def folder_for_copy(
         current = None
     elif not is_offline or engine.agent.credentials.group_id(group) is None:
         try:
-            current = await files.find_file(host, group, name)  # also refuses who is no member
+            current = await files.find_file(host, group, name)  # This also rejects non-members.
         except UnavailableError:
-            if engine.agent.credentials.group_id(group) is None:  # else the share can wait
+            # If the group is known, the share can be queued.
+            if engine.agent.credentials.group_id(group) is None:
                 raise
     if current is not None:
         user = engine.signed_in_as
@@ -101,7 +105,7 @@ async def folder_for_copy(
     try:
         return str(await asyncio.to_thread(group_folder, group))
     except DeniedError as error:
-        error.hint = f"Write it into a file, and share that: {command_line('share', 'FILE', group=group)}"
+        error.hint = f"Write it to a file, and share that: {command_line('share', 'FILE', group=group)}"
         raise
 
 
@@ -118,13 +122,15 @@ async def share_copy(
     on_progress: r.OnProgress,
     on_shared: Callable[[r.ShareReport], None],
 ) -> r.ShareReport:
+    """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
     engine = await host.engine()
     is_offline, is_group_new = await files.check_group(host, group, creates_group=True, wait=False)
     if is_group_new:
         await groups.create(host, group)
     request = ShareRequest(str(path), group, name, replace, replace, message, Given(), is_saved=True)
-    on_shared(report := await engine.waiting_shares.share(request, on_progress, is_offline=is_offline))
+    report = await engine.waiting_shares.share(request, on_progress, is_offline=is_offline)
+    on_shared(report)
     done = await copies.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else report
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
     return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)

@@ -1,4 +1,4 @@
-"""Handlers for synced folders. The receiving modes sync a whole group, and send-only mode watches one share."""
+"""RPC handlers for synced folders. The receiving modes sync a whole group, and send-only mode watches one share."""
 
 from __future__ import annotations
 

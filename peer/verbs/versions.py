@@ -1,4 +1,4 @@
-"""The verbs for the history of a file, and for the trash."""
+"""RPC handlers for the version history of a share (restore, rename, diff) and for the local trash."""
 
 from __future__ import annotations
 
@@ -50,36 +50,45 @@ async def restore_share(
     check_message(message)
     await announce_all_versions(host, group, name)
     answer = await host.write(c.RevertFile(group, name, version, message=message))
-    warnings = await _take_watched_back(host, answer.file)
+    warnings = await _revert_watched_copies(host, answer.file)
     return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
 
 
-async def _take_watched_back(host: Host, file: t.FileView) -> list[str]:
-    """Bring the watched copies of a file to its new version, or their watch would wait. Return what the user must know."""
-    if not (engine := host.open_session and host.open_session.engine):
+async def _revert_watched_copies(host: Host, file: t.FileView) -> list[str]:
+    """Update the watched working copies to the restored version, and return warnings for the user.
+
+    A file watcher stops publishing while its working copy is behind the group's version.
+    """
+    engine = host.running_engine
+    if not engine:
         return []
-    tasks = {
-        engine.run_in_background(_take_back(engine, copy, file)): copy
-        for copy in engine.catalog.find(file.group, file.name)
-        if copy.is_watched
-        and not (copy.is_removed or engine.agent.credentials.is_earlier_group(*copy.group))
-        and not (copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id)
-    }
+    tasks = {}
+    for copy in engine.catalog.find(file.group, file.name):
+        if not copy.is_watched or copy.is_removed or engine.agent.credentials.is_earlier_group(*copy.group):
+            continue
+        is_current = copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id
+        if not is_current:
+            tasks[engine.run_in_background(_revert_copy(engine, copy, file))] = copy
     if tasks:
         await asyncio.wait(tasks, timeout=engine.timings.revert_wait_seconds)
-    warnings = (
-        task.result()
-        if task.done() and not task.cancelled()
-        else f"{copy.path} is still going back. Edit it when that has ended; see: {command_line('transfer list')}"
-        for task, copy in tasks.items()
-    )
-    return list(filter(None, warnings))
+    warnings = []
+    for task, copy in tasks.items():
+        if not task.done() or task.cancelled():
+            warnings.append(
+                f"{copy.path} is still being restored. Wait before you edit it: {command_line('transfer list')}"
+            )
+        elif task.result():
+            warnings.append(task.result())
+    return warnings
 
 
-async def _take_back(engine: Engine, copy: Copy, file: t.FileView) -> str:
-    """Return why the watch has stopped, if it has. This replaces no unpublished edit, and brings no obeyed name."""
+async def _revert_copy(engine: Engine, copy: Copy, file: t.FileView) -> str:
+    """Download `file` into a watched working copy. Return a warning if that fails, and otherwise "".
+
+    The empty consent makes the download fail rather than overwrite an unpublished edit or create an unsafe path.
+    """
     wish = Wish(version=file.version, mode=Mode.REPLACE, consent="", gives_up=False)
-    why = "Files of it are gone or have moved, or its disk is not connected."
+    why = "Some of its files were deleted or moved, or its disk is not connected."
 
     def is_in_place() -> bool:
         paths = (Path(copy.path), *(copy.folder / path for path in engine.store.index.rows(copy)))
@@ -88,14 +97,16 @@ async def _take_back(engine: Engine, copy: Copy, file: t.FileView) -> str:
     try:
         if await asyncio.to_thread(is_in_place):
             await engine.downloads.get(file.group, file.name, copy.output, wish, lambda _: None)
-            copy.is_pinned = False  # the number only kept a later version of another member out
+            copy.is_pinned = False  # The version was pinned only to keep out a later one by another member.
             await engine.catalog.save_if_possible(copy)
             return ""
     except TrimaranError as error:
-        why = " ".join((error.message, *(f"{each}." for each in error.details)))
+        why = " ".join((error.message, *(f"{detail}." for detail in error.details)))
     except OSError as error:
         why = f"The disk reports: {error.strerror}."
-    return f"The watch of {copy.path} has stopped, because that cannot go back. {why} {other_version(copy, file).hint}"
+    return (
+        f"Stopped watching {copy.path}, because it cannot be restored. {why} {other_version(copy, file).hint}"
+    )
 
 
 @performs(Client.mv)
@@ -107,16 +118,17 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     except PathError as error:
         raise usage_error(
             f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.",
-            "Choose another.",
+            "Choose another name.",
             code="bad-name",
         ) from error
     before: list[t.FileView] = []
-    with suppress(NotFoundError):  # the rename says so itself, unless it repeats one that has taken effect
+    # The rename reports a missing share itself, unless it is a retry of a rename that succeeded.
+    with suppress(NotFoundError):
         before = await _history(host, group, name)
     answer = await host.write(c.RenameFile(group, name, new_name))
     try:
         after = await _history(host, group, new_name)
-    except TrimaranError:  # the rename has taken effect, and must not look as if it had failed
+    except TrimaranError:  # The rename took effect, so this call must not fail.
         before, after = before[-1:], [answer.file]
     renumbered = [
         (old.version, new.version)
@@ -128,7 +140,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
 
 async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
     answer = await host.read(t.ListVersions(group, name))
-    return sorted(answer.versions, key=lambda each: each.version)
+    return sorted(answer.versions, key=lambda file: file.version)
 
 
 @performs(Client.diff)
@@ -139,7 +151,10 @@ async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]
 async def compare(
     host: Host, shared: str, other: str | None, seconds_max: float | None = None
 ) -> list[r.Difference]:
-    """With `seconds_max`, it raises `still-fetching` if a manifest takes longer."""
+    """Compare `shared` with `other`, or with its current version.
+
+    With `seconds_max`, raises `still-fetching` if a manifest takes longer to fetch.
+    """
     engine = await host.engine()
     downloads = engine.downloads
 
@@ -155,7 +170,7 @@ async def compare(
     name, version = split_version(parse_shared_name(shared)[1])
     if other is None and version is None:
         raise usage_error(
-            f"Name the earlier version, as in {shared}@3.",
+            f"Specify the earlier version, as in {shared}@3.",
             f"To list them: {command_line('log', shared)}",
         )
     old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
@@ -163,7 +178,10 @@ async def compare(
 
 
 def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
-    """Compare files and links. Times do not count. `name` is the path of a single file."""
+    """List the files and links that differ, ignoring timestamps and detecting renames by content.
+
+    `name` is the path to report if the share is a single file.
+    """
 
     def leaves(manifest: Manifest) -> dict[str, Wanted]:
         wanted = wanted_of(manifest, name, Selector(Selection()))
@@ -178,8 +196,9 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
     moved = {before[path].content: path for path in sorted(removed, reverse=True) if before[path].size_bytes}
     found = []
     for path, now in sorted(after.items()):
-        was, old_path = before.get(path), None
-        if was is None and (old_path := moved.pop(now.content, None)) is not None:
+        was = before.get(path)
+        old_path = moved.pop(now.content, None) if was is None else None
+        if old_path is not None:
             removed.remove(old_path)
             found.append(
                 r.Difference(
@@ -193,14 +212,14 @@ def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
                 )
             )
     found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
-    return sorted(found, key=lambda each: each.path)
+    return sorted(found, key=lambda difference: difference.path)
 
 
 # --- the trash ----------------------------------------------------------------------------------
 
 
 async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[TrashRow]]:
-    """Return the trash, and its rows that were at or below these paths; without paths, all."""
+    """Return the trash and its rows whose original path is at or below one of `paths`, or all rows if there are none."""
     trash = (await host.engine()).trash
 
     def find() -> list[TrashRow]:
@@ -220,7 +239,7 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.Trashed:
         version=row.version,
         path=str(Path(row.folder, row.path)),
         stored_at=str(stored_at or location(row)),
-        reason=row.reason.value,  # type: ignore[arg-type]  # never that of a keeper's history
+        reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits the history of replicas.
         size_bytes=row.size_bytes,
         trashed_at=rfc3339(int(row.trashed_at * 1000)),
     )
@@ -233,22 +252,23 @@ async def list_trash(host: Host, below: Path | None) -> list[r.Trashed]:
 
 @performs(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
+    """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
     trash, rows = await _trash(host, ())
     rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, (what,)))[1]
     if not rows:
         raise NotFoundError(
-            f"The trash has nothing of {what}.",
+            f"{what} is not in the trash.",
             code="not-in-trash",
-            hint=f"See what it has: {command_line('trash list')}",
+            hint=f"To list the trash: {command_line('trash list')}",
         )
     newest = {Path(row.folder, row.path): row for row in rows}
-    # A link must stay as deep in its share as it was, or it could lead out.
+    # A symbolic link must keep its depth in the share, or its target could end up outside.
     parents = (
         Path(row.folder) if may_hold_links(location(row)) else path.parent for path, row in newest.items()
     )
     above = Path(os.path.commonpath(list(parents)))
     restored, taken = [], []
-    for path, row in reversed(newest.items()):  # where two cannot both exist, the newer one wins
+    for path, row in reversed(newest.items()):  # If two entries conflict, the newer one wins.
         folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
         try:
             await asyncio.to_thread(trash.restore, row, folder, inner)
@@ -263,11 +283,11 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
             ) from error
     if not restored:
         raise ConflictError(
-            f"{taken[0].path} exists, or something else is in the place of its folder. Nothing was restored.",
+            f"{taken[0].path} exists, or a file is in the place of its folder. Nothing was restored.",
             code="target-exists",
             hint=f"Restore it into another folder: {command_line('trash restore', what.name if len(rows) == 1 else what, output='restored')}",
         )
-    return sorted(restored + taken, key=lambda each: each.path)
+    return sorted(restored + taken, key=lambda entry: entry.path)
 
 
 @performs(declared.Trash.empty)
