@@ -1,6 +1,8 @@
-"""The server for the calls of clients: on the control socket of a home.
+"""The RPC server on a home's Unix control socket.
 
-`trimaran/protocol.py` has the messages. Only the user who owns the home can connect to its socket (file mode 0600).
+Each connection carries one call as length-prefixed MessagePack. The server sends `Accepted`, any number of `Event`
+and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
+access control is the socket's file mode, 0600.
 """
 
 from __future__ import annotations
@@ -38,33 +40,33 @@ from trimaran.protocol import (
 )
 from trimaran.settings import HomeOptions
 
-UNSENT_BYTES_MAX: Final = 1 << 20  # while a client has not read so many bytes, it is sent no more progress
-DATA_BYTES_MAX: Final = 1 << 20  # in one message; a client that does not read costs no more than that
+UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
+DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.
 BACKLOG: Final = 1024
-ANSWER_SECONDS_MAX: Final = 0.2  # how long a stopping server waits for the ends of calls
+ANSWER_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running calls.
 
 
 class ControlServer:
-    """Passes calls to `host`. `on_exit_request(if_idle)` answers the call `EXIT`."""
+    """Dispatches calls to the handlers of `host`. `on_exit_request(if_idle)` handles `EXIT`. For the event loop only."""
 
     def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
         self._host = host
         self._on_exit_request = on_exit_request
-        self._build = build()  # now: an upgrade may replace the files while this process runs
+        self._build = build()  # Read now, because an upgrade may replace the files while this process runs.
         self._listening: tuple[asyncio.Server, Path] | None = None
         self._is_stopped = False
-        self.calls: set[asyncio.Task[None]] = set()  # that run now
-        self.count = 0  # of all calls so far
+        self.calls: set[asyncio.Task[None]] = set()  # The running calls.
+        self.count = 0  # The number of calls received so far.
 
     async def listen(self, path: Path) -> None:
         """Accept calls on the socket of a home that this process has locked."""
-        path.unlink(missing_ok=True)  # it can only be left from a killed process
+        path.unlink(missing_ok=True)  # An existing socket was left by a killed process.
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
             with short_path(path) as short:
                 listener.bind(short)
-            # Before the socket listens, so that no other user can ever connect. (A umask would affect the files of all
-            # threads.)
+            # The mode is set before the socket listens, so that no other user can ever connect. A umask is not an
+            # option, because it would affect all threads.
             path.chmod(0o600)
             self._is_stopped = False
             self._listening = (
@@ -84,9 +86,9 @@ class ControlServer:
             path.unlink(missing_ok=True)
 
     async def stop(self) -> None:
-        """Accept no more calls, and cancel those that run. Their clients get the error `peer-stopped`."""
+        """Stop accepting calls, and cancel the running ones. Their clients get the error `peer-stopped`."""
         self.stop_accepting()
-        if self.calls:  # the process may be stopping because of one of them, whose answer must still be sent
+        if self.calls:  # One of the calls may have caused the shutdown, and still has to send its response.
             await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
         for call in self.calls:
             call.cancel()
@@ -95,31 +97,31 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
             call = await _read_call(reader)
-            if call is None or self._is_stopped:  # a call would start the engine again
+            if call is None or self._is_stopped:  # A call after the stop would restart the engine.
                 return
             if call.verb == EXIT:
                 writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
                 return
-            answering = asyncio.create_task(self._answer(call, writer))
+            handling = asyncio.create_task(self._handle(call, writer))
             self.count += 1
-            self.calls.add(answering)
-            answering.add_done_callback(self.calls.discard)
+            self.calls.add(handling)
+            handling.add_done_callback(self.calls.discard)
             closed_by_client = asyncio.create_task(_wait_for_end(reader))
             try:
-                await asyncio.wait({answering, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
-                answering.cancel()
-                await asyncio.gather(answering, return_exceptions=True)
+                await asyncio.wait({handling, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
+                handling.cancel()
+                await asyncio.gather(handling, return_exceptions=True)
             finally:
                 closed_by_client.cancel()
 
-    async def _answer(self, call: Call, writer: asyncio.StreamWriter) -> None:
+    async def _handle(self, call: Call, writer: asyncio.StreamWriter) -> None:
         def send(message: Struct) -> None:
             if not writer.is_closing():
                 writer.write(encode_message(message))
 
         def send_event(callback: str, value: Any) -> None:
             unsent_bytes = writer.transport.get_write_buffer_size()
-            if unsent_bytes > MESSAGE_BYTES_MAX // 16:  # the client has stopped reading
+            if unsent_bytes > MESSAGE_BYTES_MAX // 16:  # The client has stopped reading.
                 writer.transport.abort()
             elif callback != "on_progress" or unsent_bytes < UNSENT_BYTES_MAX:
                 send(Event(callback, value))
@@ -131,7 +133,8 @@ class ControlServer:
                 if not writer.is_closing():
                     writer.write(part)
                 try:
-                    await writer.drain()  # only between two messages, so that a `Failure` can follow
+                    # Wait only between messages, so that a `Failure` can follow a cancellation.
+                    await writer.drain()
                 except ConnectionError:
                     raise interrupted() from None
 
@@ -139,9 +142,8 @@ class ControlServer:
             send(failure_of(other_version(call.build, self._build)))
         else:
             send(Accepted())
-            with contextlib.suppress(
-                OSError
-            ):  # then most `Data` goes to the kernel at once, without a copy here
+            # With a large send buffer, most `Data` goes straight to the kernel without being buffered here.
+            with contextlib.suppress(OSError):
                 writer.get_extra_info("socket").setsockopt(
                     socket.SOL_SOCKET, socket.SO_SNDBUF, DATA_BYTES_MAX
                 )
@@ -150,7 +152,7 @@ class ControlServer:
                     msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
                 )
                 send(Result(await perform(self._host, call.verb, call.arguments, send_event, send_data)))
-            except Exception as error:  # also from encoding the report
+            except Exception as error:  # This includes errors from encoding the result.
                 send(failure_of(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
                 send(failure_of(peer_stopped()))

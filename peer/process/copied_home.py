@@ -1,8 +1,9 @@
-"""`CopyCheck`: finds out that this home is a copy of one that runs at the same time, and gives it a key of its own.
+"""Detects that this home is a clone of another running home, and gives the clone its own device key.
 
-`ServingHost` passes it the answer to each announcement. Every run of a peer claims the peer's key at the trackers, and gets
-a number. A run that then hears of a later one is still alive, so it takes the key back. The later run hears that, and so
-knows that it is a copy. After a restart, a move or a restore nobody takes the key back (decision 110).
+Each run of a daemon claims its device key at the trackers and receives an increasing run number, like a fencing
+token. Every announce response contains the latest number. A daemon that sees a later number than its own is evidently
+still alive, so it reclaims the key. The later run sees the reclaim, and concludes that it is the clone. After a
+restart, a move or a restore from backup, the earlier run is dead and nothing reclaims the key.
 """
 
 from __future__ import annotations
@@ -41,11 +42,13 @@ INVITE_SECONDS: Final = 300
 
 
 class CopyCheck:
+    """Runs the clone detection after each announce, one check at a time. For the event loop only."""
+
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._run = 0  # the number of this run; 0 before it has one
-        self._addresses: list[str] = []  # that this peer had when the run began
-        self._is_copy = False  # found out by this process
+        self._run = 0  # This run's number, or 0 before the first claim.
+        self._addresses: list[str] = []  # This peer's addresses at the time of the claim.
+        self._is_copy = False  # Whether this process has found that the home is a clone.
         self._task: asyncio.Task[None] | None = None
 
     def announced(self, answer: t.AnnounceAnswer) -> None:
@@ -54,7 +57,8 @@ class CopyCheck:
             return
         if not session.is_serving and not (self._host.is_on_demand and session.has_work()):
             return
-        if self._task is None or self._task.done():  # else the next answer says the same
+        # A skipped response is harmless, because the next one repeats the information.
+        if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._try_to_check(session, answer))
 
     async def stop(self) -> None:
@@ -64,64 +68,70 @@ class CopyCheck:
         try:
             await self._check(session, answer)
         except (TrackerError, TrimaranError, OSError) as error:
-            log.warning("the check for a copy of this home failed, and is repeated: %s", error)
+            log.warning("the check for a cloned home failed and will be retried: %s", error)
 
     async def _check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
-        if self._is_copy:  # the trackers may notice the two nodes only later
+        if self._is_copy:  # The trackers may detect the duplicate node only later.
             await set_aside_if_it_runs_twice(self._host.home.folder)
         if answer.revision < self._run or session.engine is None:
-            return  # the trackers are too old, or this one has not heard of this run yet
-        # The clone of a running virtual machine has the same number in its memory, but gets other addresses.
+            return  # The tracker has not applied this run's claim yet.
+        # A clone of a running virtual machine has the same run number in memory, but gets different addresses.
         addresses = session.engine.agent.announcer.own_addresses
-        if answer.run == self._run != 0 and addresses == self._addresses:
+        if self._run != 0 and answer.run == self._run and addresses == self._addresses:
             return
         account, peer_id = await session.account(), session.identity.peer_id
         if answer.run < self._run <= answer.copy_run:
+            # An earlier run has reclaimed the key from this one.
             await self._get_own_key(session, account)
         elif 0 < self._run < answer.run:
-            log.warning("a copy of this home runs, too")
+            log.warning("a clone of this home is also running")
             await account.trackers.claim_run(peer_id, run=self._run, later_run=answer.run)
         else:
             self._run = (await account.trackers.claim_run(peer_id)).run
             self._addresses = addresses
 
     async def _get_own_key(self, session: LocalSession, account: Account) -> None:
-        """Become one more computer of the user, by a device link or the access key. The home then keeps nothing of the other's secrets."""
-        log.warning("this home is a copy of one that runs, too, and gets a key of its own")
+        """Register as a new device, and replace the key, password and session that were cloned from the original."""
+        log.warning("this home is a clone of a running home, and is getting its own key")
         home = self._host.home
         self._is_copy = True
         await set_aside_if_it_runs_twice(home.folder)
-        waiting = home.next_identity
-        login, certificate_pem = await self._sign_in_anew(session, account)
-        await asyncio.to_thread(write_durably, waiting / home.certificate_file.name, certificate_pem.encode())
+        staging = home.next_identity
+        login, certificate_pem = await self._register_new_device(session, account)
+        await asyncio.to_thread(write_durably, staging / home.certificate_file.name, certificate_pem.encode())
         sign_in = SignIn(login.user, login.session, login.expires_at, time.time())
         await asyncio.to_thread(
-            write_durably, waiting / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
+            write_durably, staging / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
         )
         self._run = 0
         await session.use_next_identity()
 
-    async def _sign_in_anew(self, session: LocalSession, account: Account) -> tuple[t.SessionAnswer, str]:
-        """Return a session and a certificate for a new key, which waits in the home."""
-        options, waiting, trackers = self._host.options, self._host.home.next_identity, account.trackers
-        kept = await asyncio.to_thread(kept_password, options, account.user)
-        key = await asyncio.to_thread(_next_key, waiting)
+    async def _register_new_device(
+        self, session: LocalSession, account: Account
+    ) -> tuple[t.SessionAnswer, str]:
+        """Return a session and a certificate for a new, staged key. Uses the access key or a self-issued device
+        invite.
+        """
+        options, staging, trackers = self._host.options, self._host.home.next_identity, account.trackers
+        saved_password = await asyncio.to_thread(kept_password, options, account.user)
+        key = await asyncio.to_thread(_next_key, staging)
         if is_key_user(account.user):
-            answer = await sign_in_with_key(trackers, kept or "", key)
+            answer = await sign_in_with_key(trackers, saved_password or "", key)
             return answer, answer.certificate_pem
         own = await asyncio.to_thread(
-            lambda: kept_account(waiting) or keep_new_account(waiting, account.user)
+            lambda: kept_account(staging) or keep_new_account(staging, account.user)
         )
         secret = new_secret()
         grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
-        await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, kept)
-        await trackers.redeem_device_invite(new := new_computer_body(secret, own, key))
+        await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, saved_password)
+        new = new_computer_body(secret, own, key)
+        await trackers.redeem_device_invite(new)
         login = await trackers.login(own.user, own.password)
         peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
         return login, peer.certificate_pem
 
 
 def _next_key(folder: Path) -> EllipticCurvePrivateKey:
-    """Make a key. An interrupted attempt has left its own in the folder, so no second peer is made."""
+    """Create the staged key, or reuse that of an interrupted attempt so that only one device is registered."""
     folder.mkdir(mode=0o700, exist_ok=True)
     return certificates.load_or_make_key(folder / KEY_FILE)

@@ -1,4 +1,4 @@
-"""The log of a daemon or a command: `HOME/peer.log`, with a limited size. Trackers have a log of their own, on stderr."""
+"""Logging set-up for the daemon and the CLI: a rotating file, `HOME/peer.log`. Trackers log to stderr instead."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _FORMAT = "%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s"
 
 
 class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
-    """A log that other users of the machine cannot read: it names files and peers."""
+    """A rotating log file with mode 0600, because the log contains file names and peers."""
 
     def _open(self) -> TextIOWrapper:
         stream = super()._open()
@@ -28,11 +28,11 @@ class _PrivateFileHandler(logging.handlers.RotatingFileHandler):
 
 @contextmanager
 def showing_log(name: str, show: Callable[[str], None]) -> Iterator[None]:
-    """Pass on the lines of one logger, also those about what has gone well."""
+    """Pass each line of the logger `name`, at level INFO and above, to `show` inside the block."""
 
     class Shown(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            with suppress(OSError):  # nobody reads any more, and the peer goes on
+            with suppress(OSError):  # A closed output must not stop the daemon.
                 show(self.format(record))
 
     logger, handler = logging.getLogger(name), Shown()
@@ -47,7 +47,7 @@ def showing_log(name: str, show: Callable[[str], None]) -> Iterator[None]:
 
 
 def log_to_home(home: Path) -> None:
-    """Write warnings and errors of this process to the home's log. The first of them creates the file."""
+    """Send this process's warnings and errors to the home's log, which is created on the first write."""
     handler: logging.Handler
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -64,4 +64,4 @@ def log_to_home(home: Path) -> None:
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
-    logging.raiseExceptions = False  # else a full disk prints tracebacks
+    logging.raiseExceptions = False  # Otherwise a full disk would print tracebacks.

@@ -1,7 +1,7 @@
-"""The entry point of an on-demand daemon, for `trimaran.processes.start_daemon`.
+"""The entry point of an on-demand daemon, which a client spawns when a home has no daemon.
 
-It reads `HomeOptions` as JSON from stdin. When it accepts calls, or cannot start, it writes a `Result` or a `Failure` as
-JSON to stdout, and closes that.
+The process reads `HomeOptions` as JSON from stdin. Once it accepts calls or fails to start, it writes a `Result` or a
+`Failure` as JSON to stdout, and closes stdout.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ async def _run(options: HomeOptions) -> None:
         async with running_daemon(options, is_on_demand=True) as daemon:
             _report(Result(None))
             await daemon.wait_for_exit()
-    except HomeInUseError:  # Another daemon was faster, and the client calls that one.
+    except HomeInUseError:  # Another daemon won the race, and will serve the client.
         _report(Result(None))
     except Exception as error:
         _report(failure_of(user_error(error, options.home_folder)))

@@ -1,6 +1,8 @@
 """The daemon's lifecycle: what it runs, which options it uses, and when it exits.
 
-A daemon holds the lock of its home for as long as it runs. It needs neither an account nor a cluster to accept calls.
+A daemon runs the control socket, the web UI, the engine and the home's tracker, and holds the home's lock throughout.
+It accepts calls even without an account or a cluster. An on-demand daemon is spawned by a client and exits when idle,
+unless `start` has made it persistent. A foreground daemon runs until it is signalled.
 """
 
 from __future__ import annotations
@@ -44,8 +46,8 @@ log = logging.getLogger("trimaran.peer")
 
 IDLE_SECONDS: Final = 10.0  # An idle on-demand daemon exits after one whole such period without calls.
 RETRY_SECONDS: Final = 10.0
-GC_THRESHOLD: Final = 20_000  # new objects between garbage collections; Python's default is 700
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
+GC_THRESHOLD: Final = 20_000  # Allocations between garbage collections. Python's default is 700.
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # Parameter numbers of mallopt(3).
 
 
 class ServingHost(Host):
@@ -58,7 +60,7 @@ class ServingHost(Host):
         self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
         self._copy_check = CopyCheck(self)
         self._signing_in: asyncio.Task[None] | None = None
-        self._sign_in_at = 0.0  # not earlier
+        self._sign_in_at = 0.0  # The earliest `time.monotonic()` of the next automatic login.
         self._watching_groups: asyncio.Task[None] | None = None
         self._requests_changed = asyncio.Event()
         self._tracker = AsyncExitStack()
@@ -78,8 +80,10 @@ class ServingHost(Host):
     # --- options --------------------------------------------------------------------------------
 
     async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
-        """An on-demand daemon that does nothing else takes over all options of its caller. Any other daemon keeps its
-        settings, and only learns new tracker addresses. Raises `ConflictError` if the caller names another cluster."""
+        """Merge the caller's options. Raises `ConflictError` if they point to a different cluster.
+
+        An otherwise idle on-demand daemon adopts all of them. Any other daemon only adds new tracker addresses.
+        """
         own, home = self.options, self.home.folder
         if self.is_on_demand and is_alone and self.running_engine is None and not self.is_persistent:
             await self.reconfigure(caller)
@@ -94,9 +98,9 @@ class ServingHost(Host):
             await self.reconfigure(replace(own, trackers=",".join(urls)))
         else:
             raise ConflictError(
-                "The daemon of this home belongs to another cluster than the named one. Nothing was done.",
+                "This home's daemon belongs to a different cluster than the one specified. Nothing was done.",
                 code="other-cluster",
-                hint="Give each cluster a home of its own, with --home.",
+                hint="Use a separate home for each cluster, with --home.",
             )
 
     # --- starting -------------------------------------------------------------------------------
@@ -107,7 +111,8 @@ class ServingHost(Host):
             if self.is_persistent and self.running_engine is not None:
                 return False
             if self.running_engine is not None:
-                self._requests_changed.set()  # Its first events have passed.
+                # The engine's initial events came before the watch below started.
+                self._requests_changed.set()
             await (await self._signed_in_session()).serve()
             self._watching_groups = self._watching_groups or asyncio.create_task(self._watch_groups())
             return True
@@ -125,9 +130,8 @@ class ServingHost(Host):
 
     async def run_tracker(self) -> None:
         async with self._starting:
-            if has_tracker(self.home.folder) and self._tracker_maps_port != (
-                map_port := self.settings.map_port
-            ):
+            if has_tracker(self.home.folder) and self._tracker_maps_port != self.settings.map_port:
+                map_port = self.settings.map_port
                 await self._stop_tracker()
                 await self._tracker.enter_async_context(running_tracker(self.home.folder, map_port=map_port))
                 self._tracker_maps_port = map_port
@@ -137,7 +141,7 @@ class ServingHost(Host):
         await self._tracker.aclose()
 
     async def _signed_in_session(self) -> LocalSession:
-        """Return the session, after renewing an expired sign-in with the saved password. Raises `TrimaranError`."""
+        """Return the session, after renewing an expired login with the saved password. Raises `TrimaranError`."""
         session = await self.session()
         if is_cluster_of_home(self.options):  # No other cluster may get the saved password.
             await sign_in_if_needed(session.login, session.register, self.home.folder)
@@ -179,7 +183,7 @@ class ServingHost(Host):
     def _is_idle(self) -> bool:
         is_used = self.control.calls or self.page.has_tabs or time.monotonic() < self.needed_until
         has_work = self.open_session is not None and self.open_session.has_work()
-        # The other members need the tracker even while its owner is signed out.
+        # The other members need the tracker even while its owner is logged out.
         keeps_tracker = self._tracker_maps_port is not None and is_kept_running(self.home.folder)
         return not (is_used or has_work or keeps_tracker or self.is_persistent)
 
@@ -195,7 +199,7 @@ class ServingHost(Host):
 
     async def close(self) -> None:
         try:
-            if self.open_session is None:  # Otherwise the session calls this.
+            if self.open_session is None:  # An open session calls `closing` itself.
                 await self.closing()
             await super().close()
         finally:
@@ -212,7 +216,7 @@ class ServingHost(Host):
     def access_ended(self) -> None:
         self.page.end_access()
         if self._signing_in is not None and self._signing_in is not asyncio.current_task():
-            self._signing_in.cancel()  # a user who signs out stays signed out
+            self._signing_in.cancel()  # A user who logs out stays logged out.
 
     def session_refused(self, refusal: Exception | None) -> None:
         self.page.end_access()
@@ -220,20 +224,22 @@ class ServingHost(Host):
             self._signing_in = asyncio.create_task(self._recover_session(refusal))
 
     async def _recover_session(self, rejection: Exception | None) -> None:
-        """Sign in again. A daemon whose access key no longer works exits, because it needs a new key."""
+        """Log in again. If that is denied for an access key, exit, because the daemon needs a new key."""
         try:
             await self.sign_in_again(rejection)
         except DeniedError as error:
             if self.running_engine is not None and is_key_user(self.running_engine.signed_in_as):
-                while self.control.calls:  # They fail with a better error than `peer-stopped`.
+                # Let running calls fail with a more useful error than `peer-stopped`.
+                while self.control.calls:
                     await asyncio.wait(self.control.calls)
                 self._exit_error = error
                 self._exit()
 
     async def sign_in_again(self, rejection: BaseException | None, *, retries: bool = True) -> bool:
-        """Use the saved access key, or the saved password if the trackers have only forgotten the session.
+        """Log in with the saved access key, or with the saved password if the trackers no longer know the session.
 
-        Returns whether it has signed in. Raises `DeniedError` if they reject it, and without `retries` any other error.
+        Returns whether it logged in. Raises `DeniedError` if the credentials are rejected. Other errors are retried
+        if `retries` is true, and raised otherwise.
         """
         session = self.open_session
         if session is None or (sign_in := session.identity.sign_in) is None:
@@ -248,7 +254,7 @@ class ServingHost(Host):
             try:
                 await session.login(sign_in.user, password)
             except (TrimaranError, OSError) as error:
-                log.warning("signing in again has failed: %s", error)
+                log.warning("automatic login failed: %s", error)
                 is_rejected = isinstance(error, DeniedError) and error.code != "rate-limited"
                 if is_rejected or not retries:
                     raise
@@ -266,7 +272,7 @@ class ServingHost(Host):
                 if engine := self.running_engine:
                     engine.agent.watch_groups(await list_groups(self, own=True))
                 waiting = await waiting_requests(self)
-            except TrimaranError:  # No tracker answers, or the user has signed out.
+            except TrimaranError:  # No tracker is reachable, or the user has logged out.
                 await asyncio.sleep(RETRY_SECONDS)
                 self._requests_changed.set()
                 continue
@@ -282,10 +288,11 @@ class ServingHost(Host):
 async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIterator[ServingHost]:
     """Make this process the daemon of a home inside the block. Raises `HomeInUseError` if the home has one.
 
-    A foreground daemon replaces an on-demand one, and raises `TrimaranError` if the signed-in user cannot serve.
+    A foreground daemon replaces an on-demand one, and raises `TrimaranError` if it cannot serve as the logged-in user.
     """
     if is_on_demand and is_kept_running(options.home_folder) and not is_cluster_of_home(options):
-        options = options_of_home(options.home_folder)  # The caller's mistake must not keep it from resuming.
+        # A caller's wrong options must not keep the daemon from resuming.
+        options = options_of_home(options.home_folder)
     daemon = ServingHost(options, is_on_demand=is_on_demand)
     if is_on_demand:
         daemon.home.lock()
@@ -306,6 +313,7 @@ async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIt
 
 
 async def _take_lock(home: Home) -> None:
+    """Lock the home, asking an on-demand daemon that holds the lock to exit. Raises `HomeInUseError`."""
     deadline = time.monotonic() + ACCEPT_SECONDS_MAX
     while True:
         try:
@@ -324,11 +332,15 @@ async def _take_lock(home: Home) -> None:
 
 
 def _tune_memory() -> None:
-    """Exclude all present objects from garbage collection, because most of them stay until the process ends. Otherwise
-    a busy peer spends a fifteenth of its time on examining them, in pauses of tens of milliseconds."""
+    """Tune the garbage collector and the allocator for a long-running process.
+
+    Most objects that exist at start-up live until exit. Without `gc.freeze`, a busy daemon spends about 7% of its
+    time scanning them, in pauses of tens of milliseconds.
+    """
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
-    # glibc gives large buffers back to the system at once, and new memory costs a page fault for each page (decision 501).
+    # By default, glibc returns large buffers to the kernel at once, so every new buffer costs a page fault per
+    # page.
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         mallopt(M_MMAP_THRESHOLD, 6 << 20)
         mallopt(M_TRIM_THRESHOLD, 24 << 20)
