@@ -1,4 +1,4 @@
-"""The session: a locked home, with its account (`accounts.py`) and its engine (`engine.py`). Begin with `local.py`.
+"""The state of a locked home: the logged-in account and the engine that transfers files.
 
-Only one process at a time has the session of a home. The verbs (`peer/verbs/`) call it.
+Start with `LocalSession`, which RPC handlers reach through their `Host`. Only one process at a time has a home open.
 """

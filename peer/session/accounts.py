@@ -1,6 +1,6 @@
-"""`AccountSession`: the methods of a session that concern the account: registering, signing in and out, the password.
+"""The account operations of a session: registration, login, logout and password changes.
 
-They need only the home and the trackers. `LocalSession` (`local.py`) extends this class by the methods of a running peer.
+They need only the home and the trackers. `LocalSession` extends `AccountSession` with the engine.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from trimaran.reports import WhoReport
 
 log = logging.getLogger("trimaran.peer")
 
-STATUS_SECONDS_MAX: Final = 2.0  # how long a sign-in waits for the addresses of the other trackers
-KEY_SIGN_IN_SECONDS_MAX: Final = 60.0  # thousands of computers may sign in at once
-WHOAMI_SECONDS_MAX: Final = 2.0  # how long `whoami` waits for the trackers before it answers from the home
+STATUS_SECONDS_MAX: Final = 2.0  # How long a login waits for the addresses of the other trackers.
+KEY_SIGN_IN_SECONDS_MAX: Final = 60.0  # Thousands of devices may log in at once.
+WHOAMI_SECONDS_MAX: Final = 2.0  # After this, `whoami` falls back to the saved login.
 
 
 def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeCluster:
@@ -56,7 +56,9 @@ def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeClu
 async def sign_in_with_key(
     trackers: TrackerClient, key: str, peer_key: EllipticCurvePrivateKey
 ) -> KeySessionAnswer:
-    """Get a session and a certificate for the peer that has `peer_key`. Raises TrackerError and TrimaranError."""
+    """Exchange an access key for a session and a certificate for `peer_key`. Raises `TrackerError` and
+    `TrimaranError`.
+    """
     try:
         parsed = parse_access_key(key)
     except LinkError as error:
@@ -71,7 +73,7 @@ async def sign_in_with_key(
 
 
 class AccountSession:
-    """The home must be locked."""
+    """Owns a home's state database, identity and tracker client. The caller must hold the home's lock."""
 
     def __init__(self, settings: PeerSettings, home: Home) -> None:
         self._settings = settings
@@ -83,7 +85,7 @@ class AccountSession:
         except BaseException:
             self.database.close()
             raise
-        self._client: TrackerClient | None = None  # made by `tracker_client`
+        self._client: TrackerClient | None = None  # Created lazily by `tracker_client`.
         self._pending_writes = PendingWrites(self.database)
 
     def tracker_client(self) -> TrackerClient:
@@ -104,13 +106,13 @@ class AccountSession:
         """Save the addresses and keys of the cluster's trackers, if they have changed."""
         cluster = home_cluster(self._home.folder, trackers)
         if cluster is None:
-            return  # no user of this home has signed in to this cluster yet
+            return  # The home has not logged in to this cluster yet.
         learnt = _cluster_of(cluster.user, trackers, status)
         try:
             if learnt != cluster:
                 await asyncio.to_thread(learnt.save, self._home.folder)
         except OSError as error:
-            log.warning("the cluster's trackers cannot be saved: %s", error)
+            log.warning("cannot save the tracker addresses: %s", error)
 
     def _require_sign_in(self) -> SignIn:
         if self.identity.sign_in is None:
@@ -127,7 +129,7 @@ class AccountSession:
         return WhoReport(user=user, peer_id=self.identity.peer_id)
 
     async def login(self, user: str, password: str) -> WhoReport:
-        """For the name of an access key, `password` is the key. The home keeps it, to sign in again by itself."""
+        """Log in and save the session. For an access key, `password` is the key, and is saved for automatic logins."""
         await asyncio.to_thread(check_kind_of_home, self._home.folder, user)
         with translated_errors():
             answer = await (
@@ -140,7 +142,8 @@ class AccountSession:
         return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
 
     async def _sign_in_with_key(self, key: str) -> SessionAnswer:
-        self.tracker_client().spread()  # all computers of a fleet have the same list
+        # Spread the load, because all devices of a fleet have the same tracker list.
+        self.tracker_client().spread()
         answer = await sign_in_with_key(self.tracker_client(), key, self.identity.key)
         await self.identity.set_certificate(answer.certificate_pem)
         return answer
@@ -159,7 +162,7 @@ class AccountSession:
         """Save the user that this home belongs to, and the addresses of all trackers of the cluster."""
         trackers = self.tracker_client()
         cluster = HomeCluster(user=user, trackers=tuple(trackers.trackers))
-        with contextlib.suppress(TrackerError):  # if it fails, `_save_trackers` adds the other trackers later
+        with contextlib.suppress(TrackerError):  # On failure, `_save_trackers` adds the other trackers later.
             status = await trackers.within(STATUS_SECONDS_MAX).status()
             cluster = _cluster_of(user, trackers.trackers, status)
         await asyncio.to_thread(cluster.save, self._home.folder)
@@ -172,7 +175,7 @@ class AccountSession:
 
     async def logout(self) -> int:
         sign_in = self._require_sign_in()
-        if is_key_user(sign_in.user):  # the trackers have nothing to end, because the key goes on
+        if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
             await asyncio.to_thread(forget_account, self._home.folder)
             await self._set_sign_in(None)
             return 0
@@ -183,7 +186,7 @@ class AccountSession:
             )
             revision = done.revision
         except TrackerError as error:
-            if error.code != "unauthenticated":  # this code means that the session has ended already
+            if error.code != "unauthenticated":  # This code means that the session has already ended.
                 raise translate_tracker_error(error) from error
             revision = 0
         await self._set_sign_in(None)
@@ -208,7 +211,7 @@ class AccountSession:
                 f"{sign_in.user}/passwd",
                 lambda key: trackers.with_key(key).change_password(password, new_password),
             )
-            # A new password ends all sessions, including this one.
+            # A password change revokes all sessions, including this one.
             answer = await self._sign_in(sign_in.user, new_password)
         await self._use_session(answer)
         return done.revision

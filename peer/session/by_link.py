@@ -1,7 +1,7 @@
-"""`LinkSession`: the session of a peer that serves or downloads the file of a link, without an account and a cluster.
+"""`LinkSession`, which sends or receives the file of a send link without an account or a cluster.
 
-`peer/verbs/file_links.py` opens it. The engine is the same as for groups; only its
-`Trackers` are others (`peer/trackerless/`).
+It runs the same engine as a group does, but gives it `FileLinkTrackers` instead of a tracker client, and a CA that is
+derived from the link's secret.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from peer.trackerless.peer_search import user_of
 
 
 class Receiver(Struct, frozen=True, kw_only=True):
-    """Another peer that has or gets the file of the link."""
+    """Another peer in the link's swarm."""
 
     peer_id: str
-    address: str  # "" if it has none
-    share: float  # of the pieces that it has, from 0 to 1
-    is_here: bool  # it is connected to this peer now
+    address: str  # Empty if the peer has announced no address.
+    share: float  # The fraction of the pieces that the peer has, from 0 to 1.
+    is_here: bool  # Whether the peer is connected now.
 
 
 class LinkSession(LocalSession):
-    """`home` is the home of the link's peer. The sender has no `link` yet."""
+    """A session in the temporary home of a send link. `link` is None for the sender, who has yet to create it."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class LinkSession(LocalSession):
             )
 
         self._secret = secret
-        # By peer id: the latest connection, and the pieces of its file.
+        # The latest connection and its swarm's piece count, by peer id.
         self._connections: dict[str, tuple[SwarmConnection, int]] = {}
         self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, link, places)
 
@@ -79,7 +79,7 @@ class LinkSession(LocalSession):
         return int(self.listen_address.rpartition(":")[2])
 
     def link(self, name: str, *, lan: bool = False, dht: bool = False) -> FileLink:
-        """Return the link to the shared or downloaded file, with the addresses of this peer."""
+        """Return the link to the shared or downloaded file, with this peer's addresses. The engine must be running."""
         file, engine = self._link_trackers.files.get(name), self.engine
         assert file is not None and engine is not None, "share or get the file first"
         return FileLink(
@@ -90,12 +90,12 @@ class LinkSession(LocalSession):
             secret=self._secret,
             lan=lan,
             dht=dht,
-            # Without a network, the link is for other users of this machine.
+            # Without a network, the link still works on this device.
             addresses=tuple(engine.agent.announcer.addresses) or (f"https://127.0.0.1:{self.port}",),
         )
 
     def receivers(self) -> list[Receiver]:
-        """List the peers that are or were connected to this one, since the first call of this method."""
+        """Return every peer that was connected during this or an earlier call of this method."""
         assert self.engine is not None
         for swarm in self.engine.swarms:
             for connection in swarm.connections.values():

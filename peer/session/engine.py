@@ -1,15 +1,11 @@
-"""The engine: all parts of one running peer.
+"""The engine: the composition root of a running peer.
 
-The engine makes, starts and stops the parts, and passes events from one part to another: from connections and trackers to
-downloads and shares, and from shares and downloads to the trackers. `LocalSession` (`local.py`) starts an engine when a
-command needs one.
+`Engine` creates, starts and stops the components, and routes events between them. It implements four protocols.
+Sharing and downloads use it as their `SharingContext` and `DownloadContext`. Swarm connections and the tracker agent
+report to it through `ConnectionEvents` and `TrackerEvents`, which document the event methods.
 
-`Engine` implements four protocols. Sharing and downloads receive it as their `SharingContext` (`sharing/catalog.py`)
-and `DownloadContext` (`download/download.py`). Connections and the tracker agent report to it as `ConnectionEvents`
-(`swarm/connections.py`) and `TrackerEvents` (`tracker/events.py`).
-
-All parts run in one event loop. Threads do the work that blocks: `piece_threads` read, hash and write single pieces;
-`file_threads` do the long jobs, such as hashing a share, so that these do not delay pieces.
+All components run in one event loop. Blocking work goes to two thread pools: `piece_threads` reads, hashes and writes
+single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
 """
 
 from __future__ import annotations
@@ -75,8 +71,10 @@ T = TypeVar("T")
 
 
 class Engine:
-    """The running peer of the signed-in user. Call `start`, and `stop` at the end; an engine is not started twice.
-    Raises TrimaranError if no user is signed in."""
+    """The running peer of the logged-in user. Raises `TrimaranError` if no user is logged in.
+
+    Call `start` once and `stop` at the end. `LocalSession` creates a new engine for each login or change of settings.
+    """
 
     def __init__(
         self,
@@ -101,7 +99,7 @@ class Engine:
         clock = ClusterClock()
         self.authorizer = Authorizer(wall_ms=clock.now_ms)
         self.cores = os.cpu_count() or 1
-        threads = self.cores + 2  # more threads than cores, because some of them wait for the disk
+        threads = self.cores + 2  # Some threads are always waiting for the disk.
         self.piece_threads = ThreadPoolExecutor(threads, thread_name_prefix="pieces")
         self.file_threads = ThreadPoolExecutor(threads, thread_name_prefix="files")
         self.download_limiter = RateLimiter()
@@ -112,7 +110,7 @@ class Engine:
             swarms=self.swarms,
             authorizer=self.authorizer,
             events=self,
-            # Lambdas, because the agent is made below.
+            # These are lambdas because the agent is created below.
             token=lambda group: self.agent.credentials.token(group),
             addresses=lambda: self.agent.announcer.addresses,
             tls=tls,
@@ -173,11 +171,11 @@ class Engine:
     # --- start and stop -------------------------------------------------------------------------
 
     async def start(self, *, resume: bool) -> None:
-        """Accept connections, and offer the shares saved in the home. With `resume`, also continue unfinished
-        downloads. Raises TrimaranError."""
+        """Start listening and seed the home's shares. With `resume`, also call `resume`. Raises `TrimaranError`."""
         self.set_limits(self.settings.limits)
         if self.identity.has_certificate:
-            # Register anyway, in the background: a home from a backup may have a peer that the trackers do not know.
+            # Register again in the background, because the trackers may not know a home that was restored from a
+            # backup.
             self.run_in_background(self.agent.credentials.try_to_certify())
         else:
             await self._certify()
@@ -192,7 +190,8 @@ class Engine:
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self.readings.keep_tidying())
         self.run_in_background(self.guest_links.keep_confirming())
-        self.downloads.restore()  # first, so that they hear what was removed meanwhile
+        # Restore downloads before the agent starts, so that they learn what was removed meanwhile.
+        self.downloads.restore()
         await self.agent.start()
         await self.waiting_shares.start()
         if resume:
@@ -208,7 +207,7 @@ class Engine:
             self.run_in_background(self.guest_server.keep_open())
 
     async def _find_addresses(self, host: str, port: int) -> None:
-        """Tell the announcer under which addresses other peers reach this one."""
+        """Give the announcer the addresses at which other peers can reach this peer."""
         announcer, scheme = self.agent.announcer, "http" if self.identity.insecure else "https"
         if self.settings.advertise:
             announcer.own_addresses = list(self.settings.advertise)
@@ -227,16 +226,17 @@ class Engine:
             await self.agent.credentials.certify()
         except TrackerError as error:
             raise UnavailableError(
-                f"This peer has no certificate yet, and the trackers issued none: {sentence(error.message)}",
+                f"This device has no certificate, and the trackers did not issue one: {sentence(error.message)}",
                 code=error.code,
-                hint=error.hint or f"Look at the nodes with: {command_line('cluster status')}",
+                hint=error.hint or f"Check the trackers: {command_line('cluster status')}",
             ) from error
 
     async def _listen(self) -> tuple[str, int]:
-        """Accept connections from now on. Return the host and port in use. Raises TrimaranError."""
+        """Start the piece server, and return the bound host and port. Raises `TrimaranError`."""
         host, _, port = self.settings.listen.rpartition(":")
         is_our_choice = self.settings.listen == await asyncio.to_thread(chosen_address, self.settings.home)
-        if is_our_choice and not self.settings.advertise:  # another program may have taken the port
+        # Another program may have taken the automatically chosen port.
+        if is_our_choice and not self.settings.advertise:
             port = str(await asyncio.to_thread(free_port, int(port)))
         try:
             bound_host, bound_port = await self.server.start(
@@ -246,7 +246,7 @@ class Engine:
             in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
             reason = "the port is in use" if in_use else getattr(error, "strerror", None) or error
             raise TrimaranError(
-                f"This peer cannot listen on {self.settings.listen}: {reason}.",
+                f"The daemon cannot listen on {self.settings.listen}: {reason}.",
                 exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
                 code="cannot-listen",
                 hint=f"Choose another address: {command_line('config', 'listen', 'HOST:PORT')}",
@@ -272,7 +272,7 @@ class Engine:
         await self.connections.stop()
         await self.peer_client.close()
         await self.server.stop()
-        if self.store.fetched:  # a peer that runs only for `cat` ends before its first cleaning
+        if self.store.fetched:  # A daemon that ran only for `cat` exits before its first periodic cleanup.
             await self.source_watch.clean()
         if self.port_mapping is not None:
             await self.port_mapping.close()
@@ -289,9 +289,9 @@ class Engine:
     # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
 
     def serving_report(self) -> str:
-        """Return what is known of whether other peers can download from this one, as sentences for the user."""
+        """Describe whether other peers can download from this device, for the Network row of `status`."""
         if self.identity.sign_in is not None and self.identity.sign_in.is_refused:
-            return "This peer serves nobody, because its session has ended."
+            return "not serving, because the login session has ended."
         return self.agent.reachability.report
 
     # --- limits ---------------------------------------------------------------------------------
@@ -341,7 +341,7 @@ class Engine:
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         self.follower.peer_joined(group, manifest_id, peer)
         if peer.complete:
-            self.keepers.tell(group, lambda keeper: keeper.peer_has(manifest_id))
+            self.keepers.tell(group, lambda replica: replica.peer_has(manifest_id))
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
@@ -396,7 +396,7 @@ class Engine:
         self.changes.check_offers(group, listed)
         self.downloads.stop_removed(group)
         self.follower.files_listed(group, listed)
-        self._find_sources(group)  # events may have been missed
+        self._find_sources(group)  # Events may have been missed.
         self.keepers_changed(group)
 
     def file_removed(self, group: str, name: str) -> None:
@@ -419,14 +419,14 @@ class Engine:
         self._tell_keeper(group, name)
         for download in self.downloads.find(group, name):
             if download.update.is_pinned and download.update.version.manifest_id in manifest_ids:
-                self.downloads.stop_where(group, download.__eq__, "this version has left the history")
+                self.downloads.stop_where(group, download.__eq__, "this version was removed from the history")
         self.guest_links.check()
 
     def keepers_changed(self, group: str) -> None:
         self.keepers.tell(group, Keeper.look_at_all)
 
     def _tell_keeper(self, group: str, name: str) -> None:
-        self.keepers.tell(group, lambda keeper: keeper.look_at(name))
+        self.keepers.tell(group, lambda replica: replica.look_at(name))
 
     def group_lost(self, group: str, reason: str) -> None:
         self.agent.leave_group(group)
@@ -436,15 +436,18 @@ class Engine:
         self.rights_changed()
 
     def group_deleted(self, group: str, group_id: int) -> None:
-        self.run_in_background(self.forget(group, lambda each: each == group_id))
+        self.run_in_background(self.forget(group, lambda known_id: known_id == group_id))
 
     async def forget(self, group: str, is_lost: Callable[[int | None], bool]) -> int:
-        """Remove the shares, downloads and following of the groups with this name whose id `is_lost`. Complete files
-        stay, and so does all that a keeper holds. Return how many were removed. Raises OSError or TrimaranError on a full disk."""
+        """Delete the records of the groups with this name whose id satisfies `is_lost`, and return how many.
+
+        This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
+        or `TrimaranError` if the disk is full.
+        """
         copies = [
-            each
-            for each in self.catalog.copies.values()
-            if each.group.name == group and is_lost(each.group.id) and each.kept is None
+            copy
+            for copy in self.catalog.copies.values()
+            if copy.group.name == group and is_lost(copy.group.id) and copy.kept is None
         ]
         count = len(copies) + await self.follower.forget(group, is_lost)
         for copy in copies:
@@ -475,7 +478,7 @@ class Engine:
             driver.feed(ev.TrackersBack())
 
     def _drivers(self, group: str, manifest_id: str = "") -> Iterator[DownloadDriver]:
-        """Yield the drivers of a group's downloads and readings; with `manifest_id`, only those of that version."""
+        """Yield the drivers of a group's downloads and range reads, optionally only those of one version."""
         for driver in self.drivers:
             if driver.group == group and manifest_id in ("", driver.swarm.manifest_id):
                 yield driver

@@ -1,7 +1,7 @@
-"""`LocalSession`: the session of a home. The `Host` of this process (`peer/verbs/host.py`) opens it.
+"""`LocalSession`, which owns the engine of a home and ties its lifetime to the login.
 
-It signs users in and out with `accounts.py`. It starts and stops the engine (`engine.py`), whose parts the
-verbs call.
+The engine starts on first use, and restarts whenever the login, the settings or the device key change. Status queries
+read the state database while the engine is stopped.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from trimaran.reports import (
 
 
 class SessionEvents:
-    """What a session tells its host."""
+    """Callbacks from a session to its `Host`. They do nothing by default."""
 
     def engine_started(self) -> None: ...
 
@@ -48,37 +48,37 @@ class SessionEvents:
         """The requests to join any group of the user may have changed."""
 
     def access_ended(self) -> None:
-        """The sign-in has ended or was replaced."""
+        """The user has logged out, or the login was replaced."""
 
     def session_refused(self, refusal: Exception | None) -> None:
-        """The trackers refuse the session of the engine, which may be starting yet."""
+        """The trackers reject the engine's session. The engine may still be starting."""
 
     def announced(self, answer: AnnounceAnswer) -> None:
-        """A tracker has answered an announcement."""
+        """A tracker has responded to an announce."""
 
     async def closing(self) -> None:
-        """The engine stops next."""
+        """The session is closing, and is about to stop the engine."""
 
 
 class PeerStatus(NamedTuple):
-    """Only `peer_id` is set while the engine does not run."""
+    """The network state of this peer. Only `peer_id` is set while the engine is stopped."""
 
     peer_id: str
     listen: str | None = None  # HOST:PORT
-    reachable: bool | None = None  # directly or by relay; None while that is not known
-    reachability: str = ""  # the same in words, with the reason
+    reachable: bool | None = None  # Directly or through a relay. None while unknown.
+    reachability: str = ""  # A description of `reachable` for the user, with the reason.
 
 
 class LocalSession(AccountSession):
-    """The home must be locked; `close` unlocks it. Cancelling a call keeps the finished parts of its work."""
+    """An open home. The caller locks the home, and `close` unlocks it. For the event loop only."""
 
     def __init__(self, settings: PeerSettings, home: Home, events: SessionEvents) -> None:
         super().__init__(settings, home)
         self.events = events
-        self._user_client: TrackerClient | None = None  # of the running engine
-        self.engine: Engine | None = None  # while it runs; see `start_engine`
+        self._user_client: TrackerClient | None = None  # The authenticated client of the running engine.
+        self.engine: Engine | None = None  # None while stopped. Changed only under `_engine_lock`.
         self._engine_lock = asyncio.Lock()
-        self.is_serving = False  # whether `serve` was called
+        self.is_serving = False  # Whether `serve` was called.
         self.is_closing = False
 
     async def close(self) -> None:
@@ -97,8 +97,10 @@ class LocalSession(AccountSession):
         return self.engine.listen_address if self.engine is not None else None
 
     async def start_engine(self, *, resume: bool = False) -> Engine:
-        """Return the running engine; start one if none runs. With `resume`, a new engine also continues unfinished
-        downloads. Raises TrimaranError."""
+        """Return the engine, starting it if necessary. Raises `TrimaranError`.
+
+        With `resume`, a newly started engine also resumes its downloads, synced folders and replicas.
+        """
         async with self._engine_lock:
             if self.engine is None:
                 trackers = self._trackers_for_engine()
@@ -125,7 +127,9 @@ class LocalSession(AccountSession):
                 await engine.stop()
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
-        """Restart the engine if it runs, because an engine belongs to one sign-in. So do the page's tokens."""
+        """Save the login, or None for a logout. The engine and the web UI's tokens belong to one login, so they are
+        reset.
+        """
         was_running = self.engine is not None or self.is_serving
         self.events.access_ended()
         if self.engine is not None and sign_in is None:
@@ -138,7 +142,7 @@ class LocalSession(AccountSession):
             await self.start_engine(resume=True)
 
     async def reconfigure(self, settings: PeerSettings) -> None:
-        """Use other settings, and restart the engine if it runs. If that fails, go on with the previous settings."""
+        """Switch to new settings, and restart a running engine. On `TrimaranError`, restore the previous settings."""
         previous, was_running = self._settings, self.engine is not None
         if settings == previous:
             return
@@ -163,12 +167,17 @@ class LocalSession(AccountSession):
                 await client.close()
 
     async def use_next_identity(self) -> None:
-        """Go on as the peer whose key waits in the home. The goodbye makes the home with the old key announce all again."""
+        """Switch to the staged device key, and restart the engine.
+
+        Stopping the engine announces that the old key is leaving, which makes the original home announce everything
+        again.
+        """
         async with self._engine_lock:
             engine, self.engine = self.engine, None
             if engine is not None:
                 await engine.stop()
-            await asyncio.to_thread(forget_saved_rights, self.database)  # the tokens name the old key
+            # The tokens are bound to the old key.
+            await asyncio.to_thread(forget_saved_rights, self.database)
             await asyncio.to_thread(adopt_next_identity, self._home)
             self.identity = Identity(self._home, self._settings.ca, insecure=self._settings.insecure)
         await self.start_engine(resume=True)
@@ -176,13 +185,13 @@ class LocalSession(AccountSession):
     # --- trackers -------------------------------------------------------------------------------
 
     def _trackers_for_engine(self) -> Trackers:
-        """Return the client of the signed-in user. Raises TrimaranError if nobody is signed in."""
+        """Return a tracker client for the logged-in user. Raises `TrimaranError` if no user is logged in."""
         session = self._require_sign_in().session
         self._user_client = self.tracker_client().as_session(session)
         return self._user_client
 
     def _search_for_trackers(self, engine: Engine) -> None:
-        """Find the trackers again when they move. That needs their certificates."""
+        """Start the search that rediscovers trackers after their addresses change. It needs TLS to authenticate them."""
         if self._user_client is None or self._settings.ca is None or self._settings.insecure:
             return
         search = TrackerSearch(
@@ -193,12 +202,14 @@ class LocalSession(AccountSession):
         engine.run_in_background(search.keep_asking())
 
     async def account(self) -> Account:
-        """Return the signed-in user, with the client of the running engine. Raises TrimaranError."""
+        """Return the logged-in account with the engine's client, starting the engine if necessary. Raises
+        `TrimaranError`.
+        """
         engine = await self.start_engine()
         assert self._user_client is not None
         return Account(engine.signed_in_as, self._user_client, self._settings.ca, self._pending_writes)
 
-    # --- what is known also while the engine does not run ----------------------------------------
+    # --- status, also while the engine is stopped -------------------------------------------------
 
     async def ps(self) -> list[PsRow]:
         waiting = await asyncio.to_thread(waiting_rows, self.database)
@@ -244,18 +255,19 @@ class LocalSession(AccountSession):
     # --- serving --------------------------------------------------------------------------------
 
     async def serve(self) -> None:
-        """Offer all shares, continue unfinished downloads and sync groups, also after each later sign-in."""
+        """Seed all shares, resume downloads and sync groups, now and after each later login."""
         await (await self.start_engine(resume=True)).resume()
         self.is_serving = True
 
     def has_work(self) -> bool:
-        """Whether the user shares, follows or keeps something, has a guest link, or a download that advances."""
+        """Return whether there is a share, an active download, a public link, a synced folder or a replica to serve."""
         if (engine := self.engine) is None:
             return False
         return (
             any(copy.is_source and not copy.is_removed for copy in engine.catalog.copies.values())
             or any(
-                each.driver and each.driver.waiting is None for each in engine.downloads.unfinished.values()
+                download.driver and download.driver.waiting is None
+                for download in engine.downloads.unfinished.values()
             )
             or any(True for _ in engine.guest_links)
             or bool(engine.waiting_shares.tasks)
