@@ -1,1 +1,1 @@
-"""What `start` keeps running for a home: its peer, its tracker if it has one, and the service that starts both at login."""
+"""The embedded tracker: a tracker node in the user's home, which the daemon creates and supervises."""

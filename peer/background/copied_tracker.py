@@ -1,8 +1,9 @@
-"""Keeps the tracker of a copied home from running as a second node with the same id. The two would both vote.
+"""Keeps the tracker of a cloned home from running as a second Raft node with the same id, which could vote twice.
 
-Such a tracker is set aside: its folder gets another name, so the home has no tracker any more. This needs the word of the
-trackers that the node runs elsewhere, because the home may have the only one. Nothing is deleted. If both start at
-once, neither finds the other here. Then neither takes part until one is set aside (`cluster/raft/running_processes.py`).
+The clone's data folder is renamed ("set aside"), never deleted, so that the home no longer has a tracker. This
+happens only when a tracker confirms that the node runs elsewhere, because the home may hold the cluster's only node.
+If both copies start at the same time, the check before the start misses the duplicate. The Raft layer then detects
+it, and keeps both from participating until one is set aside.
 """
 
 from __future__ import annotations
@@ -34,32 +35,41 @@ def set_aside_folder(home: Path) -> Path:
 
 
 async def set_aside_if_it_runs_elsewhere(home: Path) -> None:
-    """Call this before the home's tracker starts. It asks at its last address, and where the other trackers know it."""
+    """Set the home's tracker aside if its node id is already running elsewhere. Call this before starting it.
+
+    This probes the node's last address, the other known trackers, and the address that they list for the node.
+    """
     if not await asyncio.to_thread(has_tracker, home):
         return
     config = await asyncio.to_thread(load_config, tracker_folder(home), environment={})
     with await asyncio.to_thread(_open_lock, config) as lock:
-        try:  # so that whatever answers is no process of this folder
+        try:  # Holding the lock ensures that any node that responds is not running from this folder.
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return
         asked = await asyncio.to_thread(_known_urls, config)
         answers = await _ask(config, asked)
-        listed = {node.address for each in answers for node in each.nodes if node.id == config.node_id}
+        listed = {node.address for status in answers for node in status.nodes if node.id == config.node_id}
         answers += await _ask(config, listed - asked)
-        if any(each.node == config.node_id for each in answers):
+        if any(status.node == config.node_id for status in answers):
             await asyncio.to_thread(_set_aside, home)
-        fcntl.flock(lock, fcntl.LOCK_UN)  # closing is not enough if another thread has forked meanwhile
+        # Closing the file would not unlock it if another thread has forked meanwhile.
+        fcntl.flock(lock, fcntl.LOCK_UN)
 
 
 async def set_aside_if_it_runs_twice(home: Path) -> None:
-    """Call this when the home has turned out to be a copy. If both started at once, neither has found the other."""
+    """Kill the running tracker and set it aside if it reports a duplicate. Call this once the home is known to be a
+    clone.
+    """
     if (process := await asyncio.to_thread(lock_holder, tracker_folder(home))) is None:
         return
     config = await asyncio.to_thread(load_config, tracker_folder(home), environment={})
-    if any(each.runs_twice for each in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})):
+    if any(
+        status.runs_twice for status in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})
+    ):
         with suppress(ProcessLookupError):
-            os.kill(process.pid, signal.SIGKILL)  # in an orderly stop it would still take part
+            # During a graceful shutdown, the node would still take part in Raft.
+            os.kill(process.pid, signal.SIGKILL)
         await asyncio.to_thread(_set_aside, home)
 
 
@@ -73,7 +83,7 @@ def _known_urls(config: NodeConfig) -> set[str]:
 
 
 async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusAnswer]:
-    """Return the status of those trackers of the same cluster that answer at these URLs."""
+    """Return the status of each tracker at these URLs that responds and belongs to the same cluster."""
     cluster_id = (await asyncio.to_thread(ClusterIdentity.load, config.folder)).cluster_id
 
     async def status_at(url: str) -> StatusAnswer | None:
@@ -83,13 +93,13 @@ async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusAnswer]:
         return None
 
     answers = await asyncio.gather(*map(status_at, urls))
-    return [each for each in answers if each is not None and each.cluster_id == cluster_id]
+    return [status for status in answers if status is not None and status.cluster_id == cluster_id]
 
 
 def _set_aside(home: Path) -> None:
     folder = set_aside_folder(home)
-    log.warning("the tracker of this home runs on another computer; its copy is set aside in %s", folder)
-    while folder.exists():  # from an earlier time
+    log.warning("this home's tracker runs on another device; moving the local copy to %s", folder)
+    while folder.exists():  # An earlier copy was set aside under this name.
         folder = folder.with_name(f"{folder.name}-next")
     tracker_folder(home).rename(folder)
     sync_folder(home)

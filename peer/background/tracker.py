@@ -1,10 +1,10 @@
-"""The tracker of a home: a node in `HOME/tracker`.
+"""Creates and supervises a home's embedded tracker, a node whose data is in `HOME/tracker`.
 
-`trimaran start` creates it as the first node of a cluster, for people who know no cluster yet. With a link from
-`trimaran invite create --tracker`, `trimaran join` creates it as a further node. The daemon runs it in a child process.
+`trimaran start` creates the node as the first member of a new cluster, and `trimaran join` with a tracker invite adds
+it to an existing cluster. The daemon runs the node in a child process, and restarts it if it exits.
 
-The node follows the computer's addresses by itself (`cluster/node/moves.py`). With `--map-port` it also has an outside
-address: a port that the router forwards to it.
+The node tracks changes of the device's addresses itself. With `--map-port`, it also gets an external address through
+port forwarding on the router.
 """
 
 from __future__ import annotations
@@ -49,21 +49,20 @@ FIRST_PORT = 7000
 FOLDER_NOTE = "tracker-folder"
 RESTART_SECONDS = 1.0
 ORPHAN_SECONDS_MAX = 10.0
-SILENCE = timedelta(minutes=2)  # a running peer reaches its tracker several times a minute
+SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
 def note_folder(home: Path, data_dir: Path) -> None:
-    """Note in the home where a node's data folder was created, for the operators' commands. Does nothing if the home cannot
-    be written."""
+    """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
     with suppress(OSError):
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         (home / FOLDER_NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
 
 
 def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
-    """Create the home's tracker. Returns the options with its addresses. Without `port`, takes the first free one.
+    """Create the home's tracker as a new cluster, and return the options with its address. Raises `ConfigError`.
 
-    Raises `ConfigError`.
+    Without `port` or a configured base port, the first free port from `FIRST_PORT` is used.
     """
     config = _new_node(options, _node_id("1"), own_hosts(), port)
     create_cluster([config])
@@ -75,9 +74,10 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
 async def join_as_tracker(
     options: HomeOptions, link: InviteLink, account: NewAccount | None, port: int | None
 ) -> HomeOptions:
-    """Create the home's tracker as a further node of the cluster, and register `account`. Returns the options with it.
+    """Create the home's tracker as a new node of the invite's cluster, and return the options with its address.
 
-    The cluster admits the node when it runs. Raises `ConfigError` and `TrackerError`; then it may be called again.
+    `account`, if given, is registered in the same request. The cluster admits the node once it runs. Raises
+    `ConfigError` and `TrackerError`, after which the call can be retried.
     """
     node_id = _node_id(hash_of(link.secret)[:4])
     config = _new_node(options, node_id, own_hosts([http_address(link.tracker).host]), port)
@@ -90,7 +90,7 @@ async def join_as_tracker(
 
 
 def _node_id(suffix: str) -> str:
-    """Name a tracker after its computer, so that people know which one to switch on. Two may have the same name."""
+    """Name a node after its device, so that users can tell where it runs. `suffix` separates devices with one name."""
     computer = re.sub(r"[^a-z0-9]+", "-", computer_name().lower()).strip("-")[:40]
     return f"{computer or 'node'}-{suffix}"
 
@@ -98,7 +98,7 @@ def _node_id(suffix: str) -> str:
 def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
     port = port or options.entries()["base_port"].parse()
     free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
-    if port and port != free:  # before the home keeps it
+    if port and port != free:  # Fail before the port is saved in the home.
         message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
         raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {free}")
     host, port = hosts[0] if hosts else LOOPBACK, free
@@ -114,22 +114,22 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | 
 
 
 def _own_url(config: NodeConfig) -> str:
-    """The URL at which the home reaches its tracker, in any network and without one."""
+    """Return the loopback URL of the home's tracker, which works in any network and offline."""
     return f"https://{LOOPBACK}:{config.http_listen.port}"
 
 
 def node_id_of(home: Path) -> str | None:
-    """Return the id of the home's tracker; None if it has none."""
+    """Return the node id of the home's tracker, or None if the home has no tracker."""
     return load_config(tracker_folder(home), environment={}).node_id if has_tracker(home) else None
 
 
 def outside_url(home: Path) -> str | None:
-    """Return the URL at which the router forwards to the home's tracker; None if there is none."""
+    """Return the URL that the router forwards to the home's tracker, or None."""
     return DataFolder(tracker_folder(home)).outside_url() or None
 
 
 def reached_at(home: Path) -> datetime | None:
-    """Return when another member last reached the home's tracker; None if none has."""
+    """Return when another member last contacted the home's tracker, or None if none has."""
     try:
         return datetime.fromtimestamp(
             int(DataFolder(tracker_folder(home)).reached.stat().st_mtime)
@@ -139,37 +139,41 @@ def reached_at(home: Path) -> datetime | None:
 
 
 def tracker_report(home: Path, *, is_alone: bool) -> str:
-    """Say when members last reached the home's tracker, and what may keep them from it. `is_alone`: it runs, and they
-    have no other."""
+    """Describe when members last contacted the home's tracker and what may prevent that, for `status`.
+
+    `is_alone` means that the tracker is running and is the cluster's only node.
+    """
     folder = DataFolder(tracker_folder(home))
     if (last := reached_at(home)) is None:
-        sentences = ["No other member has reached the tracker on this computer yet."]
+        sentences = ["No other member has contacted this device's tracker yet."]
     else:
-        sentences = [f"Members last reached the tracker on this computer on {format_time(last)}."]
+        sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
     if not own_hosts():
-        sentences.append("This computer has no network now.")
+        sentences.append("This device has no network connection.")
     elif is_alone and folder.new_computer_marker.exists():
         sentences.append(
-            "It came here from another computer, so it calls no members. "
-            f"If it never runs there again, send one of them a new link: {command_line('invite create', 'GROUP')}"
+            f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
     elif folder.outside_url() == "":
-        sentences.append("The router forwards no port to the tracker, so links work only in this network.")
+        sentences.append("The router forwards no port to it, so invites work only in this network.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(
-            "It calls them at their last addresses. "
-            f"If one is on and does not find it, send a new link: {command_line('invite create', 'GROUP')}"
+            f"If an online member cannot find it, send a new invite: {command_line('invite create', 'GROUP')}"
         )
     return " ".join(sentences)
 
 
 def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
-    """Tell the tracker whose it is, which closes it to strangers. At the first start, the kept password is an account invite."""
+    """Record the tracker's owner, which closes it to open registration.
+
+    At a founder's first start, the account does not exist yet, so its saved password serves as the account invite.
+    """
     if config.folder.owner.exists():
         return
     user, invite_hash = user_of_home(home), None
     if user is None and (account := kept_account(home)) is not None:
-        user, invite_hash = account.user, hash_of(account.password) if is_founder else None
+        user = account.user
+        invite_hash = hash_of(account.password) if is_founder else None
     if user is None:
         raise not_signed_in()
     claim = ClaimTracker(config.node_id, user, is_founder, invite_hash)
@@ -177,7 +181,7 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
 
 
 def _note_computer(folder: DataFolder) -> None:
-    """Mark a tracker that was copied or moved here from another computer."""
+    """Record this device's machine id, and mark the tracker if it was copied or moved from another device."""
     before = folder.computer.read_text(encoding="utf-8") if folder.computer.exists() else None
     if before != machine_id():
         if before is not None:
@@ -187,16 +191,16 @@ def _note_computer(folder: DataFolder) -> None:
 
 
 async def _start(home: Path) -> LocalCluster:
-    """Start the home's tracker. The only one of its cluster is then ready; others may need machines that are off."""
+    """Start the home's tracker. Wait for a quorum only in a single-node cluster, because other nodes may be offline."""
     config = load_config(tracker_folder(home), environment={})
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
-    noted = config.folder.trackers  # the URLs of the present members
+    noted = config.folder.trackers  # This file lists the URLs of the current members.
     is_alone = first_members == {config.node_id} and (
         not noted.exists() or len(noted.read_text().split()) < 2
     )
     _write_claim(home, config, is_founder=first_members == {config.node_id})
     _note_computer(config.folder)
-    with suppress(TimeoutError):  # the tracker of a killed peer is still stopping
+    with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.
         async with asyncio.timeout(ORPHAN_SECONDS_MAX):
             while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
@@ -206,10 +210,7 @@ async def _start(home: Path) -> LocalCluster:
     except BaseException as error:
         await cluster.stop()
         if isinstance(error, NodeConflictError):
-            error.hint = (
-                "The members know this tracker by its port, so it cannot take another. "
-                f"Stop the other process, and then type: {command_line('start')}"
-            )
+            error.hint = f"Members know this tracker by its port, so the port cannot change. Stop the other process, then run: {command_line('start')}"
         raise
     return cluster
 
@@ -221,19 +222,20 @@ async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
     if not has_tracker(home):
         yield
         return
-    DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)  # a killed peer leaves it behind
+    # A killed daemon leaves this file behind.
+    DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)
     async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
         yield
 
 
 @asynccontextmanager
 async def _forwarded_port(home: Path) -> AsyncIterator[None]:
-    """Have the router forward a port to the home's tracker, and tell the tracker its outside address."""
+    """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
     config = load_config(tracker_folder(home), environment={})
 
     def note(address: str) -> None:
         url = address and f"https://{address}"
-        with suppress(OSError):  # a full disk: the next renewal tries again
+        with suppress(OSError):  # If the disk is full, the next renewal tries again.
             if url != config.folder.outside_url():
                 write_durably(config.folder.outside, url.encode())
 
@@ -250,27 +252,27 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _kept_running(home: Path) -> AsyncIterator[None]:
-    """Run the home's tracker, and start it again when it dies."""
+    """Run the home's tracker inside the block, and restart it whenever it exits."""
     cluster = await _start(home)
 
     async def keep_running() -> None:
         nonlocal cluster
         while True:
             await cluster.wait()
-            log.warning("the tracker of this home has ended")
+            log.warning("the home's tracker has exited")
             await cluster.stop()
             await asyncio.sleep(RESTART_SECONDS)
-            if not has_tracker(home):  # it was set aside (`copied_tracker.py`)
+            if not has_tracker(home):  # The tracker was a clone, and has been set aside.
                 return
             try:
                 cluster = await _start(home)
             except NodeError as error:
-                log.warning("the tracker of this home does not start: %s", error)
+                log.warning("the home's tracker failed to start: %s", error)
 
-    keeper = asyncio.create_task(keep_running())
+    supervisor = asyncio.create_task(keep_running())
     try:
         yield
     finally:
-        keeper.cancel()
-        await asyncio.gather(keeper, return_exceptions=True)
+        supervisor.cancel()
+        await asyncio.gather(supervisor, return_exceptions=True)
         await cluster.stop()
