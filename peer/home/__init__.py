@@ -1,2 +1,1 @@
-"""The home: the folder with everything that a peer must not lose, such as its key, its sign-in and its state
-database."""
+"""The home: the folder with a peer's persistent state, such as its key, its login and its state database."""

@@ -1,6 +1,7 @@
-"""`Account`: the signed-in user, with a client that calls the trackers in that user's name.
+"""`Account`: the logged-in user together with an authenticated tracker client.
 
-Verbs get one from their `Host`: that of the running engine, or one from `signed_in`, which needs no lock on the home.
+RPC handlers get an account from their `Host`, which uses the running engine's client or else `signed_in`. Nothing
+here needs the home's lock.
 """
 
 from __future__ import annotations
@@ -28,20 +29,20 @@ A = TypeVar("A")
 class Account:
     user: str
     trackers: TrackerClient
-    ca: Path | None  # the certificate of the cluster's CA
+    ca: Path | None  # The certificate of the cluster's CA.
     _pending: PendingWrites
 
     async def write(self, action: tuple[str, ...], call: Callable[[str], Awaitable[A]]) -> A:
-        """Call a tracker with an idempotency key for `action`: the verb and its objects.
+        """Run `call` with an idempotency key for `action`, which is the name and arguments of the write.
 
-        The key is stored in the home first. If this process is killed, the same command later uses the same key, and
-        the trackers carry the action out only once.
+        The key is saved in the home first. If this process is killed, a repeated command reuses the key, and the
+        trackers apply the write only once.
         """
         return await self._pending.once("/".join((self.user, *action)), call)
 
 
 def stored_sign_in(options: HomeOptions) -> SignIn:
-    """The sign-in that this home stores. Raises `TrimaranError` when nobody is signed in."""
+    """Return the login that is saved in the home. Raises `TrimaranError` if no user is logged in."""
     sign_in = load_sign_in(peer_settings(options).home)
     if sign_in is None:
         raise not_signed_in()
@@ -50,7 +51,7 @@ def stored_sign_in(options: HomeOptions) -> SignIn:
 
 @asynccontextmanager
 async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
-    """The account that is signed in on this home. Raises `TrimaranError` when nobody is signed in."""
+    """Yield the home's logged-in account, with a new client. Raises `TrimaranError` if no user is logged in."""
     sign_in = stored_sign_in(options)
     database = await asyncio.to_thread(StateDatabase, Home(options.home_folder).state_file)
     try:
@@ -65,7 +66,7 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
 async def tracker_client(
     options: HomeOptions, *, certificate: tuple[Path, Path] | None = None
 ) -> AsyncIterator[TrackerClient]:
-    """A client of the trackers without a user. `certificate` is an operator's certificate and its key."""
+    """Yield a tracker client without a session. `certificate` is an operator's certificate file and key file."""
     settings = peer_settings(options)
     async with TrackerClient(
         settings.trackers,

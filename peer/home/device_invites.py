@@ -1,4 +1,4 @@
-"""The request with which a new device, or a copied home, redeems a device invite."""
+"""Builds the request with which a new device, or a cloned home, redeems a device invite."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from peer.home.kept_account import KeptAccount
 
 
 def new_computer_body(secret: str, account: KeptAccount, key: ec.EllipticCurvePrivateKey) -> NewComputerBody:
-    """Return the request that makes `account.password` the password of this computer, whose peer has `key`."""
+    """Return the request that registers the device with `key`, and makes `account.password` its device password."""
     return NewComputerBody(
         user=account.user,
         secret=secret,

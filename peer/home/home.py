@@ -1,24 +1,19 @@
-"""The home: the folder in which a peer keeps what it must not lose.
+"""The layout and the lock of a home, its saved manifests, and the record of which cluster and user it belongs to.
 
-The session of a command (`peer/session/`) opens the home. This module owns the names of the files in the home, the lock
-that keeps a second process out, the saved manifests, and `cluster.json`. The other modules of this folder own the
-contents of the other files.
-
-    HOME/lock               locked (flock) by the process that runs this home's peer
-    HOME/peer.key           the peer's private key, mode 0600
-    HOME/peer.pem           its certificate, renewed automatically
-    HOME/session.json       the signed-in user, mode 0600
-    HOME/next-identity/     for a moment: the key, password and sign-in that a copied home has got for itself
-    HOME/cluster.json       the cluster that the home belongs to, and its user there
-    HOME/state.db           copies and their index, settings, keys of pending writes (SQLite, WAL, synchronous=FULL)
-    HOME/manifests/ID       manifests, named by their own hash
-    HOME/control.sock       the socket on which the running peer answers other commands
+    HOME/lock               flock held by the daemon; contains its process id
+    HOME/peer.key           the device's private key
+    HOME/peer.pem           the device's certificate, renewed automatically
+    HOME/session.json       the logged-in user and the session token
+    HOME/account.json       the saved password or access key
+    HOME/next-identity/     the staged key, password and login of a cloned home
+    HOME/cluster.json       the home's cluster and user
+    HOME/state.db           the state database (SQLite)
+    HOME/manifests/ID       manifests, named by their hash
+    HOME/control.sock       the daemon's RPC socket
     HOME/peer.log           the log
     HOME/background.log     the standard error of an on-demand daemon
 
-`trimaran/home.py` names the files that clients read, too.
-
-Other users of the machine can read none of them but the certificate, whatever mode the folder has.
+Of these files, other local users can read only the certificate, whatever the mode of the folder.
 """
 
 from __future__ import annotations
@@ -43,7 +38,7 @@ from trimaran.ownership import refuse_foreign_home
 KEY_FILE = "peer.key"
 ACCOUNT_FILE = "account.json"
 SESSION_FILE = "session.json"
-UNUSED_SECONDS = 3600.0  # a manifest that no share or download needs is deleted after so long
+UNUSED_SECONDS = 3600.0  # The minimum age at which an unreferenced manifest is deleted.
 
 
 class HomeInUseError(ConflictError):
@@ -53,12 +48,12 @@ class HomeInUseError(ConflictError):
         super().__init__(
             f"The home {home} is in use by another process{f' ({pid})' if pid else ''}.",
             code="home-in-use",
-            hint="Wait for it to end, or give this one a home of its own with --home.",
+            hint="Wait for it to exit, or use a different home with --home.",
         )
 
 
 class Home:
-    """A home folder. Creates it when it is missing. Call `lock` before changing anything in it."""
+    """A home folder, which is created if it is missing. Call `lock` before changing anything in it."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder.expanduser().absolute()
@@ -71,7 +66,7 @@ class Home:
         self._lock: int | None = None
         self._lock_count = 0
         try:
-            # The folder itself may be any folder that the user named, so its mode stays.
+            # The user may have chosen an existing folder, so its mode is left unchanged.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             refuse_foreign_home(self.folder)
             check_home_format(self.state_file)
@@ -82,11 +77,13 @@ class Home:
             raise UsageError(
                 f"The home {self.folder} cannot be created: {error.strerror}.",
                 code="home-unusable",
-                hint="Choose a folder you may write to with --home.",
+                hint="Choose a writable folder with --home.",
             ) from error
 
     def lock(self) -> None:
-        """Lock the home until `unlock` was called as often, or until this process ends. Raises `HomeInUseError`."""
+        """Take the home's exclusive lock without waiting. Calls nest, and each needs an `unlock`. Raises
+        `HomeInUseError`.
+        """
         if self._lock is not None:
             self._lock_count += 1
             return
@@ -100,7 +97,7 @@ class Home:
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         self._lock, self._lock_count = descriptor, 1
-        # Delete the files that a killed process has not finished writing.
+        # Delete the temporary files that a killed process left behind.
         for unfinished in self.folder.glob(".*.new"):
             unfinished.unlink(missing_ok=True)
 
@@ -116,18 +113,18 @@ class Home:
         return self.manifests / manifest_id
 
     def save_manifest(self, manifest: Manifest) -> None:
-        """Blocks for a disk sync. Raises OSError."""
+        """Write a manifest durably. Blocks. Raises `OSError`."""
         write_durably(self.manifest_file(manifest.id), manifest.encode())
 
     def keep_manifest(self, manifest: Manifest) -> None:
-        """Let a saved manifest count as new. Save it again if it was deleted as unused. Blocks, and raises OSError."""
+        """Touch a saved manifest so that it is not deleted as unused, or save it again. Blocks. Raises `OSError`."""
         try:
             os.utime(self.manifest_file(manifest.id))
         except FileNotFoundError:
             self.save_manifest(manifest)
 
     def load_manifest(self, manifest_id: str) -> Manifest | None:
-        """Return a saved manifest; None if it is missing or damaged. Blocks."""
+        """Return a saved manifest, or None if it is missing or corrupt. Blocks."""
         try:
             return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id, is_checked=True)
         except (OSError, ManifestError, OtherManifestError):
@@ -140,7 +137,7 @@ class Home:
         """
         oldest = time.time() - UNUSED_SECONDS
         for file in self.manifests.iterdir():
-            with contextlib.suppress(FileNotFoundError):  # a temporary file that was renamed meanwhile
+            with contextlib.suppress(FileNotFoundError):  # A temporary file may have been renamed meanwhile.
                 if file.name not in needed and file.stat().st_mtime < oldest:
                     file.unlink()
 
@@ -149,46 +146,48 @@ _CLUSTER_FILE = "cluster.json"
 
 
 class HomeCluster(Struct, frozen=True, kw_only=True):
-    """The content of `cluster.json`: the user that the home belongs to, and the addresses of all trackers of the
-    cluster.
+    """The content of `cluster.json`: the home's user, and the addresses of all trackers of its cluster.
 
-    Commands use these addresses when the trackers named in the settings do not answer. The file stays when the user
-    signs out. The CA decides which trackers are trusted.
+    Clients fall back to these addresses when the configured trackers are unreachable. The file survives a logout. It
+    grants no trust: trackers are authenticated by the CA.
     """
 
     user: str
     trackers: tuple[str, ...]
-    node_keys: tuple[str, ...] = ()  # of the present nodes; only these can announce a move
-    is_in_a_home: bool = False  # the tracker that answered last runs on a member's computer, and may move
+    # Key fingerprints of the current nodes. Only they may announce an address change.
+    node_keys: tuple[str, ...] = ()
+    # The last tracker to respond is embedded in a member's home, so its address may change.
+    is_in_a_home: bool = False
 
     def save(self, home: Path) -> None:
-        """Blocks for a disk sync. Raises OSError."""
+        """Write the file durably. Blocks. Raises `OSError`."""
         write_durably(home / _CLUSTER_FILE, msgspec.json.encode(self), mode=0o600)
 
 
 def home_cluster(home: Path, trackers: Sequence[str]) -> HomeCluster | None:
-    """Return the cluster that a home belongs to; None before the first sign-in. Also None if the `trackers` of the
-    settings belong to another cluster."""
+    """Return the home's cluster, or None before the first login or if none of `trackers` belongs to it."""
     cluster = load_cluster(home)
     return None if cluster is None or set(trackers).isdisjoint(cluster.trackers) else cluster
 
 
 def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
-    """Raise TrimaranError if the home belongs to another user. A new account could not sign in from this home, and
-    its name would be taken for ever."""
+    """Raise `ConflictError` if the home belongs to a different user.
+
+    Call this before registering. The new account could not log in from this home, and its name would stay taken.
+    """
     if name_fault(user, "user") is not None:
-        return  # the trackers refuse the name, and say what is wrong with it
+        return  # The trackers will reject the name with a specific error.
     cluster = home_cluster(home, trackers)
     if cluster is not None and cluster.user != user:
         raise ConflictError(
-            f"The home {home} belongs to {cluster.user}. No account was made.",
+            f"The home {home} belongs to {cluster.user}. No account was created.",
             code="home-of-another-user",
-            hint=f"Name a home for {user} with --home DIR, or with TRIMARAN_HOME for all commands of this terminal.",
+            hint=f"Use a separate home for {user}, with --home DIR or TRIMARAN_HOME.",
         )
 
 
 def check_kind_of_home(home: Path, user: str) -> None:
-    """Raise TrimaranError if an access key would sign in on the home of a person, or the reverse. Blocks."""
+    """Raise `ConflictError` if an access key would log in on a person's home, or the reverse. Blocks."""
     owner = user_of_home(home)
     if owner is not None:
         is_mixed = is_key_user(owner) != is_key_user(user)
@@ -197,20 +196,21 @@ def check_kind_of_home(home: Path, user: str) -> None:
         is_mixed = is_key_user(user) and (has_account or has_tracker(home))
     if is_mixed:
         raise ConflictError(
-            f"The home {home} belongs to {owner or 'a person'}, and a person shares no home with an access key. "
-            "Nothing was done.",
+            f"The home {home} belongs to {owner or 'a person'}, and a person cannot share a home with an access key. Nothing was done.",
             code="home-of-another-user",
-            hint="Name another home with --home DIR or TRIMARAN_HOME. To act as a person, unset TRIMARAN_KEY.",
+            hint="Use a different home, with --home DIR or TRIMARAN_HOME. To act as a person, unset TRIMARAN_KEY.",
         )
 
 
 def owner_of_records(user: str) -> str:
-    """Return the name under which a home lists its copies and followed groups. A new access key goes on with them."""
+    """Return the owner name in the home's records. All access keys use one name, so that a new key inherits the
+    records.
+    """
     return ANY_KEY if is_key_user(user) else user
 
 
 def user_of_home(home: Path) -> str | None:
-    """Return the user who signed in on this home last; None before the first sign-in."""
+    """Return the user who last logged in on this home, or None before the first login."""
     cluster = load_cluster(home)
     return None if cluster is None else cluster.user
 
@@ -223,7 +223,7 @@ def load_cluster(home: Path) -> HomeCluster | None:
 
 
 def has_signed_in(home: Path) -> bool:
-    """Whether a user has ever signed in on this home."""
+    """Return whether a user has ever logged in on this home."""
     return (home / _CLUSTER_FILE).exists()
 
 

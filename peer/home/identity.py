@@ -1,8 +1,7 @@
-"""The identity of a peer: its key, its certificate, and its signed-in user.
+"""The identity of a device: its private key, its certificate and its login.
 
-`LocalSession` (`session/local.py`) loads it, and the engine gets its TLS contexts from it. This module owns the files
-of all three in the home, and the TLS contexts made from them. `tracker/credentials.py` gets new certificates and
-sessions from the trackers; `cluster/api/certificates.py` defines what a certificate contains.
+`Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
+The tracker agent requests the renewals. The peer id is derived from the public key.
 """
 
 from __future__ import annotations
@@ -27,22 +26,22 @@ from trimaran.errors import DeniedError, UsageError
 from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
-NOT_YET_VALID_SECONDS = 60.0  # until another attempt to get a certificate that is valid now
-RENEW_AT_SHARE: Final = 0.5  # a certificate or session is renewed after this share of its life
+NOT_YET_VALID_SECONDS = 60.0  # The renewal delay for a certificate that is not valid yet.
+RENEW_AT_SHARE: Final = 0.5  # Certificates and sessions are renewed at this fraction of their lifetime.
 
 
 class SignIn(Struct, frozen=True):
     """The content of `session.json`."""
 
     user: str
-    session: str
-    expires_at: str = ""
-    since_seconds: float = 0.0  # by this machine's clock
-    is_refused: bool = False  # by the trackers, when the peer asked them last
+    session: str  # The session token.
+    expires_at: str = ""  # RFC 3339, or empty if the session does not expire.
+    since_seconds: float = 0.0  # The Unix time at which the session was issued, by this device's clock.
+    is_refused: bool = False  # Whether the trackers rejected the session at its last use.
 
 
 def load_sign_in(home: Path) -> SignIn | None:
-    """Return the sign-in saved in a home; None if no user is signed in."""
+    """Return the login that is saved in a home, or None if no user is logged in."""
     try:
         return msgspec.json.decode((home / SESSION_FILE).read_bytes(), type=SignIn)
     except (OSError, msgspec.DecodeError):
@@ -50,9 +49,10 @@ def load_sign_in(home: Path) -> SignIn | None:
 
 
 def adopt_next_identity(home: Home) -> None:
-    """Replace the home's key, certificate, password and sign-in by those that wait for it. Blocks. Raises OSError.
+    """Move the staged key, certificate, password and login into the home, if complete. Blocks. Raises `OSError`.
 
-    The sign-in is written last and moved last. So after a kill, either none of the files count, or the rest is moved.
+    The login file is the commit marker: it is written last and moved last. After a crash, the staged files are
+    therefore either ignored or moved completely by the next call.
     """
     if (sign_in := home.next_identity / SESSION_FILE).exists():
         for file in sorted(home.next_identity.iterdir(), key=lambda file: file == sign_in):
@@ -62,7 +62,10 @@ def adopt_next_identity(home: Home) -> None:
 
 
 class Identity:
-    """The identity in a home. Makes a key if there is none. Raises TrimaranError if the key cannot be read."""
+    """The identity in a home. Generates a key if there is none. Raises `TrimaranError` if the key is unreadable.
+
+    The methods that change `sign_in` hold a lock and may run in any thread. TLS contexts belong to the event loop.
+    """
 
     def __init__(self, home: Home, ca: Path | None, *, insecure: bool) -> None:
         self._home = home
@@ -81,16 +84,17 @@ class Identity:
         self._server_context: ssl.SSLContext | None = None
         self._client_context: ssl.SSLContext | None = None
 
-    # --- signed-in user -------------------------------------------------------------------------
+    # --- login ------------------------------------------------------------------------------------
 
     def set_sign_in(self, sign_in: SignIn | None) -> None:
-        """Save a new sign-in, or None after signing out. Blocks for a disk sync. Raises OSError."""
+        """Save a new login, or None after a logout. Blocks. Raises `OSError`."""
         with self._sign_in_lock:
             self._save_sign_in(sign_in)
 
     def renew_session(self, sign_in: SignIn | None, session: str, expires_at: str) -> bool:
-        """Replace the session of `sign_in` by a longer one. Return False if the user has signed out or in again
-        meanwhile. Blocks for a disk sync. Raises OSError."""
+        """Replace the session of `sign_in`. Return False if the login has changed meanwhile. Blocks. Raises
+        `OSError`.
+        """
         with self._sign_in_lock:
             if sign_in is None or self.sign_in is not sign_in:
                 return False
@@ -98,7 +102,7 @@ class Identity:
             return True
 
     def note_refusal(self, sign_in: SignIn) -> None:
-        """Save that the trackers refuse `sign_in`, unless it was replaced meanwhile. Blocks. Raises OSError."""
+        """Record that the trackers reject `sign_in`, unless it was replaced meanwhile. Blocks. Raises `OSError`."""
         with self._sign_in_lock:
             if self.sign_in is sign_in:
                 self._save_sign_in(msgspec.structs.replace(sign_in, is_refused=True))
@@ -108,7 +112,7 @@ class Identity:
             self._home.session_file.unlink(missing_ok=True)
         else:
             write_durably(self._home.session_file, msgspec.json.encode(sign_in), mode=0o600)
-        self.sign_in = sign_in  # only after the file was written: on a full disk, the old sign-in stays valid
+        self.sign_in = sign_in  # This comes last, so that the old login stays in effect if the write fails.
 
     def _session_renewal_in_seconds(self) -> float:
         if self.sign_in is None or not self.sign_in.expires_at:
@@ -120,7 +124,7 @@ class Identity:
     # --- certificate ----------------------------------------------------------------------------
 
     def certificate_request(self) -> str:
-        """Return a certificate signing request in PEM; "" without TLS."""
+        """Return a certificate signing request in PEM format, or "" without TLS."""
         return "" if self.insecure else certificates.peer_request(self.key)
 
     @property
@@ -129,16 +133,14 @@ class Identity:
         return self.insecure or (self._certificate is not None and _seconds_left(self._certificate) > 0)
 
     def _load_certificate(self) -> x509.Certificate | None:
-        """Return the home's certificate, valid or expired; None if there is none for the home's key."""
+        """Return the home's certificate even if it has expired, or None if there is none for the home's key."""
         try:
             certificate = certificates.load_certificate(self._home.certificate_file)
         except certificates.CertificateError:
             return None
-        return (
-            certificate
-            if certificates.identity_of(certificate, certificates.PEER_URI) == self.peer_id
-            else None
-        )
+        if certificates.identity_of(certificate, certificates.PEER_URI) != self.peer_id:
+            return None
+        return certificate
 
     def renewal_in_seconds(self) -> float:
         """Return the time until a new certificate and session should be requested; 0 means now."""
@@ -149,7 +151,7 @@ class Identity:
             return 0.0
         life = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
         certificate_renewal = max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_SHARE))
-        if _seconds_left(certificate) > life:  # a clock was wrong when it was issued, or is wrong now
+        if _seconds_left(certificate) > life:  # The issuer's clock was wrong, or this device's clock is.
             certificate_renewal = NOT_YET_VALID_SECONDS
         return min(certificate_renewal, self._session_renewal_in_seconds())
 
@@ -161,7 +163,7 @@ class Identity:
             write_durably, self._home.certificate_file, certificate_pem.encode(), mode=0o644
         )
         self._certificate = await asyncio.to_thread(self._load_certificate)
-        # Not in the thread: a handshake on the loop would see half of the new chain.
+        # The contexts are updated on the event loop. From a thread, a handshake could see a half-loaded chain.
         for context in (self._server_context, self._client_context):
             if context is not None and self._ca is not None:
                 # After a rotation, only the new chain names the CA that certified the other peers.
@@ -171,7 +173,9 @@ class Identity:
     # --- TLS contexts ---------------------------------------------------------------------------
 
     def server_context(self) -> ssl.SSLContext | None:
-        """Return None without TLS. Raises TrimaranError when there is no certificate."""
+        """Return the TLS context for incoming connections, or None without TLS. Raises `TrimaranError` without a
+        certificate.
+        """
         if self.insecure:
             return None
         if self._server_context is None:
@@ -179,7 +183,7 @@ class Identity:
         return self._server_context
 
     def client_context(self) -> ssl.SSLContext:
-        """Raises TrimaranError when there is no certificate."""
+        """Return the TLS context for connections to other peers. Raises `TrimaranError` without a certificate."""
         if self._client_context is None:
             self._client_context = self._make_context(certificates.peer_client_context)
         return self._client_context
@@ -187,9 +191,9 @@ class Identity:
     def _make_context(self, make: ContextMaker) -> ssl.SSLContext:
         if self._ca is None:
             raise UsageError(
-                "The cluster's CA is not known, so other peers cannot be trusted.",
+                "The cluster's CA is not configured, so other peers cannot be authenticated.",
                 code="no-ca",
-                hint="Name its file with --ca or TRIMARAN_CA.",
+                hint="Pass its file with --ca or TRIMARAN_CA.",
             )
         try:
             return make(self._ca, self._home.certificate_file, self._home.key_file)
@@ -197,7 +201,7 @@ class Identity:
             raise DeniedError(
                 f"{problem}.",
                 code="no-certificate",
-                hint=f"Sign in again while a tracker answers: {command_line('login', 'USER')}",
+                hint=f"Log in again while a tracker is reachable: {command_line('login', 'USER')}",
             ) from problem
 
 

@@ -1,10 +1,8 @@
-"""The account whose password nobody typed: `HOME/account.json`, readable by its owner only.
+"""The saved credentials in `HOME/account.json` (mode 0600), with which the daemon logs in unattended.
 
-`trimaran start` and `trimaran join` make the account for a name. The background peer signs in with it, also after a
-session has expired. `trimaran passwd` replaces the random password by one that the user chooses, and deletes the file.
-
-After a device link, the password is not that of the account, but one that only this computer has. The home of an
-access key keeps that key as its password.
+The password is one of three things: a random account password that `start` or `join` generated, a password for this
+device only from a device invite, or an access key. `trimaran passwd` sets a password that the user chooses, and
+deletes the file.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ class KeptAccount(msgspec.Struct, frozen=True):
 
 
 def kept_account(home: Path) -> KeptAccount | None:
-    """The account whose password the home keeps; None if the user knows the password, or there is no account."""
+    """Return the saved credentials, or None if the home has none."""
     try:
         return msgspec.json.decode((home / ACCOUNT_FILE).read_bytes(), type=KeptAccount)
     except (OSError, msgspec.DecodeError):
@@ -36,7 +34,7 @@ def kept_account(home: Path) -> KeptAccount | None:
 
 
 def keep_new_account(home: Path, user: str) -> KeptAccount:
-    """Choose a random password for `user`, and keep both in the home, before any tracker learns them."""
+    """Generate and save a random password for `user`. Call this before registering, so that a crash cannot lose it."""
     account = KeptAccount(user, secrets.token_urlsafe(24))
     keep_account(home, account)
     return account
@@ -56,10 +54,10 @@ async def sign_in_if_needed(
     register: Callable[[str, str, str], Awaitable[object]],
     home: Path,
 ) -> None:
-    """Sign in with the kept account if the home was never signed in, or if its session has expired.
+    """Log in with the saved credentials if the home has never logged in, or if its session has expired.
 
-    Only the first sign-in registers the account, so a deleted user stays deleted.
-    A user who signed out stays signed out.
+    Only the first login registers the account, so a deleted user stays deleted. A user who logged out stays logged
+    out.
     """
     account, sign_in = kept_account(home), load_sign_in(home)
     if account is None:
@@ -74,6 +72,7 @@ async def sign_in_if_needed(
     except TrimaranError as error:
         if error.code != "bad-credentials" or sign_in is not None:
             raise
-        # The home's new tracker is closed to strangers. It was given the hash of this password as its first account invite.
+        # The home's new tracker requires an invite to register, and was given this password's hash as the first
+        # invite.
         await register(account.user, account.password, account.password)
         await login(account.user, account.password)

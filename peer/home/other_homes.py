@@ -1,4 +1,4 @@
-"""Writing down which group names lead to a further home. `trimaran/home.py` explains such homes, and reads the names."""
+"""Records which group names belong to the home of a secondary cluster. Clients route calls by these names."""
 
 from __future__ import annotations
 
@@ -16,4 +16,4 @@ def note_group(home: Path, group: str) -> None:
 
 def forget_group(home: Path, group: str) -> None:
     if group in (groups := groups_of(home)):
-        write_durably(home / GROUPS_FILE, msgspec.json.encode([each for each in groups if each != group]))
+        write_durably(home / GROUPS_FILE, msgspec.json.encode([name for name in groups if name != group]))

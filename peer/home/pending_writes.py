@@ -1,9 +1,8 @@
-"""Pending writes: writes to the trackers whose answer is not known yet.
+"""Exactly-once tracker writes across crashes, using persistent idempotency keys.
 
-Commands that write to the trackers send the write through `PendingWrites.once`. Each write has an idempotency key,
-which is saved until an answer arrives. If the user repeats a command after a kill, its write uses the saved key again.
-By the key the trackers recognize the write: they return the first answer, and do not perform the write twice.
-`state_db.py` saves the keys.
+`PendingWrites.once` saves a write's key in the state database until the outcome is known. If the user repeats a
+command after a crash or a timeout, the write reuses the key, and the trackers return the original response instead of
+applying the write again.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.writes")
 
-# A saved key is used up to this age. A later write is a new request, even if it looks the same: a user who joined a
-# group, was removed, and joins again must not get the answer to the first request.
+# A saved key is reused up to this age. A later write is a new request even if it looks the same: a user who joined
+# a group, was removed and joins again must not get the response to the first request.
 KEY_SECONDS_MAX: Final = 600.0
-# Codes of refusals that concern the saved key. The write is then tried with a new key.
+# The errors that reject the saved key itself. The write is then retried with a new key.
 _KEY_REFUSED_CODES: Final = frozenset({"request-mismatch", "request-too-old"})
 
 A = TypeVar("A")
@@ -54,15 +53,16 @@ class PendingWrites:
         key = new_key()
         try:
             await asyncio.to_thread(self._database.put_pending, intent, key, body)
-        except (sqlite3.Error, OSError) as error:  # a full disk must not prevent the write
-            log.warning("the key of %s cannot be saved: %s", intent, error)
+        except (sqlite3.Error, OSError) as error:  # A full disk must not prevent the write.
+            log.warning("cannot save the idempotency key of %s: %s", intent, error)
         return await self._write(intent, key, write)
 
     def _saved_key(self, intent: str, body: bytes) -> str | None:
         pending = self._database.pending(intent)
         if pending is None or pending[1] != body:
             return None
-        created_ms = uuid.UUID(pending[0]).int >> 80  # a UUID of version 7 begins with its time
+        # A UUIDv7 starts with a 48-bit Unix time in milliseconds (RFC 9562).
+        created_ms = uuid.UUID(pending[0]).int >> 80
         age_seconds = time.time_ns() / 1e9 - created_ms / 1e3
         return pending[0] if age_seconds < KEY_SECONDS_MAX else None
 
@@ -77,6 +77,6 @@ class PendingWrites:
         return answer
 
     def _settle(self, intent: str) -> None:
-        # If it fails, the key stays until it is too old to be used.
+        # If the deletion fails, the key expires after `KEY_SECONDS_MAX`.
         with contextlib.suppress(sqlite3.Error, OSError):
             self._database.settle(intent)

@@ -1,7 +1,7 @@
-"""What a peer records of its content: copies on the disk, and the versions that it offers.
+"""The persistent records of a peer's content: working copies (`Copy`) and the versions that it seeds (`Offer`).
 
-What the user chose for a share is kept apart (`sharing/choices.py`), and so are the files of a copy
-(`storage/index.py`). Records are saved as msgpack: fields keep their names, and new ones need a default.
+Share options and the per-file index are stored separately. Records are saved as MessagePack by field name, so a new
+field needs a default, and renaming a field changes the home's format.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from trimaran.reports import State
 
 
 class GroupKey(NamedTuple):
-    """A group. Its id tells it from others that had its name; it is 0 in file links."""
+    """Identifies a group. The id distinguishes it from deleted groups of the same name, and is 0 for send links."""
 
     name: str
     id: int
@@ -26,7 +26,7 @@ class GroupKey(NamedTuple):
 
 
 class ShareKey(NamedTuple):
-    """A version, as the trackers know it."""
+    """Identifies a version of a share at the trackers."""
 
     group: str
     name: str
@@ -34,20 +34,20 @@ class ShareKey(NamedTuple):
 
 
 class Mode(StrEnum):
-    """What a download may do with the files that are in its target."""
+    """How a download treats the files that already exist in its target."""
 
-    ADD = "add"  # `get`: nothing; it refuses to begin
-    REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash
-    FOLLOW = "follow"  # local changes stay, and the group's file is put beside them
-    MIRROR = (
-        "mirror"  # `follow --mode mirror`: as `REPLACE`, and what the version lacks goes to the trash, too
-    )
-    KEEP = "keep"  # as `REPLACE`, but the files are read-only, and those that it replaces stay as history
-    HISTORY = "history"  # a keeper gets the files that its history lacks; those in the target stay
+    ADD = "add"  # `get`: the download fails rather than overwrite a file.
+    REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash.
+    FOLLOW = "follow"  # Sync: local changes stay, and the group's file becomes a conflict copy.
+    MIRROR = "mirror"  # Like `REPLACE`, but files that are not in the version also go to the trash.
+    # For replicas: like `REPLACE`, but files are read-only, and replaced files are retained as history.
+    KEEP = "keep"
+    # For replicas: fetch the files that the history lacks, and leave the target unchanged.
+    HISTORY = "history"
 
     @property
     def is_automatic(self) -> bool:
-        """Whether files arrive that nobody has asked for by name."""
+        """Whether sync or replication started the download, rather than the user."""
         return self not in (Mode.ADD, Mode.REPLACE)
 
     @property
@@ -56,24 +56,22 @@ class Mode(StrEnum):
 
 
 class Version(Struct, frozen=True, kw_only=True):
-    """What the trackers say of one version."""
+    """The trackers' metadata of one version."""
 
     manifest_id: str
     number: int
     kind: Literal["file", "folder"]
     size_bytes: int
     shared_by: str
-    shared_at: str = ""  # RFC 3339; see `Offer.publications`
+    shared_at: str = ""  # RFC 3339. See `Offer.publications`.
 
 
 class Selection(Struct, frozen=True):
-    """Which files of a folder are wanted, by patterns as in `.gitignore`. Without any: all."""
+    """The wanted files of a folder, as `.gitignore` patterns. Without patterns, all files are wanted."""
 
     only: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
-    has_name: bool = (
-        False  # the patterns see the name of the share in front of each path, as those of `follow` do
-    )
+    has_name: bool = False  # The patterns match paths that start with the share's name, as in sync.
 
     @property
     def has_patterns(self) -> bool:
@@ -81,128 +79,135 @@ class Selection(Struct, frozen=True):
 
 
 class Update(Struct, kw_only=True):
-    """An unfinished download: the version to which a copy is being brought."""
+    """An unfinished download: the version that a working copy is being updated to, and the progress so far."""
 
     version: Version
     mode: Mode
     selection: Selection = Selection()
-    is_pinned: bool = False  # the user named this version, so a newer one does not take its place
-    umask: int | None = None  # of the command that began it; None: that of the peer's process
-    room_bytes: int = 0  # for the group's files in the followed folder, with their trash; 0 is unlimited
-    staging: str = ""  # the name of its hidden folder beside the copy, from just before that is made
-    file_system: str = ""  # of that folder, so that a disk that is away is not taken for a deleted download
+    is_pinned: bool = False  # The user asked for this version, so a newer one does not supersede it.
+    umask: int | None = None  # The umask of the command that started the download, or None for the daemon's.
+    room_bytes: int = 0  # The quota of the synced folder, including its trash. 0 is unlimited.
+    # The name of the hidden staging folder next to the copy. It is saved just before the folder is created.
+    staging: str = ""
+    # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
+    file_system: str = ""
     state: State = State.QUEUED
     reason: str = ""
-    done_bytes: int = 0  # when it was saved
-    is_begun: bool = False  # it has asked other peers; one that fails before leaves nothing behind
-    # Unless None, it asks before it replaces a file of the user or brings an obeyed name (`download/consent.py`).
+    done_bytes: int = 0  # The progress at the last save.
+    # Whether peers have been contacted. A download that fails earlier leaves no record.
+    is_begun: bool = False
+    # Unless this is None, the download needs matching consent to overwrite a user's file or create an unsafe path.
     consent: str | None = None
 
 
 class KeptVersion(Struct):
-    """A version of which a keeper has files. The trackers listed it in this `era`, at this `revision` of their state."""
+    """A version that a replica stores. The trackers listed it in this `era`, at this `revision` of their state."""
 
     number: int
     era: int
     revision: int
     was_whole: bool = False
-    is_forgotten: bool = False  # by the trackers; see `keep/holder.py`
-    is_purged: bool = False  # it was forgotten, and the user has let it go
-    is_passing: bool | None = None  # see `Duty`; decided once, when it has a successor
+    is_forgotten: bool = False  # The version is orphaned: the trackers no longer know it, as after a restore.
+    is_purged: bool = False  # The version was orphaned, and the user has purged it.
+    # Whether the version was short-lived, for the retention policy. Decided once it has a successor.
+    is_passing: bool | None = None
 
 
 class Kept(Struct, kw_only=True):
-    """What a keeper records of a file. Times are Unix times, by this computer's clock."""
+    """A replica's record of one share. Times are Unix times by this device's clock."""
 
-    versions: dict[str, KeptVersion] = {}  # by manifest id
-    lasting: set[bytes] = set()  # see `archive.end_versions`
-    read_at: float  # when all its bytes were last hashed
-    read_path: str = ""  # how far the next reading has come
+    versions: dict[str, KeptVersion] = {}  # By manifest id.
+    lasting: set[bytes] = set()  # Content hashes of history files that are exempt from early eviction.
+    read_at: float  # When the last scrub, which hashes all bytes, finished.
+    read_path: str = ""  # The position of the current scrub.
     released_at: float | None = None
-    removed_at: float | None = None  # when it heard that the group has removed the file
+    removed_at: float | None = None  # When the replica learned that the share was deleted.
     removed_era: int = 0
-    is_forgotten: bool = False  # the trackers list it neither as a file nor as a removed one
-    has_obeyed_name: bool = False  # in a folder, so that has a hidden name
+    # The share is orphaned: the trackers list it neither as current nor as deleted.
+    is_forgotten: bool = False
+    has_obeyed_name: bool = False  # The share contains an unsafe path, so its folder has a hidden name.
 
 
 class Copy(Struct, kw_only=True, eq=False):
-    """A file or folder on this machine that was shared or downloaded. Each path has its own, for each name in a group."""
+    """A working copy: a local file or folder that was shared or downloaded. There is one per path, group and share
+    name.
+    """
 
     id: int
-    user: str  # see `owner_of_records`; never compare it with a name from the trackers
+    user: str  # From `owner_of_records`. Never compare this with a user name from the trackers.
     group: GroupKey
     name: str
     path: str
-    file_id: int | None = None  # see `FileView`; None until the copy is published or its download begins
-    version: Version | None = None  # that it had last; None until its first download ends
-    selection: Selection = Selection()  # the part of that version
-    is_mixed: bool = False  # it also has files of another version
+    # The trackers' id of the share. None until the copy is published or its download starts.
+    file_id: int | None = None
+    version: Version | None = None  # The last completed version. None until the first download finishes.
+    selection: Selection = Selection()  # The part of that version that was selected.
+    is_mixed: bool = False  # The copy also has files of another version.
     update: Update | None = None
-    state: State = State.COMPLETE  # or CHANGED or MISSING, as the last inspection found its files
+    state: State = State.COMPLETE  # COMPLETE, CHANGED or MISSING, as found by the last scan.
     reason: str = ""
-    lost_bytes: int = 0  # the size of the files that it found changed or gone
-    publishing: str = (
-        ""  # the id of the manifest that was sent to the trackers last; the answer may have been lost
-    )
-    is_pinned: bool = False  # the user has named its version, and wants no newer one here
-    is_source: bool = False  # the user has shared it from here
+    lost_bytes: int = 0  # The size of the files that the last scan found changed or missing.
+    # The id of the manifest that was last sent to the trackers, whose response may have been lost.
+    publishing: str = ""
+    is_pinned: bool = False  # The user asked for this version, and wants no newer one here.
+    is_source: bool = False  # The user shared the files from this path.
     is_watched: bool = False
-    kept: Kept | None = None  # only the keeper changes such a copy
-    is_removed: bool = False  # from its group
-    command_mark: str = ""  # for what the command of `follow --exec` succeeded last; see `follow/commands.py`
-    conflicts: dict[
-        str, str
-    ] = {}  # the paths that the last update could not give the version's content, and why
+    kept: Kept | None = None  # Set for a replica's copy, which only the replica may change.
+    is_removed: bool = False  # The share was deleted from its group.
+    command_mark: str = ""  # Identifies the content for which the `--exec` command last succeeded.
+    # The paths that the last update could not bring to the version's content, with the reasons.
+    conflicts: dict[str, str] = {}
 
     @property
     def folder(self) -> Path:
-        """The folder that it is in. The paths of its files are relative to that, so they begin with `top`."""
+        """The parent folder. The paths of the copy's files are relative to it, so they start with `top`."""
         return Path(self.path).parent
 
     @property
     def top(self) -> str:
+        """The last component of `path`."""
         return self.path.rpartition("/")[2]
 
     @property
     def output(self) -> Path:
-        """What `get` is given to update it. A copy that was shared under another name is named by its own path."""
+        """The output path with which `get` updates this copy. It is `path` if the copy was shared under another name."""
         return Path(self.path) if self.is_source and self.top != self.name else self.folder
 
     @property
     def hidden_top(self) -> str:
-        """The name of a kept copy that does not have its own."""
+        """The folder name of a replica's copy that cannot use the share's name."""
         return f".trimaran-kept-{self.id:x}"
 
     @property
     def history_name(self) -> str:
-        """The name under which the trash has the history of a kept copy. No file can have it."""
+        """The name under which the trash stores the history of a replica's copy. No share can have this name."""
         return f"//{self.id:x}"
 
     @property
     def is_whole(self) -> bool:
-        """Whether it got all files of its version, and no others."""
+        """Whether the copy has all files of its version, and no others."""
         return not self.selection.has_patterns and not self.is_mixed
 
     def is_before(self, file_id: int) -> bool:
-        """Whether this is of a file that had its name before the file with this id."""
+        """Whether this is a copy of an earlier share that had the same name as the share `file_id`."""
         return self.file_id is not None and self.file_id < file_id
 
 
 class Offer(Struct, kw_only=True, eq=False):
-    """A version whose manifest has come from its group, and which of its pieces this peer can be asked for."""
+    """A version whose manifest came from its group, and the pieces of it that this peer can serve."""
 
-    user: str  # see `owner_of_records`; never compare it with a name from the trackers
+    user: str  # From `owner_of_records`. Never compare this with a user name from the trackers.
     group: GroupKey
     name: str
     manifest_id: str
     pieces: int
-    have: bytes = b""  # a bitmap
-    is_whole: bool = False  # this peer has all of its files
-    is_kept: bool = False  # and has them all in the copy of its keeper, or in the history of that
-    is_old: bool = False  # no copy had this version when it was last looked at
-    # The `shared_at` of each version with this manifest that this peer has seen in the history. If none of them is listed any
-    # more, the content was withdrawn, even if somebody has published its manifest again. Version numbers cannot tell that,
-    # because a rename may change them.
+    have: bytes = b""  # The piece bitfield.
+    is_whole: bool = False  # This peer has all files of the version.
+    is_kept: bool = False  # All files are in this peer's replica or the replica's history.
+    is_old: bool = False  # No working copy had this version at the last check.
+    # The `shared_at` of each version with this manifest that this peer has seen in the history. If none of them is
+    # still listed, the content was withdrawn, even if the same manifest was published again. Version numbers cannot
+    # show that, because a rename may change them.
     publications: frozenset[str] = frozenset()
 
     @property

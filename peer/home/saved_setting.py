@@ -1,7 +1,7 @@
-"""A setting in the state database that is saved in the background whenever its content has changed.
+"""`SavedSetting`: write-behind persistence of one value in the state database.
 
-`tracker/cache.py` and `tracker/saved_rights.py` save data with it that only helps while no tracker answers, and
-`follow/follower.py` what it has done. A full disk is no error: the setting is saved later.
+The tracker cache, the saved tokens and the sync state use it. Changes are coalesced, and a write that fails on a full
+disk is retried later.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from peer.home.state_db import StateDatabase
 
 log = logging.getLogger("trimaran.peer.home")
 
-RETRY_SECONDS: Final = 5.0  # after a failed write
+RETRY_SECONDS: Final = 5.0  # The delay after a failed write.
 
 C = TypeVar("C")
 
 
 class SavedSetting:
-    """For the event loop only.
+    """A value that `keep_saving` writes in the background after each `mark_changed`. For the event loop only.
 
-    `encode` returns the present content. `pause_seconds(size_bytes)` returns how long to wait after writing so many
-    bytes.
+    `encode` returns the current value as MessagePack. `pause_seconds(size_bytes)` returns the delay after a write of
+    that size, which limits the write rate.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class SavedSetting:
         self._saving = asyncio.Lock()
 
     def load(self, content: type[C]) -> C | None:
-        """Return the saved content; None if there is none, or it is damaged."""
+        """Return the saved value, or None if it is missing or corrupt."""
         try:
             return msgspec.msgpack.decode(self._database.setting(self._name) or b"", type=content)
         except msgspec.DecodeError:
@@ -62,7 +62,7 @@ class SavedSetting:
             await asyncio.sleep(RETRY_SECONDS if size_bytes is None else self._pause_seconds(size_bytes))
 
     async def save(self) -> int | None:
-        """Save the content if it has changed. Return the number of bytes written; None if the disk is full."""
+        """Save the value if it has changed. Return the number of bytes written, or None if the write failed."""
         async with self._saving:
             if not self._changed.is_set():
                 return 0

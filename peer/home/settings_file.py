@@ -1,4 +1,4 @@
-"""Writing to a home's settings file, `config.toml`. The user's own lines and comments stay. `trimaran/settings.py` reads it."""
+"""Writes a home's settings file, `config.toml`, preserving the user's formatting and comments."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ def save_settings(home: Path, **settings: object) -> Path:
 
 
 def save_trackers(options: HomeOptions) -> Path | None:
-    """Save the trackers and a copy of their CA, so that later commands need no `--trackers`. Return the file; None if it
-    names trackers already."""
+    """Save the tracker addresses and a copy of the CA, so that later commands need no `--trackers`.
+
+    Returns the settings file, or None if there are no addresses or the file already lists trackers.
+    """
     if not options.tracker_urls or "trackers" in saved_settings(options.home_folder):
         return None
     ca, kept = options.ca_file, kept_ca(options.home_folder)
@@ -44,13 +46,13 @@ def save_trackers(options: HomeOptions) -> Path | None:
 
 
 def replace_trackers(options: HomeOptions) -> None:
-    """Save other addresses of the same trackers, if the file names trackers."""
+    """Overwrite the tracker addresses in the settings file, if it lists any."""
     if "trackers" in saved_settings(options.home_folder):
         save_settings(options.home_folder, trackers=list(options.tracker_urls))
 
 
 def save_new_addresses(options: HomeOptions) -> bool:
-    """Add the addresses in the options to the file, if they are new ones of its cluster. Return whether they are."""
+    """Add the addresses in `options` to the settings file if they are new and have the same CA. Return whether so."""
     saved = options_of_home(options.home_folder).tracker_urls
     ca, kept = options.ca_file, kept_ca(options.home_folder)
     is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()

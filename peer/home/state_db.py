@@ -1,11 +1,7 @@
-"""The state database: the copies, offers, index, settings and pending writes of a peer.
+"""The SQLite state database: a peer's working copies, offers, file index, settings and idempotency keys.
 
-`LocalSession` (`session/local.py`) opens it; sharing, downloads and the tracker agent read and write their records. The
-database is SQLite in WAL mode with `synchronous=FULL`: a committed change survives `kill -9` and power failures, and an
-unfinished change leaves no trace (`docs/decisions`).
-
-Methods that write wait for the disk, so code in the event loop must call them in a thread. All threads share one
-connection, which a lock protects.
+It uses WAL mode with `synchronous=FULL`, so a committed change survives `kill -9` and power loss. Writes wait for the
+disk, so code in the event loop must call them in a thread. All threads share one connection, which a lock protects.
 """
 
 from __future__ import annotations
@@ -26,7 +22,7 @@ from peer.home.records import Copy, Offer
 from trimaran.errors import TrimaranError
 from trimaran.home import HOME_FORMAT, check_home_format
 
-# `storage/index.py` owns the tables from `files` on.
+# The storage `Index` owns the tables from `files` on.
 _SCHEMA = """
 CREATE TABLE IF NOT EXISTS pending (
     intent TEXT PRIMARY KEY, request_id TEXT NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
@@ -53,8 +49,11 @@ _FULL = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE)
 
 
 class StateDatabase:
-    """Opening the database raises `TrimaranError` if its file cannot be read. If the disk is full, opening and writing
-    raise `OSError` (ENOSPC), and change nothing."""
+    """A thread-safe connection to the state database.
+
+    Opening raises `TrimaranError` if the file is unreadable. On a full disk, opening and writing raise `OSError`
+    (ENOSPC) and change nothing.
+    """
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -64,31 +63,31 @@ class StateDatabase:
             self._open(file)
 
     def _open(self, file: Path) -> None:
-        # SQLite maps the index of its log into memory. To reserve its room on the disk, SQLite writes one byte into
-        # each 4 KiB. On a file system with smaller blocks, this reserves too little. On a full disk the kernel would
-        # then kill the process (SIGBUS).
+        # SQLite memory-maps the WAL index, and reserves its disk space by writing one byte in every 4 KiB. On a
+        # file system with smaller blocks that reserves too little, and a full disk would kill the process with
+        # SIGBUS.
         small_blocks = os.statvfs(file.parent).f_bsize < 4096
         if small_blocks:
-            _require_room(file)
+            _require_free_space(file)
         try:
             # Public for tests, which limit the size of the database.
             self.connection = sqlite3.connect(
                 file, isolation_level=None, check_same_thread=False, timeout=10.0
             )
-            for suffix in ("", "-wal", "-shm"):  # SQLite gives later files the mode of the database
+            # SQLite gives files that it creates later the mode of the database.
+            for suffix in ("", "-wal", "-shm"):
                 with suppress(FileNotFoundError, PermissionError):
                     Path(f"{file}{suffix}").chmod(0o600)
             self.connection.execute("PRAGMA synchronous=FULL")
-            self.connection.execute("PRAGMA fullfsync=ON")  # on macOS: also empty the drive's own cache
+            self.connection.execute("PRAGMA fullfsync=ON")  # On macOS, also flush the drive's cache.
             if self.connection.execute("PRAGMA user_version").fetchone() == (0,):
                 # This precedes WAL mode, so that the format number is in the main file for `check_home_format`.
                 self.connection.executescript(
                     f"BEGIN IMMEDIATE; {_SCHEMA} PRAGMA user_version={HOME_FORMAT}; COMMIT"
                 )
             self.connection.execute("PRAGMA journal_mode=WAL")
-            self.connection.execute(
-                "PRAGMA user_version"
-            )  # This creates the log's index, which needs disk space.
+            # This read creates the WAL index, which needs disk space.
+            self.connection.execute("PRAGMA user_version")
             if small_blocks:  # This first write reserves all blocks of the index.
                 self.connection.execute(f"PRAGMA user_version={HOME_FORMAT}")
         except sqlite3.DatabaseError as error:
@@ -97,17 +96,17 @@ class StateDatabase:
             raise TrimaranError(
                 f"The state in {file} cannot be read: {error}.",
                 code="home-damaged",
-                hint="Restore the home from a backup, or move it away and share and get again.",
+                hint="Restore the home from a backup, or move it away and set this device up again.",
             ) from error
 
     def close(self) -> None:
         with self._lock:
             self.connection.close()
 
-    # --- copies and offers (`records.py`) -------------------------------------------------------
+    # --- working copies and offers ----------------------------------------------------------------
 
     def put_copy(self, copy: Copy) -> None:
-        with self._lock:  # also while encoding, so that the last write has the newest state
+        with self._lock:  # Encode under the lock too, so that the last write has the newest state.
             values = copy.id, str(copy.group), str(copy.folder), msgspec.msgpack.encode(copy)
             self.write("INSERT OR REPLACE INTO copies VALUES (?, ?, ?, ?)", values)
 
@@ -135,9 +134,10 @@ class StateDatabase:
             msgspec.msgpack.decode(body, type=Offer) for (body,) in self.read("SELECT body FROM offers", ())
         ]
 
-    # --- pending writes (`pending_writes.py`) ---------------------------------------------------
+    # --- idempotency keys of pending writes -------------------------------------------------------
 
     def pending(self, intent: str) -> tuple[str, bytes] | None:
+        """Return the idempotency key and the body of a pending write, or None."""
         for request_id, body in self.read("SELECT request_id, body FROM pending WHERE intent=?", (intent,)):
             return request_id, body
         return None
@@ -146,6 +146,7 @@ class StateDatabase:
         self.write("INSERT OR REPLACE INTO pending VALUES (?, ?, ?)", (intent, request_id, body))
 
     def settle(self, intent: str) -> None:
+        """Delete a pending write whose outcome is known."""
         self.write("DELETE FROM pending WHERE intent=?", (intent,))
 
     # --- settings -------------------------------------------------------------------------------
@@ -168,7 +169,7 @@ class StateDatabase:
 
     @contextmanager
     def transaction(self) -> Iterator[sqlite3.Connection]:
-        """All writes in the block happen, or none. A transaction within another one is part of it."""
+        """Run the block in a transaction that holds the lock. A nested transaction joins the outer one."""
         with self._lock, self._as_os_error():
             if self.connection.in_transaction:
                 yield self.connection
@@ -188,8 +189,8 @@ class StateDatabase:
             raise
 
 
-def _require_room(file: Path) -> None:
-    """Raise `OSError` if the disk has no room for the log's index (32 KiB) and a first write."""
+def _require_free_space(file: Path) -> None:
+    """Raise `OSError` if the disk has no space for the WAL index (32 KiB) and a first write."""
     try:
         with TemporaryFile(dir=file.parent) as probe:
             probe.write(bytes(65_536))
