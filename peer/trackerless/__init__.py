@@ -1,5 +1,5 @@
-"""Swarms without trackers: whoever has the link to a file can get it, and passes it on.
+"""Send links: trackerless swarms in which anyone who has the link can download and seed one file or folder.
 
-Everything follows from the link's secret. So the rest of the peer works as in a cluster: `file_link_trackers.py` answers what
-it asks the trackers.
+The CA, the token signing key and the rendezvous keys are all derived from the link's secret. `FileLinkTrackers`
+stands in for the tracker client, so the rest of the peer works as it does in a cluster.
 """

@@ -1,7 +1,7 @@
-"""`Dht`: the BitTorrent DHT as a meeting place (BEP 5, over IPv4 and IPv6 by BEP 32). `--dht` switches it on.
+"""Peer discovery for send links through the BitTorrent DHT (BEP 5, with IPv6 by BEP 32), enabled by `--dht`.
 
-`peer_search.py` visits it. This peer only asks, and stores nothing for others (BEP 43). The DHT learns
-this peer's address and the meeting place of the day (`keys.py`), never the name or a hash of the file.
+This is a read-only node (BEP 43): it keeps no routing table and answers no queries. It uses the link's daily
+rendezvous key as the info hash, so the DHT learns this peer's address, but never the file's name or hash.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ PUBLIC_NODES: Final = (
     ("dht.transmissionbt.com", 6881),
     ("router.bittorrent.com", 6881),
 )
-CLOSEST: Final = 8  # nodes that store an address; K in BEP 5
-ROUNDS_MAX: Final = 16  # of one lookup, because hostile nodes can always name closer ones
-PEERS_PER_ANSWER_MAX: Final = 16  # so that one node cannot crowd out the peers that other nodes name
+CLOSEST: Final = 8  # The number of nodes that store an address: K in BEP 5.
+ROUNDS_MAX: Final = 16  # Per lookup, because hostile nodes can always return closer nodes.
+PEERS_PER_ANSWER_MAX: Final = 16  # Keeps one node from crowding out the peers that other nodes return.
 ANSWER_SECONDS: Final = 1.5
-PAUSE_SECONDS: Final = 2.0  # after the first lookup; each later pause is twice as long
+PAUSE_SECONDS: Final = 2.0  # The pause after the first lookup. It doubles after each later lookup.
 PAUSE_SECONDS_MAX: Final = 300.0
 _DATAGRAM_BYTES_MAX: Final = 1500
 _ID_BYTES: Final = 20
 
 
 class Dht:
-    """Implements `MeetingPlace`. Each lookup begins at `first_nodes`, which may have host names."""
+    """Implements `Discovery`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names."""
 
     def __init__(self, first_nodes: Sequence[Address]) -> None:
         self._first_nodes = first_nodes
@@ -55,18 +55,22 @@ class Dht:
             families = (socket.AF_INET, socket.AF_INET6)
             counts = await asyncio.gather(
                 *(
-                    self._meet(family, place, port, found)
+                    self._look_up_and_announce(family, info_hash, port, found)
                     for family in families
-                    for place in keys.meeting_places()
+                    for info_hash in keys.meeting_places()
                 )
             )
             if not any(counts):
-                log.warning("no node of the DHT answers; a firewall may block UDP")
+                log.warning("no DHT node responds; a firewall may be blocking UDP")
             await asyncio.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
 
-    async def _meet(self, family: socket.AddressFamily, place: bytes, port: int, found: Found) -> int:
-        """Look up a place, and leave this peer's port at the closest nodes. Return their number."""
+    async def _look_up_and_announce(
+        self, family: socket.AddressFamily, info_hash: bytes, port: int, found: Found
+    ) -> int:
+        """Look up an info hash, and announce `port` (unless 0) to the closest nodes. Return the number of those
+        nodes.
+        """
         loop = asyncio.get_running_loop()
         first: list[Address] = []
         for host, node_port in self._first_nodes:
@@ -75,14 +79,14 @@ class Dht:
                 first += [(str(ip), node_port) for *_, (ip, *_) in resolved]
         try:
             transport, queries = await loop.create_datagram_endpoint(_Queries, family=family)
-        except OSError:  # this machine lacks that version of IP
+        except OSError:  # This device does not support the address family.
             return 0
         with closing(transport):
-            tokens = await _look_up(queries, family, place, first, found)
+            tokens = await _look_up(queries, family, info_hash, first, found)
             if port:
                 await asyncio.gather(
                     *(
-                        queries.ask(node, b"announce_peer", info_hash=place, port=port, token=token)
+                        queries.ask(node, b"announce_peer", info_hash=info_hash, port=port, token=token)
                         for node, token in tokens.items()
                     )
                 )
@@ -90,19 +94,20 @@ class Dht:
 
 
 async def _look_up(
-    queries: _Queries, family: socket.AddressFamily, place: bytes, first: list[Address], found: Found
+    queries: _Queries, family: socket.AddressFamily, info_hash: bytes, first: list[Address], found: Found
 ) -> dict[Address, bytes]:
-    """Ask ever closer nodes for the peers at a place. Return the closest nodes, with the tokens that they demand."""
+    """Run an iterative Kademlia `get_peers` lookup. Return the closest nodes with their announce tokens."""
 
     def distance(node_id: bytes) -> int:
-        return int.from_bytes(node_id) ^ int.from_bytes(place)
+        return int.from_bytes(node_id) ^ int.from_bytes(info_hash)
 
-    distances = dict.fromkeys(first, 1 << 8 * _ID_BYTES)  # of the nodes that have not failed
+    # The XOR distance of each node that has not failed. Bootstrap nodes start as the farthest.
+    distances = dict.fromkeys(first, 1 << 8 * _ID_BYTES)
     asked: set[Address] = set()
     tokens: dict[Address, bytes] = {}
 
     async def ask(node: Address) -> None:
-        answer = await queries.ask(node, b"get_peers", info_hash=place)
+        answer = await queries.ask(node, b"get_peers", info_hash=info_hash)
         if answer is None:
             del distances[node]
             return
@@ -111,11 +116,12 @@ async def _look_up(
             tokens[node] = answer.token
         peers = map(_unpack_address, answer.values[:PEERS_PER_ANSWER_MAX])
         found([url_of("https", *peer) for peer in peers if peer and _may_name(node, peer)])
+        # Compact node info is a 20-byte id followed by a 6-byte (IPv4) or 18-byte (IPv6) address.
         nodes, size = (answer.nodes, 26) if family == socket.AF_INET else (answer.nodes6, 38)
-        for at in range(0, len(nodes) - size + 1, size):
-            other = _unpack_address(nodes[at + _ID_BYTES : at + size])
+        for offset in range(0, len(nodes) - size + 1, size):
+            other = _unpack_address(nodes[offset + _ID_BYTES : offset + size])
             if other is not None and other not in asked and _may_name(node, other):
-                distances[other] = distance(nodes[at : at + _ID_BYTES])
+                distances[other] = distance(nodes[offset : offset + _ID_BYTES])
 
     for _ in range(ROUNDS_MAX):
         unasked = set(sorted(distances, key=distances.__getitem__)[:CLOSEST]) - asked
@@ -127,7 +133,7 @@ async def _look_up(
 
 
 def _may_name(node: Address, named: Address) -> bool:
-    """A node on the internet must not send this peer to addresses in the local network."""
+    """Return whether `node` may refer this peer to `named`. A public node must not point into a private network."""
     (host, _), (named_host, _) = node, named
     return ip_address(named_host).is_global or not ip_address(host).is_global
 
@@ -141,7 +147,7 @@ class _Answer(msgspec.Struct):
 
 
 class _Queries(asyncio.DatagramProtocol):
-    """Queries and their answers on one UDP socket (KRPC in BEP 5)."""
+    """Matches queries with their responses on one UDP socket (KRPC in BEP 5)."""
 
     def __init__(self) -> None:
         self._id = secrets.token_bytes(_ID_BYTES)
@@ -151,7 +157,7 @@ class _Queries(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport = transport
 
     async def ask(self, node: Address, method: bytes, **arguments: bytes | int) -> _Answer | None:
-        """Return None if the node sends no valid answer in time."""
+        """Send a query and return the response, or None if no valid response arrives in time."""
         transaction = secrets.token_bytes(4)
         named = {name.encode(): value for name, value in arguments.items()} | {b"id": self._id}
         answered = self._open[node, transaction] = asyncio.get_running_loop().create_future()
@@ -162,7 +168,7 @@ class _Queries(asyncio.DatagramProtocol):
         return answered.result() if answered.done() else None
 
     def datagram_received(self, data: bytes, addr: tuple[Any, ...]) -> None:
-        # Strangers send these bytes. Anything but an answer to an open query is ignored.
+        # This input is untrusted. Anything but a response to an open query is ignored.
         with suppress(ValueError, TypeError, KeyError, AttributeError, RecursionError, OverflowError):
             message = bdecode(data[:_DATAGRAM_BYTES_MAX])
             answer = msgspec.convert({name.decode(): value for name, value in message[b"r"].items()}, _Answer)

@@ -1,10 +1,8 @@
-"""The text of a file link, with which a person without an account gets one file or folder:
+"""The text format of a send link, `trimaran:NAME/CODE`, which `trimaran send` prints and `trimaran get` parses.
 
-    trimaran:NAME/CODE
-
-`trimaran send` makes links, and `trimaran get` reads them. No character of a link means something to a shell. `CODE` has
-the secret, the id of the manifest, the size and the addresses of the sender, and a checksum that shows whether the link
-is whole.
+`CODE` is the unpadded base64url of a version byte, a MessagePack array (kind, size, manifest id, secret, the sender's
+addresses and discovery flags), and a 4-byte checksum that detects truncation. A link contains no shell
+metacharacters.
 """
 
 from __future__ import annotations
@@ -26,10 +24,10 @@ from state_machine import limits
 
 SCHEME: Final = "trimaran:"
 SECRET_BYTES: Final = 16
-_VERSION: Final = 2  # that of the manifest
+_VERSION: Final = 2  # Matches the version of the manifest format.
 _CHECKSUM_BYTES: Final = 4
 _CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
-_COPY_AGAIN: Final = "Copy all of it, up to its end. If it is still refused, ask for the link again."
+_COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the sender for it again."
 
 
 class FileLink(Struct, frozen=True, kw_only=True):
@@ -38,9 +36,9 @@ class FileLink(Struct, frozen=True, kw_only=True):
     size_bytes: int
     manifest_id: str
     secret: bytes
-    addresses: tuple[str, ...]  # URLs of the peer that made the link
-    lan: bool = False  # its peers also meet in the local network
-    dht: bool = False  # and in the DHT
+    addresses: tuple[str, ...]  # The URLs of the peer that created the link.
+    lan: bool = False  # Whether to use local discovery.
+    dht: bool = False  # Whether to use the DHT.
 
     def __str__(self) -> str:
         content = _Content(
@@ -68,22 +66,22 @@ class _Content(Struct, frozen=True, array_like=True):
 
 
 def parse_file_link(text: str) -> FileLink:
-    """Read a link, with or without what a chat has put around and into it. Raises `LinkError`."""
+    """Parse a link, ignoring the whitespace and punctuation that chat programs add. Raises `LinkError`."""
     text = "".join(text.split()).strip(AROUND)
     quoted, _, code = text.removeprefix(SCHEME).rpartition("/")
     name = unicodedata.normalize("NFC", unquote(quoted))
     if not text.startswith(SCHEME) or not name or _CODE.fullmatch(code) is None:
-        raise LinkError("That is not a whole link to a file.", _COPY_AGAIN)
+        raise LinkError("That is not a complete send link.", _COPY_AGAIN)
     try:
         decoded = base64.urlsafe_b64decode(code + "=" * (-len(code) % 4))
-    except ValueError:  # a base64 text of that length does not exist
+    except ValueError:  # The length is not valid for base64.
         decoded = b""
     body, checksum = decoded[:-_CHECKSUM_BYTES], decoded[-_CHECKSUM_BYTES:]
     if checksum != _checksum(name, body):
-        raise LinkError("A part of that link is missing or was changed.", _COPY_AGAIN)
+        raise LinkError("That link is truncated or was changed.", _COPY_AGAIN)
     if body[0] != _VERSION:
         raise LinkError(
-            "That link was made by another version of Trimaran.",
+            "That link was created by a different version of Trimaran.",
             "Install the same version as the sender, then try again.",
         )
     try:

@@ -1,9 +1,8 @@
-"""The homes of the peers that serve file links: one folder in `HOME/links` for each path that is sent, and for each link
-that is received.
+"""The temporary homes of send links: a folder in `HOME/links` for each path sent and each link received.
 
-`trimaran send` and `trimaran get` open them. A home of its own keeps such a peer apart from the peer of the user's groups:
-it has another key and other certificates. It also lets both commands continue after an interruption: the same path has
-the same link and port again, and a download fetches only what is missing.
+A separate home gives the transfer its own key and certificates, apart from the user's groups. It also makes transfers
+resumable: sending the same path again gives the same link and port, and a repeated download fetches only what is
+missing.
 """
 
 from __future__ import annotations
@@ -24,20 +23,21 @@ from cluster.api.durable_files import write_durably
 from peer.home.home import Home, HomeInUseError
 from peer.trackerless.file_link import SECRET_BYTES, FileLink
 
-UNUSED_SECONDS: Final = 30 * 86_400.0  # a home that no command opened for so long is deleted
-STARTING_SECONDS: Final = 60.0  # after that, a home for reading that is not locked was left by a kill
+UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
+# An unlocked home for piping that is older than this was left by a killed process.
+STARTING_SECONDS: Final = 60.0
 _FILE: Final = "link.json"
 
 
 class FileLinkHome(Struct, frozen=True, kw_only=True):
-    """The home of a link's peer. `port` is 0 before the peer has one."""
+    """The home of a send link, with the link's secret and the sender's listen port (0 until it has one)."""
 
     folder: Path
     secret: bytes
     port: int = 0
 
     def save(self) -> None:
-        """Raises OSError."""
+        """Write the secret and the port durably. Raises `OSError`."""
         content = {"secret": self.secret, "port": self.port}
         write_durably(self.folder / _FILE, msgspec.json.encode(content), mode=0o600)
 
@@ -48,8 +48,10 @@ class _Content(Struct):
 
 
 def home_for_sending(home: Path, path: Path, *, new_link: bool) -> FileLinkHome:
-    """Return the home for a path. With `new_link`, or if the path was not sent lately, it has a new secret. Raises OSError,
-    and `HomeInUseError` if the earlier link is still served."""
+    """Return the home for sending a path. It has a new secret if `new_link` is set or the path was not sent recently.
+
+    Raises `OSError`, and `HomeInUseError` if `new_link` is set while the earlier link is being served.
+    """
     folder = _folder(home, "sent", _path_bytes(path))
     if new_link:
         _delete(folder)
@@ -70,7 +72,7 @@ def home_for_receiving(home: Path, link: FileLink, target: Path) -> FileLinkHome
 
 
 def home_for_reading(home: Path, link: FileLink) -> FileLinkHome:
-    """Return a new home for a link whose file goes to a pipe. That cannot be continued, so the caller deletes it."""
+    """Return a new home for piping a link's file. A pipe cannot be resumed, so the caller deletes the home."""
     return FileLinkHome(folder=_folder(home, "read", secrets.token_bytes(16)), secret=link.secret)
 
 
@@ -79,10 +81,12 @@ def _path_bytes(path: Path) -> bytes:
 
 
 def _folder(home: Path, kind: str, what: bytes) -> Path:
-    """Return the path of a link's home. With its name, other users could test a guess of what was sent."""
-    with contextlib.suppress(OSError):  # an unusable home is reported when it is opened
-        for each in (home, home / "links"):
-            each.mkdir(mode=0o700, parents=True, exist_ok=True)
+    """Return the path of a link's home. The parent is private, because the name would confirm a guess of what was
+    sent.
+    """
+    with contextlib.suppress(OSError):  # An unusable home is reported when it is opened.
+        for parent in (home, home / "links"):
+            parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         (home / "links").chmod(0o700)
     return home / "links" / f"{kind}-{hashlib.sha256(what).hexdigest()[:16]}"
 

@@ -1,7 +1,7 @@
-"""`FileLinkTrackers`: answers what a running peer asks the trackers, where a file link takes the place of a cluster.
+"""A local stand-in for the tracker client, with which the engine runs the swarm of a send link without a cluster.
 
-`LinkSession` (`peer/session/by_link.py`) gives it to the engine. The peers of a link are all in one group, `GROUP`,
-which has one file. `peer_search.py` finds the peers.
+The swarm is modelled as one group, `GROUP`, with one file. Certificates and tokens are signed locally with keys
+derived from the link's secret, and `PeerSearch` finds the other peers.
 """
 
 from __future__ import annotations
@@ -29,29 +29,33 @@ from peer.trackerless.meeting import MeetingPlace
 from peer.trackerless.peer_search import ADDRESSES_MAX, PeerSearch, user_of
 from state_machine.commands import PeerFault, PublishVersion
 
-GROUP: Final = ""  # so commands print the name alone
+GROUP: Final = ""  # The name is empty, so that commands print only the file name.
 KEY_ID: Final = "link"
 TOKEN_MS: Final = 30 * 60_000
-# The peers of a link have no common clock, so their tokens are valid from a day before until a day after.
+# The peers of a link share no clock, so each token's validity is extended by a day in both directions.
 CLOCK_DIFFERENCE_MS_MAX: Final = 86_400_000
 HEARTBEAT_SECONDS: Final = 0.5
 
 
 class FileLinkTrackers:
-    """`context` returns the TLS context for connections to peers whose id is not known yet. For the event loop only."""
+    """Implements the `Trackers` protocol. For the event loop only.
+
+    `context` returns the TLS context for connections to peers whose id is not known yet.
+    """
 
     def __init__(
         self,
         keys: FileLinkKeys,
         peer_id: str,
         context: Callable[[], ssl.SSLContext],
-        link: FileLink | None,  # None for the sender
+        link: FileLink | None,  # None for the sender.
         places: Sequence[MeetingPlace] = (),
     ) -> None:
         self._keys = keys
         self.files = {link.name: _file_view(link)} if link else {}
-        self._wanted: set[str] = set()  # names of the files whose peers were asked for
-        # The addresses in the link. This peer announces the addresses from which it reaches them.
+        self._wanted: set[str] = set()  # The names of the files whose swarm the engine has asked for.
+        # The link's addresses take the place of tracker URLs. The engine announces the local addresses that route
+        # to them.
         self.trackers = list(link.addresses[:ADDRESSES_MAX]) if link else []
         self._search = PeerSearch(keys, peer_id, context, self.trackers, places)
 
@@ -72,12 +76,12 @@ class FileLinkTrackers:
 
     async def watch(self, prefixes: Sequence[str], since: int) -> AsyncIterator[t.WatchMessage | Heartbeat]:
         """Yield an event for each peer that is found, and heartbeats."""
-        told: dict[str, t.SwarmPeer] = {}
+        reported: dict[str, t.SwarmPeer] = {}
         while True:
             self._search.found.clear()
             for peer_id, peer in list(self._search.peers.items()):
-                if told.get(peer_id) != peer:
-                    told[peer_id] = peer
+                if reported.get(peer_id) != peer:
+                    reported[peer_id] = peer
                     events = [_joined(self.files[name], peer) for name in self._wanted]
                     yield t.WatchMessage(revision=0, events=events)
             yield Heartbeat("")
@@ -101,10 +105,10 @@ class FileLinkTrackers:
         return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
 
     async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckAnswer:
-        raise _refusal(problems.NO_SUCH_ROUTE, "nobody can check it without trackers")
+        raise _refusal(problems.NO_SUCH_ROUTE, "reachability cannot be checked without trackers")
 
     def relay_peer(self, tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
-        raise _refusal(problems.NO_SUCH_ROUTE, "without trackers, nobody passes connections on")
+        raise _refusal(problems.NO_SUCH_ROUTE, "there is no relay without trackers")
 
     # --- the file -------------------------------------------------------------------------------
 
@@ -119,19 +123,19 @@ class FileLinkTrackers:
 
     async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
         if name not in self.files:
-            raise _refusal(problems.NOT_FOUND, f"this peer has not heard of a file {name}")
+            raise _refusal(problems.NOT_FOUND, f"this peer knows no file {name}")
         return t.FileAnswer(file=self.files[name])
 
     async def list_versions(self, group: str, name: str) -> t.VersionsAnswer:
         return t.VersionsAnswer(versions=[(await self.show_file(group, name)).file])
 
     async def show_group(self, group: str) -> t.GroupAnswer:
-        raise _refusal(problems.NOT_FOUND, "A file link has no group.")
+        raise _refusal(problems.NOT_FOUND, "A send link has no group.")
 
     async def list_files(self, group: str) -> t.FilesAnswer:
         return t.FilesAnswer(files=list(self.files.values()))
 
-    # --- rights: whoever has the link has them, until the last peer ends ------------------------
+    # --- authorization: anyone who has the link is allowed, and nothing is revoked ----------------
 
     async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerAnswer:
         certificate = self._keys.authority.certify(csr_pem, peer_id)
@@ -182,7 +186,7 @@ class FileLinkTrackers:
         return self
 
     def replace_session(self, session: str) -> None:
-        """There are no sessions."""
+        """Do nothing, because send links have no sessions."""
 
 
 def _joined(file: t.FileView, peer: t.SwarmPeer) -> t.WatchEvent:

@@ -1,7 +1,7 @@
-"""`Lan`: the local network as a meeting place, by multicast DNS (RFC 6762, RFC 6763). `--lan` switches it on.
+"""Local peer discovery for send links by multicast DNS and DNS-SD (RFC 6762, RFC 6763), enabled by `--lan`.
 
-`peer_search.py` visits it. The network learns this peer's address, that it runs Trimaran, and the
-meeting place of the day (`keys.py`). This module needs the extra `lan`.
+A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
+and that it runs Trimaran. This module needs the optional `lan` extra.
 """
 
 from __future__ import annotations
@@ -23,22 +23,23 @@ from peer.trackerless.meeting import Found
 log = logging.getLogger("trimaran.peer.lan")
 
 SERVICE: Final = "_trimaran._tcp.local."
-LOOK_SECONDS: Final = 0.5
+POLL_SECONDS: Final = 0.5
 RETRY_SECONDS: Final = 10.0
 ANSWER_MS: Final = 1000
 NAMES_MAX: Final = 256
 
 
 class Lan:
-    """Implements `MeetingPlace`."""
+    """Implements `Discovery`."""
 
     async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         while True:
             try:
                 async with AsyncZeroconf() as mdns:
                     await _visit_until_change(mdns, keys, own_addresses, found)
-            except (OSError, RuntimeError, Error) as error:  # RuntimeError: the machine has no network
-                log.warning("peers cannot be looked for in the local network: %s", error)
+            # `RuntimeError` means that the device has no network.
+            except (OSError, RuntimeError, Error) as error:
+                log.warning("local peer discovery failed: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
 
 
@@ -46,9 +47,9 @@ async def _visit_until_change(
     mdns: AsyncZeroconf, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found
 ) -> None:
     """Publish this peer and look for others, until the day or this peer's addresses change."""
-    places, urls = keys.meeting_places(), own_addresses()
-    prefixes = tuple(place[:16].hex() for place in places)
-    names: set[str] = set()  # of peers whose addresses were not asked for yet
+    rendezvous_keys, urls = keys.meeting_places(), own_addresses()
+    prefixes = tuple(key[:16].hex() for key in rendezvous_keys)
+    names: set[str] = set()  # The service names that have not been resolved yet.
 
     def note(name: str, state_change: ServiceStateChange, **_: object) -> None:
         if (
@@ -61,18 +62,18 @@ async def _visit_until_change(
     async with AsyncServiceBrowser(mdns.zeroconf, SERVICE, handlers=[note]):
         if urls:
             for prefix in prefixes:
-                # The name is random, so zeroconf need not first ask whether it is taken.
+                # The name is random, so zeroconf can skip probing for conflicts.
                 await mdns.async_register_service(_service(prefix, urls[0]), cooperating_responders=True)
-        while (places, urls) == (keys.meeting_places(), own_addresses()):
+        while (rendezvous_keys, urls) == (keys.meeting_places(), own_addresses()):
             while names:
                 other = await mdns.async_get_service_info(SERVICE, names.pop(), ANSWER_MS)
                 if other is not None and other.port:
                     found([url_of("https", host, other.port) for host in other.parsed_addresses()])
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
 
 
 def _service(prefix: str, own_url: str) -> AsyncServiceInfo:
-    """Describe this peer with the machine's own addresses, because `own_url` may be that of a router."""
+    """Describe this peer's service. It uses the device's local addresses, because `own_url` may be a router's."""
     name = f"{prefix}-{secrets.token_hex(6)}"
     _, port = host_and_port(own_url)
     hosts = [host for host, _ in map(host_and_port, LocalAddresses("https", "", port, list).urls())]

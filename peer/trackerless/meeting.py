@@ -1,7 +1,7 @@
-"""`MeetingPlace`: where the peers of a file link find each other when the addresses in the link are not enough.
+"""The interface for finding the peers of a send link when the addresses in the link are not enough.
 
-Each peer leaves its addresses there, and looks for those of others. A meeting place gives no rights: whoever is found
-there must prove by TLS that it has the link. `FileLinkTrackers` visits the places; `lan.py` and `dht.py` implement them.
+Each peer publishes its addresses under a rendezvous key, and looks up those of others. `Lan` and `Dht` implement
+this, and `PeerSearch` runs them. Discovery is untrusted: a peer must prove in the TLS handshake that it has the link.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Protocol, TypeAlias
 
 from peer.trackerless.keys import FileLinkKeys
 
-Found: TypeAlias = Callable[[Iterable[str]], None]  # gets the URLs of other peers
+Found: TypeAlias = Callable[[Iterable[str]], None]  # Receives the URLs of other peers.
 
 
 class MeetingPlace(Protocol):
     async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
-        """Leave this peer's addresses, and call `found` with those of others, until cancelled."""
+        """Publish this peer's addresses, and call `found` with those of other peers, until cancelled."""

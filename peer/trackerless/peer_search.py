@@ -1,7 +1,6 @@
-"""The search for the other peers of a file link: at the addresses in the link, and at the meeting places (`meeting.py`).
+"""Finds the other peers of a send link, at the link's addresses and through discovery (LAN, DHT).
 
-`file_link_trackers.py` owns it. Each address is connected to first: TLS proves that the peer there has the link, too,
-and tells its id.
+Each candidate address is probed with a TLS handshake, which proves that the peer has the link and reveals its id.
 """
 
 from __future__ import annotations
@@ -21,12 +20,14 @@ from peer.trackerless.keys import FileLinkKeys
 from peer.trackerless.meeting import MeetingPlace
 
 CONNECT_SECONDS_MAX: Final = 4.0
-SEARCH_SECONDS_MAX: Final = 20.0  # for the first peer at the meeting places
-ADDRESSES_MAX: Final = 64  # that have proved nothing: a stranger can leave any at a meeting place
+SEARCH_SECONDS_MAX: Final = 20.0  # How long to wait for discovery to find the first peer.
+ADDRESSES_MAX: Final = 64  # The most unverified addresses to keep, because anyone can publish addresses.
 
 
 @dataclass(eq=False, repr=False)
 class PeerSearch:
+    """The verified peers of one link, and the probes in progress. For the event loop only."""
+
     keys: FileLinkKeys
     own_peer_id: str
     context: Callable[[], ssl.SSLContext]
@@ -35,15 +36,16 @@ class PeerSearch:
 
     def __post_init__(self) -> None:
         self.own_addresses: list[str] = []
-        self.peers: dict[str, SwarmPeer] = {}  # by peer id
-        self.found = asyncio.Event()  # set for each peer that is found; the owner clears it
+        self.peers: dict[str, SwarmPeer] = {}  # By peer id.
+        self.found = asyncio.Event()  # Set whenever a peer is found. The owner clears it.
         self._has_ever_found = asyncio.Event()
-        self._peer_at: dict[str, str | None] = dict.fromkeys(self.link_addresses)  # None until one answers
-        self._meetings: dict[str, asyncio.Task[None]] = {}  # by address
-        self._visits: list[asyncio.Task[None]] = []  # one for each meeting place
+        # The peer id at each address, or None until a probe succeeds.
+        self._peer_at: dict[str, str | None] = dict.fromkeys(self.link_addresses)
+        self._probes: dict[str, asyncio.Task[None]] = {}  # By address.
+        self._visits: list[asyncio.Task[None]] = []  # One task for each discovery method.
 
     async def close(self) -> None:
-        await cancel_and_wait(*self._meetings.values(), *self._visits)
+        await cancel_and_wait(*self._probes.values(), *self._visits)
 
     def visit_places(self) -> None:
         if not self._visits:
@@ -53,17 +55,17 @@ class PeerSearch:
             ]
 
     async def find_first_peer(self) -> None:
-        """Try the addresses again. Return as soon as a peer is known, or all attempts have failed."""
-        self._meet_unknown()
+        """Probe the unverified addresses again. Return as soon as a peer is known, or when all attempts have failed."""
+        self._probe_unknown()
         if self.places:
             with suppress(TimeoutError):
                 async with asyncio.timeout(SEARCH_SECONDS_MAX):
                     await self._has_ever_found.wait()
-        while not self.peers and self._meetings:
-            await asyncio.wait(self._meetings.values(), return_when=asyncio.FIRST_COMPLETED)
+        while not self.peers and self._probes:
+            await asyncio.wait(self._probes.values(), return_when=asyncio.FIRST_COMPLETED)
 
     def forget(self, peer_id: str) -> None:
-        """Forget a peer that cannot be reached. Its addresses are tried again: another peer may be there now."""
+        """Drop an unreachable peer. Its addresses will be probed again, because another peer may have them now."""
         if (peer := self.peers.pop(peer_id, None)) is not None:
             self._peer_at.update(dict.fromkeys(peer.addresses))
 
@@ -71,31 +73,31 @@ class PeerSearch:
         for address in addresses:
             if address not in self.own_addresses:
                 self._peer_at.setdefault(address, None)
-        self._meet_unknown()
+        self._probe_unknown()
 
     def _unknown_addresses(self) -> list[str]:
         return [address for address, peer_id in self._peer_at.items() if peer_id is None]
 
-    def _meet_unknown(self) -> None:
-        from_places = [each for each in self._unknown_addresses() if each not in self.link_addresses]
-        for oldest in from_places[:-ADDRESSES_MAX]:
+    def _probe_unknown(self) -> None:
+        discovered = [address for address in self._unknown_addresses() if address not in self.link_addresses]
+        for oldest in discovered[:-ADDRESSES_MAX]:
             del self._peer_at[oldest]
         for address in self._unknown_addresses():
-            if address not in self._meetings and len(self._meetings) < 2 * ADDRESSES_MAX:
-                self._meetings[address] = asyncio.create_task(self._meet(address))
+            if address not in self._probes and len(self._probes) < 2 * ADDRESSES_MAX:
+                self._probes[address] = asyncio.create_task(self._probe(address))
 
-    async def _meet(self, address: str) -> None:
-        """Learn which peer is at an address."""
+    async def _probe(self, address: str) -> None:
+        """Connect to an address, and record the peer there if the TLS handshake succeeds."""
         try:
             host, port = host_and_port(address)
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
                 _, writer = await asyncio.open_connection(host, port, ssl=self.context())
             peer_id = peer_id_of(writer.get_extra_info("ssl_object"))
             writer.close()
-        except (OSError, ValueError, TimeoutError):  # it is away, or does not have the link
+        except (OSError, ValueError, TimeoutError):  # The peer is offline, or does not have the link.
             return
         finally:
-            del self._meetings[address]
+            del self._probes[address]
         if peer_id is None or peer_id == self.own_peer_id:
             return
         self._peer_at[address] = peer_id
@@ -109,5 +111,5 @@ class PeerSearch:
 
 
 def user_of(peer_id: str) -> str:
-    """Return the user in the tokens of a peer. Each peer is a user of its own, so that all take turns."""
+    """Return the user name for a peer's tokens. Each peer is a separate user, so that upload slots are shared fairly."""
     return peer_id[:12]
