@@ -1,4 +1,4 @@
-"""The settings of a peer: those with which its session opens, and those that it saves in the home."""
+"""The typed settings of the daemon, parsed from `HomeOptions`, and the sync options that it saves in the home."""
 
 from __future__ import annotations
 
@@ -16,29 +16,31 @@ from trimaran.values import parse_urls
 
 ANY_ADDRESS: Final = "0.0.0.0:0"
 
-Compress: TypeAlias = Literal["auto", "always", "never"]  # pieces; "auto": while the link is the limit
+# Piece compression. "auto" compresses while the network is the bottleneck.
+Compress: TypeAlias = Literal["auto", "always", "never"]
 
 
 class FollowOptions(Struct, frozen=True, kw_only=True):
-    """Which files of a followed group arrive by themselves. Patterns are those of `.gitignore`; 0 is unlimited.
+    """The options of a synced folder. Patterns use `.gitignore` syntax, and a limit of 0 is unlimited.
 
-    Saved in the home: fields keep their names, and new ones need a default."""
+    They are saved in the home by field name, so a new field needs a default.
+    """
 
     only: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
-    max_size_bytes: int = 0  # of a file
-    room_bytes: int = 0  # for all files of the group, with their trash
-    from_now: bool = False  # only what is shared after the command
-    command: str = ""  # for the shell, after each version
-    mirror: bool = False  # the group's version wins, and local changes go to the trash
+    max_size_bytes: int = 0  # Larger shares are skipped.
+    room_bytes: int = 0  # The quota for all of the group's files, including their trash.
+    from_now: bool = False  # Sync only what is shared after the folder was added.
+    command: str = ""  # A shell command to run after each new version.
+    mirror: bool = False  # The group's version always wins, and local changes go to the trash.
 
 
 class GuestAddress(Struct, frozen=True, kw_only=True):
-    """Where guest links are served. Saved in the home: fields keep their names, and new ones need a default."""
+    """Where public links are served. Saved in the home by field name, so a new field needs a default."""
 
-    listen: str = ""  # HOST:PORT; "": all addresses, and any port, which then stays the same
-    url: str = ""  # the first part of each link; "": this machine's own address
-    certificate: str = ""  # path of a PEM file; "": without encryption
+    listen: str = ""  # HOST:PORT. If empty, all addresses and a free port, which is then reused.
+    url: str = ""  # The base URL of each link. If empty, this device's own address.
+    certificate: str = ""  # The path of a PEM file. If empty, links use plain HTTP.
     key: str = ""
 
 
@@ -64,7 +66,7 @@ class Timings(Struct, frozen=True, kw_only=True):
     revert_wait_seconds: float = 10.0  # How long a revert waits for a watched directory to go back.
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
-    sign_in_retry_seconds: float = 60.0  # Between two automatic sign-ins.
+    sign_in_retry_seconds: float = 60.0  # Between two automatic logins.
     tracker_check_seconds: float = 1.0  # Between checks of expiring tokens and of the trackers' health.
     tracker_probe_seconds: float = 3.0  # A command then works offline. It must outlast an election.
 
@@ -80,16 +82,16 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     ca: Path | None = None
     insecure: bool = False
     listen: str = ANY_ADDRESS
-    # URLs under which other peers reach this one. Empty: the local addresses from which this machine reaches the
-    # trackers.
+    # The URLs at which other peers reach this peer. If empty, the local addresses that route to the trackers are
+    # used.
     advertise: tuple[str, ...] = ()
     up_bytes_per_second: int = 0
     down_bytes_per_second: int = 0
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
-    map_port: bool = False  # ask the router to forward a port to this peer
+    map_port: bool = False  # Whether to ask the router for a port mapping.
     guests: GuestAddress = GuestAddress()
-    downloads_max: int = 8  # that run at once, not counting stalled ones
+    downloads_max: int = 8  # The most concurrent downloads, not counting stalled ones.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
     @property
@@ -100,13 +102,12 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
 
 
 def peer_settings(options: HomeOptions) -> PeerSettings:
-    """Return the typed settings of a home that belongs to a cluster. Raises `UsageError`, also if no tracker is known."""
+    """Parse the options of a home that belongs to a cluster. Raises `UsageError`, also if no tracker is configured."""
     trackers = options.tracker_urls
     if not trackers:
         raise usage_error(
-            "No tracker is known.",
-            f"If you were sent a link, use `{command_line('join')}`. If you know a cluster, name its nodes once with "
-            f"--trackers URL,URL,URL (or TRIMARAN_TRACKERS). To begin your own: {command_line('start')}",
+            "No tracker is configured.",
+            f"To use an invite, run `{command_line('join')}`. For an existing cluster, pass --trackers URL,URL,URL once (or set TRIMARAN_TRACKERS). To create a cluster: {command_line('start')}",
         )
     plain = [url for url in trackers if url.startswith("http:")]
     if plain and not options.insecure:

@@ -15,7 +15,7 @@ class Activity:
 
     def __init__(self, stall_seconds: float) -> None:
         self._stall_seconds = stall_seconds
-        self.reason_code, self.reason = "no-peers", "no peer has answered yet"
+        self.reason_code, self.reason = "no-peers", "no peer has responded yet"
         self.done_bytes = 0
         self._arriving_bytes = 0  # the most since the last piece: bytes that come again are not new
         self._moved_at = time.monotonic()
@@ -34,7 +34,7 @@ class Activity:
         )
         self._limit_seconds = SILENT_SECONDS if may_move else self._stall_seconds
         self.reason_code = progress.reason_code or "no-peers"
-        self.reason = progress.message or "no peer sends it now"
+        self.reason = progress.message or "no peer is sending it"
 
     @property
     def is_stalled(self) -> bool:

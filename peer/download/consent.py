@@ -42,13 +42,13 @@ def require_consent(
         return
     author = update.version.shared_by
     effects = [f"replace {format_count(len(own), 'file')} of yours"] if own else []
-    effects += ["add to a folder of yours"] if is_foreign and not own else []
-    effects += ["bring names that other programs obey"] if obeyed else []
-    hints = ["What is replaced stays in the trash for 30 days."] if own else []
-    hints += [f"Take it only if you trust {author} with this computer."] if obeyed else []
+    effects += ["add files to one of your folders"] if is_foreign and not own else []
+    effects += ["create unsafe paths, which can make other programs run code"] if obeyed else []
+    hints = ["Replaced files stay in the trash for 30 days."] if own else []
+    hints += [f"Accept it only if you trust {author} to run code on this device."] if obeyed else []
     error = ConsentError(
         f"Version {update.version.number} of {copy.name}, by {author}, would {', and '.join(effects)}. "
-        f"That was not done to {copy.path}.",
+        f"{copy.path} was not changed.",
         code="needs-consent",
         hint=" ".join(hints),
         details=(*_named("Yours", own), *_named("Obeyed", obeyed)),

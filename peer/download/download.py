@@ -264,6 +264,6 @@ class Download:
             if syncs:
                 await asyncio.to_thread(staging.sync)
         except OSError as error:
-            log.warning("syncing %s failed: %s", staging.path, error.strerror)
+            log.warning("flushing %s to disk failed: %s", staging.path, error.strerror)
         finally:
             staging.close()

@@ -43,7 +43,7 @@ UNSYNCED_BYTES_MAX: Final = 64 << 20  # limits the last sync, for which the user
 # A slower link gains by compression. zstd makes about 50 MB of output a second on one slow core.
 SLOW_BYTES_PER_SECOND: Final = 30e6
 
-ONLY_WRONG_PIECES: Final = "the peers that have this file sent wrong pieces, and are not asked again"
+ONLY_WRONG_PIECES: Final = "the peers that have this file sent corrupt pieces, and are banned"
 
 
 class Sink(Protocol):
@@ -292,7 +292,7 @@ class DownloadDriver:
                 if action.banned:
                     self.swarm.banned.add(action.peer_id)
                 self._connections.drop_peer(self.swarm, action.peer_id)
-                log.info("left peer %s: %s", action.peer_id, action.reason)
+                log.info("disconnected from peer %s: %s", action.peer_id, action.reason)
             case ev.ReportPeer():
                 self._report(self, action.peer_id, action.fault)
             case ev.FindPeers():
@@ -358,9 +358,9 @@ class DownloadDriver:
         def buffer(answer: Response) -> memoryview:
             nonlocal length
             if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
-                raise FetchError(Failure.MALFORMED, "a piece that was not asked for")
+                raise FetchError(Failure.MALFORMED, "a piece that was not requested")
             if answer.length > answer_bytes_max(self._sink.manifest):
-                raise FetchError(Failure.MALFORMED, "more bytes than a piece can have")
+                raise FetchError(Failure.MALFORMED, "a piece that is too large")
             self.feed(ev.PieceStarted(action.request, answer.piece))
             length = answer.length
             self._link.count(1, 0, self._loop.time())
@@ -397,7 +397,7 @@ class DownloadDriver:
             )
         except (WrongChunkError, PieceError):
             # No honest peer does that, because each hashes what it sends.
-            log.warning("peer %s sent a wrong piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
+            log.warning("peer %s sent corrupt piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
             self.feed(ev.PieceWrong(action.request))
             return
         except Exception as error:  # a disk error or a defect; both end the download

@@ -29,23 +29,23 @@ from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Entry, State
 
-OBEYED: Final = "other programs obey"  # begins the reason for which a follower holds such a file back
+OBEYED: Final = "unsafe path"  # begins the reason for which a follower holds such a file back
 
 
 def file_unknown() -> TrimaranError:
     return UnavailableError(
-        "No tracker answers, and this peer does not know the file yet.",
+        "No tracker is reachable, and this device has no cached information about the file.",
         code="cluster-unavailable",
-        hint=f"Look at the nodes with: {command_line('cluster status')}",
+        hint=f"Check the trackers: {command_line('cluster status')}",
     )
 
 
 def no_token(group: str, had_token: bool, error: TrackerError) -> TrimaranError:
-    why = f"the offline time of {group} is over" if had_token else f"this peer has no token for {group}"
+    why = f"the token for {group} has expired" if had_token else f"this device has no token for {group}"
     return UnavailableError(
-        f"No tracker answers, and {why}, so members send nothing. Nothing was fetched.",
+        f"No tracker is reachable, and {why}. Nothing was downloaded.",
         code=error.code if error.outcome == "definite" else "cluster-unavailable",
-        hint=f"Get it again when a tracker is back. Or ask a member who has it to type: {command_line('send', 'PATH')}",
+        hint=f"Try again when a tracker is reachable, or ask a member who has it to run: {command_line('send', 'PATH')}",
         details=(error.message,) if error.outcome == "definite" else (),
     )
 
@@ -62,7 +62,7 @@ def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     getting = command_line("get", name_of(copy), output=copy.folder, replace=True)
     return DeniedError(
-        f"{OBEYED} {path!r}. If you trust {shared_by} with this computer: {getting}",
+        f"{OBEYED} {path!r} can make other programs run code. If you trust {shared_by}: {getting}",
         code="obeyed-name",
     )
 
@@ -78,20 +78,19 @@ def nothing_selected(file: Copy | t.FileView) -> TrimaranError:
 def target_exists(copy: Copy, paths: list[str]) -> TrimaranError:
     inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
     return ConflictError(
-        f"{copy.path} exists and has other content{f' ({format_names(inner)})' if inner else ''}. It was left as it is.",
+        f"{copy.path} exists with different content{f' ({format_names(inner)})' if inner else ''}. It was not changed.",
         code="target-exists",
-        hint="Put this version in its place with --replace: what it replaces stays in the trash for 30 days. "
-        "Or choose another folder with -o.",
+        hint="Overwrite it with --replace (replaced files stay in the trash for 30 days), or choose another folder with -o.",
     )
 
 
 def in_use(copy: Copy) -> TrimaranError:
-    return ConflictError(f"The command for {copy.path} comes first.", code="in-use")
+    return ConflictError(f"The --exec command for {copy.path} must finish first.", code="in-use")
 
 
 def is_kept(copy: Copy) -> TrimaranError:
     return ConflictError(
-        f"{copy.path} belongs to the keeper of {copy.group.name}. Nothing was written.",
+        f"{copy.path} belongs to the replica of {copy.group.name}. Nothing was written.",
         code="kept",
         hint="Choose another folder with -o.",
     )
@@ -101,7 +100,7 @@ def not_all_written(copy: Copy) -> TrimaranError:
     return ConflictError(
         f"{format_count(len(copy.conflicts), 'path')} of {name_of(copy)} could not be written. All others are in {copy.path}.",
         code="not-all-written",
-        hint="Clear these paths and get it again, or choose a folder on another disk with -o.",
+        hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
         details=tuple(f"{copy.folder / path}: {why}" for path, why in sorted(copy.conflicts.items())[:50]),
     )
 
@@ -109,9 +108,9 @@ def not_all_written(copy: Copy) -> TrimaranError:
 def no_space(copy: Copy, needed_bytes: int, free_bytes: int | None = None) -> TrimaranError:
     free = f" {format_size(free_bytes)} are free." if free_bytes is not None else ""
     return NoSpaceError(
-        f"There is no room for {format_size(needed_bytes)} beside {copy.path}.{free}",
+        f"There is not enough space for {format_size(needed_bytes)} at {copy.path}.{free}",
         code="no-space",
-        hint="Make room, or choose another folder with -o. To continue a download, get it again.",
+        hint="Free disk space and repeat the download, or choose another folder with -o.",
     )
 
 
@@ -122,7 +121,7 @@ def disk_almost_full() -> TrimaranError:
 
 def home_almost_full() -> TrimaranError:
     """The message is the reason for which the follower or the replica skips the file."""
-    return NoSpaceError("the disk with this peer's home is almost full", code="no-space")
+    return NoSpaceError("the home's disk is almost full", code="no-space")
 
 
 def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
@@ -136,11 +135,11 @@ def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
 def no_room(trash_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     trash = (
-        f"; {format_size(trash_bytes)} of it are in the trash, see: {command_line('trash list')}"
+        f"; {format_size(trash_bytes)} of it is in the trash, see: {command_line('trash list')}"
         if trash_bytes
         else ""
     )
-    return NoSpaceError(f"it does not fit into the room for this group{trash}", code="no-room")
+    return NoSpaceError(f"it would exceed the group's quota{trash}", code="no-room")
 
 
 def of_disk(copy: Copy, update: Update, error: OSError, needed_bytes: int) -> TrimaranError:
@@ -150,26 +149,26 @@ def of_disk(copy: Copy, update: Update, error: OSError, needed_bytes: int) -> Tr
         return DeniedError(
             f"A file of {name_of(copy)} is too large for the file system of {copy.folder}.",
             code="file-too-large",
-            hint="Choose a folder on another disk with -o. FAT takes files of less than 4 GiB.",
+            hint="Choose a folder on another disk with -o. FAT limits files to less than 4 GiB.",
         )
     if not update.is_begun:
         return DeniedError(
-            f"Nothing can be written beside {copy.path}: {error.strerror}.",
+            f"Cannot write to the folder of {copy.path}: {error.strerror}.",
             code="target-unwritable",
-            hint="Choose a folder you may write to with -o.",
+            hint="Choose a writable folder with -o.",
         )
     return UnfinishedError(
-        f"The disk does not take {name_of(copy)}: {error.strerror}.",
+        f"Cannot write {name_of(copy)} to the disk: {error.strerror}.",
         code="disk-trouble",
-        hint="What was fetched is kept. Get it again when the disk works.",
+        hint="The downloaded data is kept. Try again when the disk works.",
     )
 
 
 def of_earlier_group(copy: Copy) -> TrimaranError:
     return DeniedError(
-        f"{name_of(copy)} was begun in a group that is deleted. Another group has its name.",
+        f"The download of {name_of(copy)} belongs to a deleted group, whose name another group now has.",
         code="withdrawn",
-        hint=f"Give that download up: {command_line('transfer cancel', name_of(copy))}",
+        hint=f"Cancel that download: {command_line('transfer cancel', name_of(copy))}",
     )
 
 
@@ -183,12 +182,12 @@ def bad_manifest(file: Copy | t.FileView | Entry, error: ValueError) -> Trimaran
 
 def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
     return TrimaranError(
-        f"{group}/{name} is complete." if is_complete else f"This peer has no download {group}/{name}.",
+        f"{group}/{name} is complete." if is_complete else f"This device is not downloading {group}/{name}.",
         exit_code=Exit.CONFLICT if is_complete else Exit.NOT_FOUND,
         code="complete" if is_complete else "not-downloading",
-        hint=f"To remove its row and keep the file: {command_line('unshare', f'{group}/{name}')}"
+        hint=f"To stop sharing it and keep the file: {command_line('unshare', f'{group}/{name}')}"
         if is_complete
-        else f"See what it has with: {command_line('transfer list')}",
+        else f"To list the transfers: {command_line('transfer list')}",
     )
 
 
@@ -198,35 +197,35 @@ def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
 def not_complete(copy: Copy, update: Update) -> TrimaranError:
     """The download stopped without an error: it was paused, or waits."""
     if update.state is State.PAUSED and not update.reason:
-        message = f"{name_of(copy)} was paused by another command; what was fetched is kept."
-        hint = f"Get it again, or continue with: {command_line('transfer resume', name_of(copy))}"
+        message = f"{name_of(copy)} was paused by another command. The downloaded data is kept."
+        hint = f"To resume: {command_line('transfer resume', name_of(copy))}"
     else:
         message = f"{name_of(copy)} is not complete: {update.reason or update.state.value}."
-        hint = "What was fetched is kept. Get it again to continue."
+        hint = "The downloaded data is kept. Repeat the command to resume."
     return UnfinishedError(message, code="unfinished", hint=hint)
 
 
 def cancelled(copy: Copy) -> TrimaranError:
     return UnfinishedError(
-        f"{name_of(copy)} was cancelled by another command; what was fetched is deleted.",
+        f"{name_of(copy)} was cancelled by another command. The downloaded data was deleted.",
         code="cancelled",
-        hint="Get it again to start from the beginning.",
+        hint="Repeat the command to start over.",
     )
 
 
 def withdrawn(copy: Copy, reason: str) -> TrimaranError:
     return DeniedError(
-        f"{name_of(copy)} cannot be fetched any more: {reason}.",
+        f"{name_of(copy)} can no longer be downloaded: {reason}.",
         code="withdrawn",
-        hint="What was fetched is kept until you cancel it.",
+        hint="The downloaded data is kept until you cancel the download.",
     )
 
 
 def unexpected(copy: Copy, error: Exception, log_file: Path) -> TrimaranError:
     return TrimaranError(
-        f"{name_of(copy)}: something unexpected happened ({type(error).__name__}).",
+        f"{name_of(copy)}: unexpected error ({type(error).__name__}).",
         code="unexpected",
-        hint=f"The details are in {log_file}; what was fetched is kept.",
+        hint=f"The details are in {log_file}. The downloaded data is kept.",
     )
 
 
@@ -234,7 +233,7 @@ def share_ended(group: str, name: str) -> TrimaranError:
     return UnfinishedError(
         f"{group}/{name} was not verified completely: it is no longer shared, or has a new version.",
         code="unfinished",
-        hint=f"See what this peer has with: {command_line('transfer list')}",
+        hint=f"To list the transfers: {command_line('transfer list')}",
     )
 
 
@@ -245,7 +244,7 @@ def not_readable(group: str, name: str, reason: str) -> TrimaranError:
     return UnfinishedError(
         f"{f'{group}/{name}'.lstrip('/')} cannot be read now: {reason}.",
         code="no-peers",
-        hint="Read it again when a peer that has it can be reached.",
+        hint="Try again when a peer that has it is reachable.",
     )
 
 
@@ -259,15 +258,15 @@ def no_such_file(entry: Entry) -> TrimaranError:
 
 def version_gone(group: str, name: str) -> TrimaranError:
     return NotFoundError(
-        f"This version of {group}/{name} cannot be read any more: it was removed, or has left the history.",
+        f"This version of {group}/{name} can no longer be read: it was deleted or removed from the history.",
         code="withdrawn",
-        hint=f"See what the group has now: {command_line('ls', group)}",
+        hint=f"To list the group's files: {command_line('ls', group)}",
     )
 
 
 def read_of_earlier_group(group: str) -> TrimaranError:
     return DeniedError(
-        f"This file is of a group that is deleted. Another group has the name {group}.",
+        f"This file belongs to a deleted group. Another group now has the name {group}.",
         code="withdrawn",
         hint="Open the file again by its name.",
     )
@@ -275,12 +274,14 @@ def read_of_earlier_group(group: str) -> TrimaranError:
 
 def too_many_readers(count: int) -> TrimaranError:
     return UnfinishedError(
-        f"This peer serves {count} reads already.", code="busy", hint="Read again when one of them has ended."
+        f"The daemon is already serving {count} reads.",
+        code="busy",
+        hint="Try again when one of them has finished.",
     )
 
 
 def reading_stopped() -> TrimaranError:
-    return UnfinishedError("The peer has stopped during the read.", code="unfinished", hint="Read it again.")
+    return UnfinishedError("The daemon stopped during the read.", code="unfinished", hint="Read it again.")
 
 
 def name_of(file: Copy | t.FileView | Entry) -> str:

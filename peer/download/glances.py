@@ -37,9 +37,9 @@ class Glances:
         for oldest in list(self._fetches)[:-FETCHES_MAX]:
             self._fetches.pop(oldest).cancel()
         raise UnfinishedError(
-            f"The list of the files of {file.group}/{file.name} has not arrived yet.",
+            f"The manifest of {file.group}/{file.name} is still being fetched.",
             code="still-fetching",
-            hint="Try again in a moment. This computer goes on fetching it.",
+            hint="Try again in a moment.",
         )
 
     def _begin(self, key: _Key, file: t.FileView) -> asyncio.Task[Manifest]:

@@ -220,7 +220,7 @@ class DownloadManager:
                     download.waiting_commands -= 1
                 self._tell_of_get(download)
                 return None if download.is_ended and download.update is not update else download
-        on_progress(_waiting(file, "queued", "another download into this folder comes first"))
+        on_progress(_waiting(file, "queued", "waiting for another download into this folder"))
         await download.wait(1.0)
         return None
 
@@ -350,7 +350,7 @@ class DownloadManager:
                 file.size_bytes,
                 file.pieces,
             ):
-                raise ManifestError("its kind or size is not the one that the group lists")
+                raise ManifestError("its kind or size differs from the group's listing")
         except ManifestError as error:
             raise errors.bad_manifest(file, error) from error
         return manifest
@@ -418,7 +418,7 @@ class DownloadManager:
         for download in self.unfinished.values():
             if download.copy.group.name == group and download.copy.is_removed:
                 self._context.store.stagings.pop(str(download.copy.folder / download.update.staging), None)
-        self.stop_where(group, lambda each: each.copy.is_removed, "it was taken off the group")
+        self.stop_where(group, lambda each: each.copy.is_removed, "it was deleted from the group")
 
     def rights_changed(self) -> None:
         """Stop running downloads that no peer would serve: this peer is in quarantine, or its session has ended."""
@@ -427,12 +427,12 @@ class DownloadManager:
             group = download.copy.group.name
             if download.is_running and context.authorizer.is_quarantined(group, context.peer_id):
                 self._fail(
-                    download, in_quarantine(group, context.peer_id), "this peer is in quarantine in the group"
+                    download, in_quarantine(group, context.peer_id), "this device is banned in the group"
                 )
             elif download.is_running and session_error and download.driver and download.driver.waiting:
                 error = translate_tracker_error(session_error)
                 context.run_in_background(
-                    download.stop(State.WAITING, "the session has ended; sign in again", error)
+                    download.stop(State.WAITING, "the session has ended; log in again", error)
                 )
 
     def _fail(self, download: Download, error: TrimaranError, reason: str) -> None:
@@ -476,16 +476,16 @@ class DownloadManager:
             if copy.is_watched and not row.reason and current.manifest_id != copy.publishing:
                 row = replace(
                     row,
-                    reason=f"the watch waits until you get version {current.version}, by {current.shared_by}",
+                    reason=f"publishing is paused until you download version {current.version}, by {current.shared_by}",
                 )
             refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, current.manifest_id))
         if not refusal and row.state is State.COMPLETE:
             if context.agent.credentials.session_error is not None:
-                refusal = "not offered: the session has ended; sign in again"
+                refusal = "not seeding: the session has ended; log in again"
                 row = replace(row, reason_code="session-ended")
             elif context.authorizer.is_quarantined(group, context.peer_id):
                 error = in_quarantine(group, context.peer_id)
-                refusal = f"not offered: {error.message} {error.hint}"
+                refusal = f"not seeding: {error.message} {error.hint}"
                 row = replace(row, reason_code=error.code)
         return replace(row, state=State.WAITING, reason=refusal) if refusal else row
 

@@ -213,7 +213,7 @@ class Reading:
         slowest = min(SLOW_BYTES_PER_SECOND, own_limit / 4) if own_limit else SLOW_BYTES_PER_SECOND
         arriving_bytes = sum(each.received_bytes for each in driver.scheduler.requests)
         if waited_seconds > context.timings.give_up_seconds + arriving_bytes / slowest:
-            reason = driver.wait_message or "the peers that have these bytes do not send them, or too slowly"
+            reason = driver.wait_message or "the peers that have these bytes are stalled or too slow"
             raise errors.not_readable(group, self.name, reason)
 
     def _wake_readers(self) -> None:

@@ -223,7 +223,7 @@ class Readings:
                 )
                 fetcher = Fetcher(context, asked, reading.answered)
                 await self._once((key, number), lambda: fetcher.lists(reading.manifest, [number]))  # noqa: B023
-        raise ChunkListError("a chunk list in the home is damaged")
+        raise ChunkListError("a chunk list in the home is corrupt")
 
     # --- rights ---------------------------------------------------------------------------------
 

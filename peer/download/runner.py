@@ -179,7 +179,7 @@ class DownloadRunner:
         if context.agent.credentials.is_earlier_group(*copy.group):
             raise errors.of_earlier_group(copy)
         if copy.is_removed:
-            raise errors.withdrawn(copy, "it was taken off the group")
+            raise errors.withdrawn(copy, "it was deleted from the group")
         await context.catalog.save(copy)
         if download.manifest is None:
             download.manifest = await self._fetcher(download).manifest(saves=not update.mode.is_automatic)
@@ -197,7 +197,7 @@ class DownloadRunner:
             return
         del manifest
         download.manifest = None
-        download.set_state(State.WAITING, f"another large folder of {update.version.shared_by} comes first")
+        download.set_state(State.WAITING, f"waiting for another large folder from {update.version.shared_by}")
         async with context.catalog.lock(("many paths", update.version.shared_by)):
             download.manifest = await self._fetcher(download).manifest()
             await self._bring_to(download, download.manifest)
@@ -404,7 +404,7 @@ class DownloadRunner:
         await self._fetcher(download).lists(manifest, needed, is_pinned=True)
 
     async def _wait_for_turn(self, download: Download, key: SwarmKey, turn: asyncio.Lock) -> None:
-        download.set_state(State.WAITING, "another download of this version comes first")
+        download.set_state(State.WAITING, "waiting for another download of this version")
         for driver in self._context.drivers:
             if driver.swarm.key == key:  # it may have another name, under which only slow peers offer it
                 self._context.peer_discovery.find(driver)

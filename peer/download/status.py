@@ -66,7 +66,7 @@ def progress_of(download: Download) -> Progress:
                 reason += share_again(download.copy.path)
     elif state is State.VERIFYING:
         done_bytes = max(done_bytes, download.read_bytes)
-        reason = "reading what is there already" if download.read_bytes else ""
+        reason = "checking existing files" if download.read_bytes else ""
     done_bytes, rate = min(done_bytes, download.size_bytes), driver.bytes_per_second() if driver else 0.0
     return Progress(
         group=download.copy.group.name,
@@ -157,7 +157,7 @@ def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: st
     version, state = copy.version, copy.state
     reason = note if copy.is_watched and note else copy.reason or note
     if copy.is_removed:
-        state, reason = State.WAITING, f"not offered: {TAKEN_OFF}"
+        state, reason = State.WAITING, f"not seeding: {TAKEN_OFF}"
     elif copy.conflicts:
         reason = format_names([f"{path}: {why}" for path, why in sorted(copy.conflicts.items())])
     elif not reason and (version is None or (copy.selection != Selection() and not copy.selection.has_name)):
@@ -217,7 +217,7 @@ def _saved_download_row(copy: Copy, update: Update) -> PsRow:
     return replace(
         row_of_copy(copy),
         state=state,
-        reason=update.reason or ("no peer runs in this home" if state is State.WAITING else ""),
+        reason=update.reason or ("the daemon is not running" if state is State.WAITING else ""),
         done_bytes=update.done_bytes,
         size_bytes=update.version.size_bytes,
         manifest_id=update.version.manifest_id,

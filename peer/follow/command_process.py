@@ -48,11 +48,11 @@ class Run(Struct, frozen=True):
         if self.exit_code == 0:
             return ""
         if self.is_overdue:
-            what = f"did not end within {format_period(COMMAND_SECONDS_MAX)}"
+            what = f"timed out after {format_period(COMMAND_SECONDS_MAX)}"
         elif self.exit_code is None:
             what = "was killed, or could not start"
         elif self.exit_code < 0:
-            what = f"was ended by signal {-self.exit_code}"
+            what = f"was killed by signal {-self.exit_code}"
         else:
             what = f"failed with exit code {self.exit_code}"
         line = printable(self.last_line)[:LINE_CHARS_MAX]
@@ -62,12 +62,12 @@ class Run(Struct, frozen=True):
 def check_command(command: str, folder: Path) -> None:
     """Raise TrimaranError for a command that cannot run, or whose program the members of the group could replace."""
     if "\0" in command or len(command) > COMMAND_CHARS_MAX:
-        raise usage_error("The command is too long, or has a zero byte.", "Put it into a script.")
+        raise usage_error("The command is too long or contains a null byte.", "Put it in a script.")
     with suppress(ValueError):  # the shell will say what is wrong with it
         for program in shlex.split(command)[:1]:
             if "/" in program and _is_inside(os.path.join("/", os.path.expanduser(program)), folder):  # noqa: PTH111
                 raise usage_error(
-                    f"{program} is in the followed folder, so members could replace it. Nothing was changed.",
+                    f"{program} is in the synced folder, so members could replace it. Nothing was changed.",
                     "Keep the script outside that folder.",
                 )
 

@@ -138,7 +138,7 @@ class Commands:
     def why_waiting(self, copy: Copy) -> str:
         if not self._is_slow:
             return ""
-        return "the command still runs" if self.running is copy else "it waits for an earlier command"
+        return "the command is still running" if self.running is copy else "waiting for an earlier command"
 
     def failures(self) -> list[HeldBack]:
         failures = (each for each in self._failures.values() if self._job(each.job.copy) == each.job)
@@ -265,7 +265,7 @@ class Commands:
             )
             self._failures[copy.id] = _Failure(job, why, count, retry_at)
         else:
-            log.info("%s/%s@%d: the command has succeeded", copy.group.name, copy.name, job.version)
+            log.info("%s/%s@%d: the command succeeded", copy.group.name, copy.name, job.version)
         if copy.command_mark != (mark := "" if why else job.mark):
             copy.command_mark = mark
             await self._context.catalog.save_if_possible(copy)

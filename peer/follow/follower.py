@@ -86,7 +86,7 @@ class _Group:
         self.standings = Standings()
         self.plan = Plan(0, [], {})
         self.is_plan_due = True  # all names must be decided again
-        self.reason = "the trackers have not listed its files yet"  # why nothing arrives now
+        self.reason = "waiting for the file list from the trackers"  # why nothing arrives now
         self.reason_code = "starting"
         self.conflicts: list[Conflict] = []
         self.rechecked: set[str] = set()  # names that have arrived, and are updated only for their conflicts
@@ -176,7 +176,7 @@ def _report(followed: Followed, here: int, reason: str) -> FollowReport:
 def saved_reports(database: StateDatabase, user: str) -> list[FollowReport]:
     """Return reports about the followed groups of a peer that does not run. Blocks."""
     return [
-        _report(followed, len(followed.arrived), "this peer does not run")
+        _report(followed, len(followed.arrived), "the daemon is not running")
         for followed in _decode(database.setting(_SETTING + user))
     ]
 
@@ -331,9 +331,9 @@ class GroupFollower:
         group = self._groups.pop(name, None)
         if group is None:
             raise NotFoundError(
-                f"This peer does not follow {name}.",
+                f"{name} is not synced on this device.",
                 code="not-followed",
-                hint=f"See what it follows with: {command_line('sync list')}",
+                hint=f"To list the synced folders: {command_line('sync list')}",
             )
         await self._leave_folder(group)
         await group.commands.set_command("")
@@ -365,9 +365,9 @@ class GroupFollower:
         self._setting.mark_changed()
         if await self._setting.save() is None:
             raise NoSpaceError(
-                "The disk with this peer's home is full. The change is lost when the peer stops.",
+                "The home's disk is full. The change will be lost when the daemon stops.",
                 code="no-space",
-                hint="Make room there, and repeat the command.",
+                hint="Free disk space, and repeat the command.",
             )
 
     async def _leave_folder(self, group: _Group) -> None:
@@ -477,9 +477,9 @@ class GroupFollower:
                 try:
                     await self._start_downloads(group, await self._plan_changes(group))
                 except Exception as error:  # a defect, which must not end all following in silence
-                    log.exception("following %s failed", group.followed.group)
+                    log.exception("syncing %s failed", group.followed.group)
                     group.reason_code = "unexpected"
-                    group.reason = f"something unexpected happened: {error!r}"
+                    group.reason = f"unexpected error: {error!r}"
             # The plans for a large group take long, and must leave time for the downloads.
             pause_seconds = min(
                 max(self._timings.debounce_seconds, 2 * (asyncio.get_running_loop().time() - started_at)), 2.0
@@ -580,7 +580,7 @@ class GroupFollower:
         if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
             group.plan, group.reason_code = Plan(0, [], {}), "group-replaced"
             group.reason = (
-                f"another group has its name now; to follow that one: {command_line('sync add', name)}"
+                f"another group now has this name; to sync that group: {command_line('sync add', name)}"
             )
             self.reporter.note(name, None)
             return group.plan
@@ -598,8 +598,8 @@ class GroupFollower:
             folder = group.followed.folder
             group.plan, group.reason_code = Plan(0, [], {}), "directory-missing"
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
-            group.reason += f"; if you moved it or deleted {MARK} in it, follow the group again"
-            self._tell(group, failure=f"its folder is away ({error.strerror})")
+            group.reason += f"; if you moved it or deleted {MARK} in it, add the synced folder again"
+            self._tell(group, failure=f"the synced folder is unavailable ({error.strerror})")
         return group.plan
 
     def _tell(self, group: _Group, failure: str = "") -> None:
@@ -711,13 +711,11 @@ class GroupFollower:
 
     async def _rename(self, group: _Group, copy: Copy) -> HoldReason | None:
         """Give a copy the new name of its file. Return why it keeps the old one, if it does."""
-        kept = f"it keeps the name {copy.top}"
+        kept = f"not renamed from {copy.top}"
         if first_obeyed(copy.name) is not None:
-            return HoldReason(Kind.FAILED, "rename-blocked", f"{kept}: other programs obey {copy.name!r}")
+            return HoldReason(Kind.FAILED, "rename-blocked", f"{kept}: {copy.name!r} is an unsafe path")
         if group.commands.is_in_use(copy):
-            return HoldReason(
-                Kind.WAITING, "hook-running", f"it waits for the command, and until then {kept}"
-            )
+            return HoldReason(Kind.WAITING, "hook-running", f"{kept} until the command finishes")
         try:
             await self._downloads.rename(copy)
             if copy.top != copy.name and await asyncio.to_thread(os.path.lexists, copy.path):
@@ -727,7 +725,7 @@ class GroupFollower:
             return HoldReason(
                 Kind.FAILED,
                 "rename-blocked",
-                f"{kept}: the folder has another file with the old or the new one",
+                f"{kept}: another file has the old or the new name",
             )
         except (OSError, TrimaranError) as error:
             return HoldReason(
@@ -743,7 +741,7 @@ class GroupFollower:
             return HoldReason(Kind.FAILED, "paused", "its download is paused")
         if copy is not None and (pinned := _pinned_number(copy)) is not None:
             again = command_line("get", f"{file.group}/{file.name}", output=copy.folder, replace=True)
-            why = f"you asked for version {pinned} here; to follow it again: {again}"
+            why = f"pinned to version {pinned}; to sync it again: {again}"
             return HoldReason(Kind.FAILED, "pinned", why)
         obstacle = group.line.obstacle(file)
         if obstacle is not None and asyncio.get_running_loop().time() < obstacle.until:
@@ -753,7 +751,7 @@ class GroupFollower:
             return HoldReason(
                 Kind.WAITING,
                 "no-peers",
-                f"it waits for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}",
+                f"waiting for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}",
             )
         if group.mirror and local is Local.NOTHING and group.mirror.awaits_look(file, copy):
             return mirror.COMES_AGAIN
@@ -810,7 +808,7 @@ class GroupFollower:
             had = (copy := self._copy_in_folder(group, file)) and copy.version
             await self._downloads.get(followed.group, name, folder, wish, activity.note)
             if (copy := self._copy_in_folder(group, file)) and copy.version and copy.version != had:
-                log.info("%s/%s@%d has arrived", followed.group, name, copy.version.number)
+                log.info("synced %s/%s@%d", followed.group, name, copy.version.number)
             if group.mirror:
                 group.mirror.changed_here.discard(name)
             if copy is not None and copy.conflicts:
@@ -836,10 +834,10 @@ class GroupFollower:
             elif error.code != "in-use":
                 self._note_failure(group, file, error)
         except OSError as error:  # of the disk with the folder or with the home
-            log.warning("%s/%s cannot arrive now: %s", followed.group, name, error)
+            log.warning("cannot sync %s/%s: %s", followed.group, name, error)
             group.hold_back(
                 file,
-                HoldReason(Kind.FAILED, "disk-trouble", f"the disk reports: {error.strerror}"),
+                HoldReason(Kind.FAILED, "disk-trouble", f"disk error: {error.strerror}"),
                 self._timings.rescan_seconds,
             )
         finally:
@@ -861,6 +859,6 @@ class GroupFollower:
         elif error.code == "not-selected":
             held = NOT_TAKEN
         if held.kind is Kind.FAILED and error.code != "cancelled":
-            log.warning("%s/%s cannot arrive now: %s", group.followed.group, file.name, held.why)
+            log.warning("cannot sync %s/%s: %s", group.followed.group, file.name, held.why)
         is_final = error.code in ("obeyed-name", "not-selected")  # for this version
         group.hold_back(file, held, math.inf if is_final else self._timings.rescan_seconds)

@@ -25,9 +25,9 @@ from trimaran.ownership import make_own_folder
 from trimaran.reports import Conflict, State
 
 COMES_AGAIN: Final = HoldReason(
-    Kind.WAITING, "deleted-locally", "it was deleted here, and comes again within a minute"
+    Kind.WAITING, "deleted-locally", "deleted locally; it will be restored within a minute"
 )
-NOT_MIRRORED: Final = "your changes stay, because this peer shares it or has another share in it"
+NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
 
 
 def claim_folder(folder: Path, group: str, names: Collection[str]) -> None:
@@ -41,9 +41,9 @@ def claim_folder(folder: Path, group: str, names: Collection[str]) -> None:
     present = {path.name for path in folder.iterdir()} - {*names, "lost+found"}
     if others := sorted(ascii(name)[1:-1] for name in present if not is_own_name(name)):
         raise ConflictError(
-            f"{folder} has things that are not of {group} ({format_names(others)}). Nothing was changed.",
+            f"{folder} contains files that do not belong to {group} ({format_names(others)}). Nothing was changed.",
             code="target-exists",
-            hint="A mirror needs a folder of its own. Name a new or empty one.",
+            hint="A mirror needs its own folder. Choose a new or empty one.",
         )
     make_own_folder(folder / MARK)
     _mark(folder, group).touch()

@@ -87,7 +87,7 @@ class Findings(Struct, frozen=True):
             seen_revision=self.seen_revision,
             notes=notes,
             others=others,
-            why="it has too many files to tell of this one" if others == "fetching" else "",
+            why="too many files to report this one" if others == "fetching" else "",
             has_patterns=self.has_patterns,
             spans=spans,
         )
@@ -229,7 +229,7 @@ class Reporter:
                 if not is_refusal(error):
                     row.not_before = time.monotonic() + pause_seconds
                     return
-                log.info("the trackers do not list this follower of %s: %s", group, error.message)
+                log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
                 row.refusal = error.message
                 row.not_before = time.monotonic() + backoff_seconds(
                     row.failures, 1.0, REPEAT_SECONDS, _random
@@ -257,7 +257,7 @@ class Reporter:
             if answer.accepted:
                 break
         else:
-            raise Unavailable("another report came between")
+            raise Unavailable("a concurrent report took precedence")
         row.has_failed = False
         row.sent, row.is_sure, row.failures, row.refusal = findings, True, 0, ""
         row.repeat_at = time.monotonic() + REPEAT_SECONDS * _random.uniform(0.7, 1.0)

@@ -34,8 +34,8 @@ class HoldReason(Struct, frozen=True):
         return self.kind in (Kind.UNWANTED, Kind.DELETED)
 
 
-NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not-included", "not among the files to take")
-NAME_TAKEN: Final = HoldReason(Kind.FAILED, "target-exists", "the folder has another file with this name")
+NOT_TAKEN: Final = HoldReason(Kind.UNWANTED, "not-included", "excluded by the sync filters")
+NAME_TAKEN: Final = HoldReason(Kind.FAILED, "target-exists", "another file has this name")
 
 
 class Local(Enum):
@@ -104,9 +104,9 @@ class Rules:
         if 0 < options.max_size_bytes < file.size_bytes:
             return HoldReason(Kind.UNWANTED, "too-large", "too large")
         if file.was_shared_before:
-            return HoldReason(Kind.UNWANTED, "shared-earlier", "shared before you followed the group")
+            return HoldReason(Kind.UNWANTED, "shared-earlier", "shared before the folder was added")
         if file.local is Local.WATCHED:
             return HoldReason(
-                Kind.FAILED, "send-only", "you watch it here, and the group has another version"
+                Kind.FAILED, "send-only", "it is send-only here, and the group has a different version"
             )
         return file.obstacle

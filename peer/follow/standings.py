@@ -106,7 +106,7 @@ def standing_of(
     if local is Local.SHARED:
         return "unwanted", "it shares this version itself"
     if held is not None and held.is_chosen:
-        return ("failed", "it was deleted there") if held.kind is Kind.DELETED else ("unwanted", held.why)
+        return ("failed", "deleted on that device") if held.kind is Kind.DELETED else ("unwanted", held.why)
     if copy is not None and local is Local.CURRENT:
         if copy.conflicts:
             return "failed", f"local changes: {format_names(sorted(copy.conflicts))}"

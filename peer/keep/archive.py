@@ -88,7 +88,7 @@ def delete(context: DownloadContext, copy: Copy) -> None:
 
 def _contents(context: DownloadContext, manifest_id: str) -> set[bytes]:
     if (manifest := context.store.manifest(manifest_id)) is None:
-        raise OSError(errno.EIO, "a manifest in the home is missing or damaged", manifest_id)
+        raise OSError(errno.EIO, "a manifest in the home is missing or corrupt", manifest_id)
     return {entry.file_hash for entry in manifest.files if entry.size_bytes}
 
 

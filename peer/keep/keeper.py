@@ -60,12 +60,12 @@ class _Reason(NamedTuple):
     text: str
 
 
-NO_ROOM: Final = _Reason("no-room", "it does not fit into the room of this keeper")
+NO_ROOM: Final = _Reason("no-room", "it would exceed the replica's quota")
 TOO_MANY: Final = _Reason(
-    "too-many-versions", "this peer has as many versions as one may have; the group needs another keeper"
+    "too-many-versions", "this device has reached its limit of versions; the group needs another replica"
 )
 GROUP_REPLACED: Final = _Reason(
-    "group-replaced", "the group was deleted, and another has its name. The files stay"
+    "group-replaced", "the group was deleted, and another group has its name. The files are kept"
 )
 
 
@@ -143,7 +143,7 @@ class Keeper:
         self.holder = Holder(context, downloads, keeping.group, Path(keeping.folder))
         self.lock = asyncio.Lock()  # held during a round
         self._name = keeping.group.name
-        self._reason: _Reason | None = _Reason("starting", "the trackers have not answered yet")
+        self._reason: _Reason | None = _Reason("starting", "waiting for the trackers")
         self._woken = asyncio.Event()
         self._changed: set[str] = set()  # names
         self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
@@ -168,7 +168,7 @@ class Keeper:
 
     @property
     def _client(self) -> TrackerClient:
-        assert isinstance(self._context.client, TrackerClient), "a keeper has a cluster"
+        assert isinstance(self._context.client, TrackerClient), "a replica always belongs to a cluster"
         return self._context.client
 
     # --- news -----------------------------------------------------------------------------------
@@ -217,12 +217,12 @@ class Keeper:
             try:
                 self._reason = await self._round()
             except TrackerError as error:
-                self._reason = _Reason(error.code, f"the trackers say: {error.message}")
+                self._reason = _Reason(error.code, f"tracker error: {error.message}")
             except OSError as error:
-                self._reason = _Reason("disk-trouble", f"its disk reports: {error.strerror}")
+                self._reason = _Reason("disk-trouble", f"disk error: {error.strerror}")
             except Exception as error:  # a defect, which must not end the keeping in silence
-                log.exception("keeping %s failed", self._name)
-                self._reason = _Reason("unexpected", f"something unexpected happened: {error!r}")
+                log.exception("replicating %s failed", self._name)
+                self._reason = _Reason("unexpected", f"unexpected error: {error!r}")
         if self._reason:
             self._look_at = 0.0  # the round may have lost some news
             self.holder.surplus_since.clear()
@@ -239,10 +239,10 @@ class Keeper:
         if owner is None:
             return _Reason(
                 "directory-missing",
-                f"{folder} is gone, or its disk is not connected. If you moved it, name its new place: {again}",
+                f"{folder} is gone, or its disk is not connected. If you moved it, give its new path: {again}",
             )
         if group not in context.catalog.keeping:
-            return _Reason("folder-in-use", f"another keeper uses {folder}. To take it back: {again}")
+            return _Reason("folder-in-use", f"another replica uses {folder}. To take it back: {again}")
         return None
 
     async def _round(self) -> _Reason | None:
@@ -253,12 +253,10 @@ class Keeper:
         if context.agent.credentials.session_error is not None:
             return _Reason(
                 "session-ended",
-                "the session has ended, so it cannot ask what the trackers still know. The files stay. If restored "
-                f"trackers have forgotten this user or computer, use `{command_line('logout')}`, and then "
-                f"`{command_line('join')}` with a new link. Else: {command_line('login', context.signed_in_as)}",
+                f"the session has ended. The files are kept. If the trackers were restored from a backup without this user or device, run `{command_line('logout')}`, then `{command_line('join')}` with a new invite. Otherwise: {command_line('login', context.signed_in_as)}",
             )
         if lost := context.catalog.lost_groups.get(self._name):
-            return _Reason("access-lost", f"{lost.partition(';')[0]}. The files stay")
+            return _Reason("access-lost", f"{lost.partition(';')[0]}. The files are kept")
         if reason := await self.check_folder():
             return reason
         names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
@@ -297,11 +295,11 @@ class Keeper:
             again = command_line("replica add", self._name, self.holder.folder)
             return _Reason(
                 "replica-removed",
-                f"it is no keeper of the group any more. The files stay. To make it one again: {again}",
+                f"this device is no longer a replica of the group. The files are kept. To add it again: {again}",
             )
         if not own.accepted:
             accept = command_line("replica approve", self._name, f"{own.user}/{own.computer}")
-            return _Reason("not-approved", f"an admin must accept it, with: {accept}")
+            return _Reason("not-approved", f"waiting for an admin's approval: {accept}")
         self._is_full = own.full
         # In this order: a file that is restored in between must not be missing in both lists.
         removed = await self._client.list_removed(self._name)
@@ -483,9 +481,7 @@ class Keeper:
             return True
         attempt.ends_at = ends_at
         if is_current:
-            attempt.holds_back = (
-                f"it takes turns with version {attempt.waiting.file.version}, which is on its way"
-            )
+            attempt.holds_back = f"waiting for the download of version {attempt.waiting.file.version}"
         return False
 
     def _attempt_of(self, copy: Copy | None) -> _Attempt | None:
@@ -591,9 +587,9 @@ class Keeper:
             if mode is Mode.KEEP and (copy.conflicts or copy.state is not State.COMPLETE):
                 self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif not self._is_kept(file):
-                self._hold_back(file, "changed-locally", "it has changed on the disk at once")
+                self._hold_back(file, "changed-locally", "it changed on disk right after the download")
         except NewerVersionError:
-            self._hold_back(file, "superseded", "its sharer has a newer version")
+            self._hold_back(file, "superseded", "its publisher has a newer version")
         except TrimaranError as error:
             if error.code == "obeyed-name" and not kept_of(copy).has_obeyed_name:
                 kept_of(copy).has_obeyed_name = True
@@ -608,8 +604,8 @@ class Keeper:
             code = error.code if isinstance(error, TrackerError) else "disk-trouble"
             self._hold_back(file, code, str(getattr(error, "strerror", None) or error))
         except Exception as error:  # a defect, which must not be tried again at once
-            log.exception("keeping %s/%s failed", self._name, file.name)
-            self._hold_back(file, "unexpected", f"something unexpected happened: {error!r}")
+            log.exception("replicating %s/%s failed", self._name, file.name)
+            self._hold_back(file, "unexpected", f"unexpected error: {error!r}")
         finally:
             del self._attempts[copy.id]
             self.look_at(copy.name)
@@ -633,7 +629,7 @@ class Keeper:
                     try:
                         await self.holder.read_again(copy, is_slow=True)
                     except OSError as error:
-                        log.warning("%s cannot be read again now: %s", copy.path, error.strerror)
+                        log.warning("cannot scrub %s: %s", copy.path, error.strerror)
 
     # --- the report -----------------------------------------------------------------------------
 

@@ -41,7 +41,7 @@ def saved_keep_reports(database: StateDatabase, user: str) -> list[KeepReport]:
             group=each.group.name,
             folder=each.folder,
             room_bytes=each.room_bytes,
-            reason="this peer does not run",
+            reason="the daemon is not running",
         )
         for each in _load(database, user)
         if not each.is_ended
@@ -102,25 +102,25 @@ class Keepers:
         for each in self._saved.values():
             other = Path(each.folder)
             if other != folder and (folder.is_relative_to(other) or other.is_relative_to(folder)):
-                raise _unusable(folder, f"is in or around the keeper's folder {other}")
+                raise _unusable(folder, f"overlaps the replica folder {other}")
         copies = self._context.catalog.copies.values()
         if any(each.kept is None and folder.is_relative_to(each.path) for each in copies):
             raise _unusable(folder, "is in a shared or downloaded folder")
         owner = await asyncio.to_thread(archive.owner_of, folder)
         if owner is not None and owner[0] != str(group):
-            raise _unusable(folder, "has the files of another group")
+            raise _unusable(folder, "contains the files of another group")
         if owner is not None and group not in self._saved:
             raise ConflictError(
-                f"{folder} is the folder of another keeper, whose home has the list of what is in it. Nothing was changed.",
+                f"{folder} is the replica folder of another home. Nothing was changed.",
                 code="folder-in-use",
-                hint="Name a new folder. If that home is lost, and the group lacks a file: share it from the old folder.",
+                hint="Choose a new folder. If that home is lost, share any missing file from the old folder.",
             )
         if owner is None and not await asyncio.to_thread(archive.is_empty, folder):
-            raise _unusable(folder, "is not empty, and a keeper needs a folder of its own")
+            raise _unusable(folder, "is not empty, and a replica needs its own folder")
         before = self.folder_of(group)
         if before and before != folder and (await asyncio.to_thread(archive.owner_of, before)) is not None:
             raise ConflictError(
-                f"This peer keeps {group.name} in {before}. Nothing was changed.",
+                f"The replica of {group.name} is in {before}. Nothing was changed.",
                 code="kept-elsewhere",
                 hint=f"Move that folder to {folder}, or delete it. Then repeat the command.",
             )
@@ -184,9 +184,9 @@ class Keepers:
         for copy in self._copies(group, name):
             if keeper is not None and not await keeper.holder.read_again(copy, is_slow=False):
                 raise IntegrityError(
-                    f"The keeper's copy of {group}/{name} is damaged, in its current or an earlier version.",
+                    f"The replica's copy of {group}/{name} is corrupt, in its current or an earlier version.",
                     code="integrity",
-                    hint=f"It is repaired from other peers by itself. To see how far that is: {command_line('replica list')}",
+                    hint=f"It is repaired from other peers automatically. To see the progress: {command_line('replica list')}",
                 )
 
     def _copies(self, group: str, name: str) -> list[Copy]:
@@ -200,9 +200,9 @@ class Keepers:
             if forgotten_versions(copy):
                 return copy
         raise NotFoundError(
-            f"This computer holds nothing of {group}/{name} that the trackers have forgotten.",
+            f"This device has no orphaned versions of {group}/{name}.",
             code="not-found",
-            hint=f"See what it keeps: {command_line('replica list')}",
+            hint=f"To list its replicas: {command_line('replica list')}",
         )
 
     async def publish_forgotten(self, copy: Copy) -> t.FileView:
@@ -215,13 +215,13 @@ class Keepers:
                 raise ConflictError(
                     f"Another file has the name {shared} now. Nothing was restored.",
                     code="conflict",
-                    hint=f"Give that one another name first: {command_line('mv', shared, 'NEW-NAME')}",
+                    hint=f"Rename that file first: {command_line('mv', shared, 'NEW-NAME')}",
                 )
             if current is None and not kept.is_forgotten:
                 raise ConflictError(
-                    f"The trackers list {shared} as removed. Nothing was restored.",
+                    f"The trackers list {shared} as deleted. Nothing was restored.",
                     code="conflict",
-                    hint=f"First bring back the versions that they know: {command_line('restore', shared)}",
+                    hint=f"First restore the versions that they know: {command_line('restore', shared)}",
                 )
             for manifest_id in forgotten_versions(copy):
                 manifest = await asyncio.to_thread(context.store.manifest, manifest_id)
@@ -229,7 +229,7 @@ class Keepers:
                     archive.has_all_files, context, copy, manifest_id
                 ):
                     continue
-                message = f"restored from a keeper; it was version {kept.versions[manifest_id].number}"
+                message = f"restored from a replica; it was version {kept.versions[manifest_id].number}"
                 published = current = await self._publisher.publish(
                     copy, manifest, replaces=current, message=message
                 )
@@ -240,9 +240,9 @@ class Keepers:
                 await context.catalog.save(copy)
         if published is None:
             raise IntegrityError(
-                f"This keeper has only parts of the forgotten versions of {shared}. Nothing was restored.",
+                f"This replica has only parts of the orphaned versions of {shared}. Nothing was restored.",
                 code="integrity",
-                hint=f"Take what you need from {copy.path}. Then: {command_line('rm', shared, purge=True)}",
+                hint=f"Copy what you need from {copy.path}, then run: {command_line('rm', shared, purge=True)}",
             )
         await keeper.try_round(looks_at_all=True)
         await self._publisher.flush_announcements()
@@ -263,5 +263,5 @@ class Keepers:
 
 def _unusable(folder: Path, why: str) -> ConflictError:
     return ConflictError(
-        f"{folder} {why}. Nothing was changed.", code="folder-in-use", hint="Name a new folder."
+        f"{folder} {why}. Nothing was changed.", code="folder-in-use", hint="Choose a new folder."
     )

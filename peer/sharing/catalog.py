@@ -50,7 +50,7 @@ T = TypeVar("T")
 log = logging.getLogger("trimaran.peer.sharing")
 
 EARLIER_GROUP: Final = (
-    "the group was deleted, and another group has its name; share it again to offer it there"
+    "the group was deleted, and another group has its name; share it again to add it to the new group"
 )
 RETRY_SECONDS: Final = 10.0  # before files are read again that could not be opened
 
@@ -338,7 +338,7 @@ class Catalog:
             except _StoppedError:
                 return
             except OSError as error:  # too many open files, or a full home
-                log.warning("%s cannot be inspected now: %s", copy.path, error.strerror)
+                log.warning("cannot scan %s: %s", copy.path, error.strerror)
                 context.run_in_background(self._inspect_later(copy, doubted))
                 return
         await self.refresh(copy.group, copy.name)
@@ -505,7 +505,7 @@ class Catalog:
         store, copies = self._context.store, self._in_group(group, name)
         ended = [offer for offer in self.offers(group, name) if offer.manifest_id in manifest_ids]
         for offer in ended:
-            self.refuse(offer.key, "this version has left the history")
+            self.refuse(offer.key, "this version was removed from the history")
         kept = [offer for offer in self.offers(group, name) if offer.manifest_id not in manifest_ids]
 
         def hashes_of(offer: Offer) -> Iterator[bytes]:
@@ -587,7 +587,7 @@ class Catalog:
         """Stop offering a version until `show_group` or `offer` is called."""
         for group in {copy.group for copy in self.find(key.group, key.name)}:
             if (offer := self._offers.get((group, key.name), {}).get(key.manifest_id)) is not None:
-                self.refusals[key] = f"not offered: {reason}"
+                self.refusals[key] = f"not seeding: {reason}"
                 self._show(offer)
 
     def show_group(self, group: str, *, tries_again: bool = False) -> None:
@@ -666,7 +666,7 @@ class Catalog:
             return
         context.agent.announcer.withdraw(offer.key)
         swarm.names.discard(offer.name)
-        self.leave_if_unused(swarm, "it is not offered any more")
+        self.leave_if_unused(swarm, "it is no longer seeded")
         context.server.recheck()
 
     def leave_if_unused(self, swarm: Swarm, reason: str) -> None:

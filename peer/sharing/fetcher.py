@@ -1,7 +1,8 @@
-"""The fetcher: gets the manifest of a version, and the chunk lists of its files, from the peers that have them.
+"""Fetches a version's manifest and chunk lists from the swarm, like BitTorrent's metadata exchange.
 
-Downloads call it, and the publisher, to find out whether the group has a content already. It asks several peers at once,
-because some may not answer. A peer may also lie, so each answer is limited in size, and compared with its hash.
+Requests are hedged: if a peer is slow, the next one is asked too, and the first valid response wins. Peers are
+untrusted, so each response is limited in size and verified against its hash. Downloads use the fetcher, and so does
+the publisher, to check whether the group already has some content.
 """
 
 from __future__ import annotations
@@ -37,22 +38,25 @@ from trimaran.errors import UnfinishedError
 
 T = TypeVar("T")
 
-PATIENCE_SECONDS: Final = 0.5  # until the next peer is asked as well
+PATIENCE_SECONDS: Final = 0.5  # The hedging delay before the next peer is asked too.
 ASKED_AT_ONCE: Final = 3
-ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1  # if they are all silent, a seeder is still asked
-# Peers that send a byte now and then must not keep the others from being asked. So the one that was asked last makes room
-# after a turn, and all do after a round. Both double with each slow round, so that a true answer fits on any link.
+# Leaves one request for a seeder even if all these leechers hang.
+ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1
+# Peers that trickle bytes must not block the others. The newest request is therefore cancelled after one turn, and
+# all requests after one round. Both times double after each slow round, so that an honest response eventually fits
+# on any link.
 TURN_SECONDS: Final = 3.0
 TURNS_PER_ROUND: Final = t.SWARM_SAMPLE_PEERS
-NEWS_SECONDS_MIN: Final = 0.25  # until the known peers are tried again after an event
+RETRY_SECONDS_MIN: Final = 0.25  # The shortest pause before the known peers are retried after an event.
 # The time between requests to the trackers doubles up to this many retry intervals.
 # The group watch reports a new seeder at once.
 FIND_INTERVALS_MAX: Final = 30
-# The least patience with a peer that is busy.
+# The minimum timeout once a peer has responded that it is busy.
 BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
-UNREACHABLE_SECONDS_MAX: Final = 1.0  # for a request to the trackers while they count as unreachable
-FAILURES_SHOWN_MAX: Final = 3  # of connections, in one message
-NOBODY_RUNS: Final = "no peer that has this file is running"
+# The tracker request timeout while the trackers are considered unreachable.
+UNREACHABLE_SECONDS_MAX: Final = 1.0
+FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
+NOBODY_RUNS: Final = "no peer that has this file is online"
 
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread that has
 # used it. So one thread decodes all responses.
@@ -61,19 +65,21 @@ _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.M
 
 
 class Asked(NamedTuple):
-    """A version, and how long to wait for it: `on_waiting` gets a code and a reason before each new attempt. None: for ever."""
+    """The version to fetch, and how long to try."""
 
     group: GroupKey
     name: str
     manifest_id: str
+    # Called with a code and a reason before each retry.
     on_waiting: Callable[[str, str], None] = lambda code, reason: None
-    patience_seconds: float | None = None
-    slow_seconds_max: float = 0.0  # a longer patience, while peers are still sending when a round ends
-    advice: str = ""  # follows the reason if no peer runs
+    patience_seconds: float | None = None  # The timeout, or None to wait indefinitely.
+    # A longer timeout that applies if peers were still sending when a round ended.
+    slow_seconds_max: float = 0.0
+    advice: str = ""  # Appended to the reason if no peer is online.
 
 
 class Answered(Struct):
-    """The peers of a swarm, and the ids of those that have answered. A download asks these first."""
+    """The peers of a swarm, and the ids of those that have responded. A download asks the latter first."""
 
     peers: list[t.SwarmPeer] = []
     peer_ids: set[str] = set()
@@ -86,12 +92,14 @@ class Answered(Struct):
 
 
 def share_again(path: str) -> str:
-    """Return what follows `NOBODY_RUNS` if the target of a download has something. Only the user may offer that (decision 509)."""
-    return f". If {path} is the same, cancel the download, and share it again"
+    """Return the advice that follows `NOBODY_RUNS` if the download's target exists. Only the user may offer its
+    content.
+    """
+    return f". If {path} has the same content, cancel the download and share it again"
 
 
 def quick_client(context: SharingContext) -> Trackers:
-    """Return the client for the trackers; with a short deadline while they count as unreachable."""
+    """Return the tracker client, with a short timeout while the trackers are considered unreachable."""
     return (
         context.client.within(UNREACHABLE_SECONDS_MAX)
         if context.agent.trackers_unreachable
@@ -100,7 +108,9 @@ def quick_client(context: SharingContext) -> Trackers:
 
 
 class Fetcher:
-    """For one version. Its methods raise TrimaranError, and OSError if the home is full."""
+    """Fetches the metadata of one version. The methods raise `TrimaranError`, and `OSError` if the home's disk is
+    full.
+    """
 
     def __init__(self, context: SharingContext, asked: Asked, answered: Answered | None = None) -> None:
         self._context = context
@@ -115,7 +125,7 @@ class Fetcher:
         Automatic downloads pass `saves=False`, and save it through `ManifestQuota` instead.
         """
         context, (group, name, manifest_id, *_) = self._context, self._asked
-        # The home has the manifests of all groups, so a saved one counts only if it has come from this group.
+        # The home stores the manifests of all groups, so a saved manifest counts only if it came from this group.
         key = group, manifest_id
         is_known = (
             context.catalog.knows(key)
@@ -127,7 +137,7 @@ class Fetcher:
         )
         load = context.store.keep_manifest if saves else context.store.manifest
         if is_known and (saved := await asyncio.to_thread(load, manifest_id)) is not None:
-            if key not in context.store.fetched:  # a read may outlast the offer
+            if key not in context.store.fetched:  # A range read may outlive the offer.
                 context.store.fetched.append(key)
             return saved
 
@@ -145,14 +155,16 @@ class Fetcher:
         return manifest
 
     async def lists(self, manifest: Manifest, numbers: Sequence[int], *, is_pinned: bool = False) -> None:
-        """Save the chunk lists of these files in the index.
+        """Fetch the missing chunk lists of the files at the indexes `numbers`, and save them in the index.
 
-        `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises ChunkListError for a list that
-        cannot be used.
+        `is_pinned` means that the caller has put them in `Store.pinned_lists`. Raises `ChunkListError` for an invalid
+        list.
         """
         index, group = self._context.store.index, self._asked.group
         large = {
-            manifest.files[n].file_hash: n for n in numbers if manifest.files[n].size_bytes > SMALL_BYTES_MAX
+            manifest.files[number].file_hash: number
+            for number in numbers
+            if manifest.files[number].size_bytes > SMALL_BYTES_MAX
         }
         listed = await asyncio.to_thread(index.listed, group, large) if large else set()
         left = [number for file_hash, number in large.items() if file_hash not in listed]
@@ -182,9 +194,13 @@ class Fetcher:
     async def _from_any_peer(
         self, resource: str, body: bytes | None, bytes_max: int, decode: Callable[[memoryview], T | None]
     ) -> T:
+        """Request `resource` in rounds until `decode` accepts a response. Raises `UnfinishedError` on timeout.
+
+        The peers that responded before are tried first. Later rounds use the trackers' peer list and swarm events.
+        """
         context, asked, loop = self._context, self._asked, asyncio.get_running_loop()
         started_at = loop.time()
-        failures: dict[str, str] = {}  # by user
+        failures: dict[str, str] = {}  # The latest failure, by user.
         patience_seconds = asked.patience_seconds
 
         async def ask(peer: t.SwarmPeer) -> T | None:
@@ -208,8 +224,9 @@ class Fetcher:
                 failures[peer.user] = refusal(answer.status)
                 return None
             self.answered.peer_ids.add(peer.peer_id)
-            failures[peer.user] = "its answer is of no use"
-            async with context.catalog.lock(("decode", peer.user)):  # Senders take turns.
+            failures[peer.user] = "invalid response"
+            # One decode per user at a time, so that no user can fill the queue.
+            async with context.catalog.lock(("decode", peer.user)):
                 return await loop.run_in_executor(_DECODING_THREAD, decode, answer.body)
 
         if (found := await self._round(asking_order(self.answered.all()), ask)) is not None:
@@ -217,20 +234,22 @@ class Fetcher:
         known: dict[str, t.SwarmPeer] = {}
         retry_seconds = context.timings.peer_retry_seconds
         find_at, find_seconds = started_at, retry_seconds
-        with context.agent.swarm_listeners.listen(asked.group.name, asked.name, asked.manifest_id) as news:
+        with context.agent.swarm_listeners.listen(
+            asked.group.name, asked.name, asked.manifest_id
+        ) as listener:
             while True:
-                news.has_news.clear()
-                if news.is_outdated or loop.time() >= find_at:
-                    news.is_outdated = False
+                listener.has_news.clear()
+                if listener.is_outdated or loop.time() >= find_at:
+                    listener.is_outdated = False
                     found_peers, is_fresh = await self._find_peers(is_stuck=bool(known))
                     known = {peer.peer_id: peer for peer in found_peers if peer.peer_id != context.peer_id}
-                    find_seconds = (
-                        min(2 * find_seconds, FIND_INTERVALS_MAX * retry_seconds)
-                        if is_fresh
-                        else retry_seconds / 2
-                    )
+                    if is_fresh:
+                        find_seconds = min(2 * find_seconds, FIND_INTERVALS_MAX * retry_seconds)
+                    else:
+                        find_seconds = retry_seconds / 2
                     find_at = loop.time() + find_seconds * _jitter()
-                known, news.peers = known | news.peers, {}
+                known = known | listener.peers
+                listener.peers = {}
                 others = list(known.values())
                 peers = self.answered.peers = [peer for peer in others if not peer.quarantined]
                 failures.clear()
@@ -246,13 +265,16 @@ class Fetcher:
                 ):
                     raise self._no_peers(reason)
                 asked.on_waiting(code, reason)
-                await asyncio.sleep(NEWS_SECONDS_MIN)
-                await news.wait(retry_seconds * _jitter() - NEWS_SECONDS_MIN)
+                await asyncio.sleep(RETRY_SECONDS_MIN)
+                await listener.wait(retry_seconds * _jitter() - RETRY_SECONDS_MIN)
 
     async def _round(
         self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]
     ) -> T | None:
-        started_at, found, self._was_round_cut = time.monotonic(), None, True
+        """Ask the peers once within the round's time limit, and double the limit if the round failed slowly."""
+        started_at = time.monotonic()
+        found = None
+        self._was_round_cut = True
         with suppress(TimeoutError):
             async with asyncio.timeout(TURNS_PER_ROUND * self._turn_seconds):
                 found = await _first_result(peers, ask, self._turn_seconds)
@@ -262,7 +284,10 @@ class Fetcher:
         return found
 
     async def _find_peers(self, *, is_stuck: bool) -> tuple[list[t.SwarmPeer], bool]:
-        """Return the peers, and whether a tracker has named them now. Raises TrimaranError if the trackers refuse."""
+        """Return the swarm's peers, and whether they came from a tracker rather than the cache.
+
+        Raises `TrimaranError` if the trackers reject the request.
+        """
         group, name, manifest_id, *_ = self._asked
         try:
             client = quick_client(self._context)
@@ -274,17 +299,13 @@ class Fetcher:
             return self._context.agent.cache.peers(group.name, manifest_id), False
 
     def _no_peers(self, reason: str) -> UnfinishedError:
-        shown, clock_error = (
-            f"{self._asked.group.name}/{self._asked.name}".lstrip("/"),
-            self._context.agent.clock.error,
-        )
-        return UnfinishedError(
-            f"{shown} cannot be fetched now: {reason}{f'. Also, {clock_error}' if clock_error else ''}.",
-            code="no-peers",
-            hint="Set this computer's clock right, then get it again. Nothing was written."
-            if clock_error
-            else "Get it again when a peer that has it can be reached. Nothing was written.",
-        )
+        shown = f"{self._asked.group.name}/{self._asked.name}".lstrip("/")
+        hint = "Try again when a peer that has it is reachable. Nothing was written."
+        clock_error = self._context.agent.clock.error
+        if clock_error:
+            reason += f". Also, {clock_error}"
+            hint = "Correct this device's clock, then try again. Nothing was written."
+        return UnfinishedError(f"{shown} cannot be fetched now: {reason}.", code="no-peers", hint=hint)
 
 
 def _jitter() -> float:
@@ -292,7 +313,7 @@ def _jitter() -> float:
 
 
 def asking_order(peers: Sequence[t.SwarmPeer]) -> list[t.SwarmPeer]:
-    """Return the order in which to ask some shuffled peers. Downloaders come first, so that a crowd spares its sharer."""
+    """Order shuffled peers for asking. A few leechers come first, so that a flash crowd does not overload the seeder."""
     seeders = [peer for peer in peers if peer.complete]
     others = [peer for peer in peers if not peer.complete]
     return others[:ASKED_BEFORE_SEEDERS] + seeders + others[ASKED_BEFORE_SEEDERS:]
@@ -301,10 +322,12 @@ def asking_order(peers: Sequence[t.SwarmPeer]) -> list[t.SwarmPeer]:
 async def _first_result(
     peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]], turn_seconds: float
 ) -> T | None:
-    """Ask the peers in order until one has a result. A manifest can be large, so the next peer is asked only when the
-    one before has failed or is slow."""
+    """Return the first result of hedged requests to the peers, in order, or None if all fail.
+
+    A manifest can be large, so the next peer is asked only when an earlier one has failed or is slow.
+    """
     not_asked, loop = list(reversed(peers)), asyncio.get_running_loop()
-    requests: list[asyncio.Task[T | None]] = []  # the oldest first
+    requests: list[asyncio.Task[T | None]] = []  # Oldest first.
     turn_ends_at = 0.0
     try:
         while not_asked or requests:
@@ -330,13 +353,13 @@ async def _first_result(
 
 
 def _reason(peers: list[t.SwarmPeer], failures: dict[str, str], advice: str) -> tuple[str, str]:
-    """Return why none of the peers that the trackers name has answered, as a code and in words."""
+    """Return a code and a description of why no peer has responded."""
     if not peers:
         return "no-peers", NOBODY_RUNS + advice
     if all(peer.quarantined for peer in peers):
         return (
             "quarantined",
-            "every peer that has this file is in quarantine, because members reported wrong pieces",
+            "every peer that has this file is banned, because members reported corrupt pieces",
         )
     details = "; ".join(f"{user}: {reason}" for user, reason in list(failures.items())[:FAILURES_SHOWN_MAX])
     return "unreachable", f"{WaitReason.NO_PEERS.value} ({details})" if details else WaitReason.NO_PEERS.value

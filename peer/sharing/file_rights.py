@@ -54,12 +54,12 @@ class FileRights(Struct, frozen=True):
         """Return the error for other content under the name of this file, with advice that can work."""
         if self.may_replace(file):
             return ConflictError(
-                f"{file.group} has a file {file.name} already. {outcome}",
+                f"{file.group} already has a file {file.name}. {outcome}",
                 code="conflict",
-                hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+                hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
             )
         return DeniedError(
-            f"{file.group} has a file {file.name} already, and only {file.owner} or an admin may replace it. {outcome}",
+            f"{file.group} already has a file {file.name}, and only {file.owner} or an admin may replace it. {outcome}",
             code="denied",
             hint="Choose another name with --name. The group's owner can let all members replace files: "
             + command_line("group config", file.group, "editors", "all"),

@@ -135,7 +135,7 @@ class FolderWatch:
             OSError,
             RuntimeError,
         ) as error:  # too many folders for the system, or a name that is not UTF-8
-            log.warning("the system tells of no changes, so watched folders are scanned often: %s", error)
+            log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
 
     # --- looking --------------------------------------------------------------------------------
 
@@ -157,13 +157,13 @@ class FolderWatch:
                 note = f"{error.message}{named} {error.hint}".strip()
                 if error.code in ("not-shareable", "secrets"):
                     again = command_line("share", copy.path, group=copy.group.name, replace=True)
-                    note += f" The command for such an option is: {again}"
+                    note += f" To pass that option, run: {again}"
                 state.scan_at = self._loop.time() + self._settle_seconds
             except OSError as error:
-                note = f"this peer's home cannot be written: {error.strerror}"
+                note = f"cannot write to the home: {error.strerror}"
             except Exception as error:  # a defect, which must not end the watch in silence
-                log.exception("the watch of %s failed", copy.path)
-                note = f"something unexpected happened: {error!r}"
+                log.exception("the file watcher of %s failed", copy.path)
+                note = f"unexpected error: {error!r}"
             if note:
                 ages = (self._loop.time() - since for _, since in state.changes.values())
                 state.since = state.since or time.time() - max(ages, default=0.0)
@@ -187,7 +187,7 @@ class FolderWatch:
         choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
         found = await self._publisher.scan(Path(copy.path), choices, rows)
         if str(found.path) != copy.path:
-            return f"{copy.path} leads to {found.path} now; to publish that, share it again"
+            return f"{copy.path} now resolves to {found.path}; to publish that, share it again"
         state.warning = " ".join(found.warnings[:1])
         changes, now = await asyncio.to_thread(_changes, found, rows), self._loop.time()
         before, state.changes = state.changes, {}
@@ -217,7 +217,7 @@ class FolderWatch:
             new = await asyncio.to_thread(_new_rows, found, rows, state.hashed, busy)
             if loss := await asyncio.to_thread(_loss, rows, new, found):
                 again = command_line("share", copy.path, group=copy.group.name, replace=True)
-                raise ConflictError(f"{loss}.", code="mass-deletion", hint=f"If that is right: {again}")
+                raise ConflictError(f"{loss}.", code="mass-deletion", hint=f"If this is intended: {again}")
             found.files.clear()  # its memory is needed for the manifest
             await self._publish(copy, found, new, version)
         if busy:
@@ -239,7 +239,7 @@ class FolderWatch:
             current = await publisher.file_in_group(copy.group.name, copy.name)
             is_same_file = current is not None and not copy.is_before(current.file_id)
             if current is None or not is_same_file or context.agent.credentials.is_earlier_group(*copy.group):
-                raise ConflictError("The group does not have this file any more.", code="conflict")
+                raise ConflictError("The group no longer has this file.", code="conflict")
             is_same = before is not None and await asyncio.to_thread(before.has_content_of, manifest)
             has_current = current.manifest_id == copy.version.manifest_id and (got_all_files(copy) or is_same)
             if not has_current and current.manifest_id != copy.publishing:
@@ -250,7 +250,7 @@ class FolderWatch:
                 manifest = before
             else:
                 current = await publisher.publish(copy, manifest, replaces=current, is_watch=True)
-                log.info("shared again: %s/%s@%d", copy.group.name, copy.name, current.version)
+                log.info("published %s/%s@%d", copy.group.name, copy.name, current.version)
             await finish_even_if_cancelled(publisher.record(copy, current, manifest, rows))
 
 

@@ -24,7 +24,7 @@ from trimaran.hints import command_line
 
 log = logging.getLogger("trimaran.peer.sharing")
 
-TAKEN_OFF = "it was taken off the group"
+TAKEN_OFF = "it was deleted from the group"
 HISTORY_REQUESTS_MAX: Final = 8  # at the same time
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 10.0
@@ -84,7 +84,9 @@ class GroupChanges:
     # --- groups ---------------------------------------------------------------------------------
 
     def group_lost(self, group: str, reason: str) -> None:
-        self._catalog.lost_groups[group] = f"{reason}; to remove its rows: {command_line('unshare', group)}"
+        self._catalog.lost_groups[group] = (
+            f"{reason}; to remove it from the list: {command_line('unshare', group)}"
+        )
         self._catalog.show_group(group)
 
     def group_regained(self, group: str) -> None:
@@ -173,7 +175,9 @@ class GroupChanges:
 
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
         for manifest_id in manifest_ids:
-            self._catalog.refuse(ShareKey(group, name, manifest_id), "this version has left the history")
+            self._catalog.refuse(
+                ShareKey(group, name, manifest_id), "this version was removed from the history"
+            )
         for key in {copy.group for copy in self._catalog.find(group, name)}:
             self._later(self._catalog.unlist(key, name, manifest_ids))
 

@@ -90,7 +90,7 @@ def inspect(
 
 
 _WORDS: Final = {Status.GONE: "is gone", Status.CHANGED: "changed"}
-_DAMAGED: Final = "changed: it looks as before, but some of its bytes are wrong"
+_DAMAGED: Final = "changed: its size and time are the same, but its content is corrupt"
 
 
 def _has_content(path: str, row: Row, copy: Copy, store: Store, on_read: Callable[[int], object]) -> bool:

@@ -1,14 +1,11 @@
-"""The connections of other peers to the piece server (`server.py`), and their limits.
+"""Connection limits for the piece server, as a defence against connection exhaustion.
 
-What a connection may take depends on what its other side has proved. Three kinds of connections have separate slots:
+There are three separate pools of slots: connections in the TLS handshake, unauthenticated connections that have not
+sent a valid token yet, and authenticated connections. Unauthenticated clients thus cannot displace users.
 
-- in a TLS handshake: anybody
-- strangers: after the handshake, without a valid token yet
-- users: after a request with a valid token for any group
-
-So strangers cannot take the slots of users. When all slots of a kind are taken, the network or user with the most
-connections loses its oldest one (`cluster/api/network/acceptor.py`). A user's connection is as old as its latest
-request, and swarm connections count apart. Else the idle connections of a fleet would close those that are in use.
+When a pool is full, the network or user with the most connections loses its oldest one. An authenticated connection's
+age counts from its latest request, and swarm connections are counted separately. Otherwise a fleet's idle connections
+would evict its active ones.
 """
 
 from __future__ import annotations
@@ -33,32 +30,34 @@ log = logging.getLogger("trimaran.peer.listener")
 SERVER_NAME: Final = "Trimaran"
 CONNECTIONS_MAX: Final = 1024
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-STRANGER_SECONDS_MAX: Final = 30.0  # then a connection without a valid token is closed
-# Bytes that the kernel may buffer for one socket. More would delay other answers on a slow line.
+STRANGER_SECONDS_MAX: Final = 30.0  # A connection that sends no valid token in this time is closed.
+# The most unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link.
 UNSENT_BYTES_MAX: Final = 128 << 10
 BACKLOG: Final = 512
-# For the accepted connections, the files that are sent over them, and the peer's own connections and files.
+# The file descriptors needed for incoming connections, the files sent over them, and the peer's own use.
 DESCRIPTORS: Final = 4 * CONNECTIONS_MAX
 
 
 class LimitedServer(web.Server):
-    """aiohttp's server for a limited number of connections. `prove` must be called for each request with a valid
-    token. For the event loop only."""
+    """An aiohttp server with connection limits. Call `prove` for each request with a valid token. For the event loop
+    only.
+    """
 
     def __init__(
         self, handler: Any, *, tls: ssl.SSLContext | None, slots_max: int = CONNECTIONS_MAX, **options: Any
     ) -> None:
-        # aiohttp would unpack a compressed body of any size, also that of a refused request.
+        # aiohttp would otherwise decompress a body of any size, even for a rejected request.
         super().__init__(handler, auto_decompress=False, logger=server_log(log.name), **options)
         self._tls = tls
         slots = min(slots_max, connections_max())
-        self._handshakes = Acceptor(self._shake_hands, pending_max=slots // 8, log=log)
-        self._strangers: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
+        self._handshakes = Acceptor(self._handshake, pending_max=slots // 8, log=log)
+        self._unauthenticated: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots // 8)
         self._users: ConnectionSlots[web.RequestHandler] = ConnectionSlots(slots - 2 * (slots // 8))
-        self._deadlines: dict[web.RequestHandler, asyncio.TimerHandle] = {}  # of strangers
+        # When each unauthenticated connection is closed.
+        self._deadlines: dict[web.RequestHandler, asyncio.TimerHandle] = {}
         self._peer_ids: dict[web.RequestHandler, str] = {}
-        self._relayed_handshakes = Acceptor(self._shake_relayed_hands, pending_max=slots // 8, log=log)
-        # Connections through a relay: the IP address of the caller.
+        self._relayed_handshakes = Acceptor(self._relayed_handshake, pending_max=slots // 8, log=log)
+        # The remote IP address of each relayed connection.
         self._relayed: dict[web.RequestHandler, str] = {}
         self._socket: socket.socket | None = None
 
@@ -67,36 +66,36 @@ class LimitedServer(web.Server):
         return _Connection(self, loop=self._loop, **self._kwargs)
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
-        """Accept connections; returns the address in use. Raises OSError."""
+        """Start accepting connections, and return the bound host and port. Raises `OSError`."""
         self._socket = await asyncio.to_thread(_listen, host, port)
         self._handshakes.start(self._socket)
         address = self._socket.getsockname()
         return str(address[0]), int(address[1])
 
     async def stop_listening(self) -> None:
-        """Accept no more connections. Those that are open stay."""
+        """Stop accepting connections. Open connections stay open."""
         await self._handshakes.stop()
         await self._relayed_handshakes.stop()
         if self._socket is not None:
             self._socket.close()
 
     def add_relayed(self, opened: socket.socket, caller: str) -> None:
-        """Accept a connection that a relay passes on from the IP address `caller`."""
+        """Accept a connection that a relay forwards from the IP address `caller`."""
         self._relayed_handshakes.add(opened, caller)
 
     def close_relayed(self) -> None:
-        """Close all connections through a relay, each after its present answer."""
+        """Close each relayed connection after its current response."""
         for connection in list(self._relayed):
             connection.close()
 
-    async def _shake_hands(self, opened: socket.socket, address: str) -> None:
+    async def _handshake(self, opened: socket.socket, address: str) -> None:
         await self._serve(self, opened)
 
-    async def _shake_relayed_hands(self, opened: socket.socket, caller: str) -> None:
+    async def _relayed_handshake(self, opened: socket.socket, caller: str) -> None:
         connection = self()
         self._relayed[connection] = caller
         await self._serve(lambda: connection, opened)
-        if connection.transport is None:  # the handshake failed, or the connection is lost already
+        if connection.transport is None:  # The handshake failed, or the connection is already lost.
             self._relayed.pop(connection, None)
 
     async def _serve(self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket) -> None:
@@ -105,13 +104,13 @@ class LimitedServer(web.Server):
         await shake_hands(make_connection, opened, self._tls, HANDSHAKE_SECONDS_MAX)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
-        """Give a connection the slot of a stranger. aiohttp calls this after the handshake."""
+        """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
         super().connection_made(handler, transport)
         if self._tls is not None:
             self._peer_ids[handler] = peer_id_of(transport.get_extra_info("ssl_object")) or ""
         address, *_ = transport.get_extra_info("peername") or ("",)
         address = self._relayed.get(handler, address)
-        _close(self._strangers.take(handler, network_of(str(address))))
+        _close(self._unauthenticated.take(handler, network_of(str(address))))
         self._deadlines[handler] = asyncio.get_running_loop().call_later(
             STRANGER_SECONDS_MAX, _close, handler
         )
@@ -121,16 +120,16 @@ class LimitedServer(web.Server):
         self._end_deadline(handler)
         self._peer_ids.pop(handler, None)
         self._relayed.pop(handler, None)
-        self._strangers.release(handler)
+        self._unauthenticated.release(handler)
         self._users.release(handler)
 
     def peer_id_of(self, connection: web.RequestHandler) -> str | None:
-        """Return the id of the peer at the other end; "" if its certificate is not a peer's, None without TLS."""
+        """Return the remote peer's id, "" if its certificate is not a peer certificate, or None without TLS."""
         return self._peer_ids.get(connection, "") if self._tls is not None else None
 
     def prove(self, connection: web.RequestHandler, user: str, *, is_link: bool = False) -> None:
-        """Give a connection the slot of a user, who has shown a valid token on it. `is_link`: for a swarm connection."""
-        if self._strangers.release(connection) or self._users.release(connection):
+        """Move a connection to the authenticated pool, or refresh its age there. `is_link` marks a swarm connection."""
+        if self._unauthenticated.release(connection) or self._users.release(connection):
             self._end_deadline(connection)
             _close(self._users.take(connection, f"{user}/links" if is_link else user))
 
@@ -143,13 +142,13 @@ class _Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Name no versions, also in the answers that aiohttp itself gives to malformed requests."""
+        """Hide software versions in the Server header, including in aiohttp's own responses to malformed requests."""
         resp.headers["Server"] = SERVER_NAME
         return await super().finish_response(request, resp, start_time)
 
 
 def connections_max() -> int:
-    """Return the number of connections that this process accepts: at most half of its file descriptors."""
+    """Return the most connections that this process accepts, which is at most half of its file descriptor limit."""
     descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return (
         CONNECTIONS_MAX if descriptors == resource.RLIM_INFINITY else min(CONNECTIONS_MAX, descriptors // 2)

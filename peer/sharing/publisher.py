@@ -83,7 +83,7 @@ class Publisher:
             raise ConflictError(
                 f"{source.path.parent / hasher.changed[0]} changed while it was being read; nothing was shared.",
                 code="source-changed",
-                hint="Share it again when nothing writes to it, or leave it out with --exclude.",
+                hint="Share it again while nothing writes to it, or skip it with --exclude.",
             )
         rows = with_folder_rows(
             hasher.rows, [*source.empty_folders, *([source.path.name] * (source.kind == "folder"))]
@@ -96,7 +96,7 @@ class Publisher:
             copy = self._catalog.copy_at(key, name, source.path)
             if copy.kept is not None:
                 raise ConflictError(
-                    f"{copy.path} belongs to the keeper of {group}. Nothing was shared.",
+                    f"{copy.path} belongs to the replica of {group}. Nothing was shared.",
                     code="kept",
                     hint="To change it, work on a copy in another folder, and share that.",
                 )
@@ -104,9 +104,9 @@ class Publisher:
                 raise _being_downloaded(copy)
             if sides := [beside(path) for path in copy.conflicts if beside(path) in rows]:
                 raise ConflictError(
-                    f"{copy.folder / sides[0]} is the group's side of a conflict. Nothing was shared.",
+                    f"{copy.folder / sides[0]} is a conflict copy. Nothing was shared.",
                     code="conflict",
-                    hint="Take from it what you need, delete it, and share again.",
+                    hint="Merge what you need from it, delete it, and share again.",
                 )
             if replace and not force and current and self._would_undo(copy, current, manifest):
                 raise other_version(copy, current, "Nothing was shared, because your copy would undo it.")
@@ -152,9 +152,9 @@ class Publisher:
             copies = [copy for copy in self._catalog.find(group, name) if not (copy.update or copy.kept)]
             if not copies:
                 raise NotFoundError(
-                    f"This peer does not share {group}/{name}.",
+                    f"This device does not share {group}/{name}.",
                     code="not-shared",
-                    hint=f"See what it shares with: {command_line('transfer list')}",
+                    hint=f"To list what it shares: {command_line('transfer list')}",
                 )
             await asyncio.to_thread(SavedChoices(self._context.database, group).end, name)
             for copy in copies:
@@ -229,7 +229,7 @@ class Publisher:
             raise UsageError(
                 f"{str(source.path / (error.path or ''))!r} cannot be shared: {error.reason}.",
                 code="not-shareable",
-                hint="Share it in parts, or leave something out with --exclude. Nothing was shared.",
+                hint="Share it in parts, or skip some files with --exclude. Nothing was shared.",
             ) from error
 
     async def publish(
@@ -306,7 +306,7 @@ class Publisher:
         except TrackerError as error:
             if not is_unanswered(error):
                 raise translate_tracker_error(error) from error
-            log.warning("not announced yet, because no tracker answers: %s", error.message)
+            log.warning("not announced yet, because no tracker is reachable: %s", error.message)
 
     # --- for `share` alone ----------------------------------------------------------------------
 
@@ -364,12 +364,11 @@ class Publisher:
                 return None
             way_out = "choose another name with --name"
             if (await self._rights(group.name)).may_replace(current):
-                way_out = "make yours the new version, with --replace"
+                way_out = "publish yours as a new version with --replace"
             raise ConflictError(
-                f"{group.name}/{current.name} has the same size as yours, but no peer that has it answers. So it is not "
-                "known whether they are the same. Nothing was shared.",
+                f"{group.name}/{current.name} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
                 code="conflict",
-                hint=f"Share it again when such a peer runs. Or {way_out}.",
+                hint=f"Try again when such a peer is online, or {way_out}.",
             ) from error
         if not replaces and theirs.kind == manifest.kind == "file":
             return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else None
@@ -381,9 +380,9 @@ class Publisher:
             file = (await self._context.client.show_file(group, name)).file
             if file.shared_by == self._context.signed_in_as and (await self._rights(group)).may_replace(file):
                 raise ConflictError(
-                    f"You share other content as {group}/{name} already. Nothing was changed.",
+                    f"You already share different content as {group}/{name}. Nothing was changed.",
                     code="conflict",
-                    hint="If this is the new version of it, add --replace. If not, choose another name with --name.",
+                    hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
                 )
 
     async def _rights(self, group: str) -> FileRights:
@@ -405,7 +404,7 @@ class Publisher:
 
     def _other_watches(self, copy: Copy, moved_to: str) -> list[str]:
         return [
-            f"This peer also watches {other.path} as {copy.name}. That is published only while it has the group's version."
+            f"This device also watches {other.path} as {copy.name}. Changes there are published only while it is up to date."
             for other in self._catalog.find(copy.group.name, copy.name)
             if other is not copy and other.path != moved_to and other.is_watched and not other.is_removed
         ]
@@ -424,13 +423,13 @@ def got_all_files(copy: Copy) -> bool:
 def other_version(copy: Copy, current: t.FileView, outcome: str = "") -> TrimaranError:
     """Return the error for a copy with changes, which does not have all of the group's version."""
     is_part = copy.version is not None and copy.version.manifest_id == current.manifest_id
-    why = "Your copy has only a part of version" if is_part else "The group has another version now:"
+    why = "Your copy has only a part of version" if is_part else "The group now has version"
     theirs = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
     mine = command_line("share", copy.path, group=copy.group.name, force=True)
     return ConflictError(
         f"{why} {current.version}, by {current.shared_by}. {outcome}".rstrip(),
         code="stale-copy",
-        hint=f"To take it, and put your changes into the trash: `{theirs}`. To put yours in its place, if you may replace it: {mine}",
+        hint=f"To download it and move your changes to the trash: `{theirs}`. To overwrite it with yours, if you have permission: {mine}",
     )
 
 
@@ -438,7 +437,7 @@ def _being_downloaded(copy: Copy) -> TrimaranError:
     return ConflictError(
         f"A download into {copy.path} is unfinished. Nothing was shared.",
         code="downloading",
-        hint=f"Wait for it, or give it up: {command_line('transfer cancel', f'{copy.group.name}/{copy.name}')}",
+        hint=f"Wait for it, or cancel it: {command_line('transfer cancel', f'{copy.group.name}/{copy.name}')}",
     )
 
 
@@ -449,5 +448,5 @@ def _check_share_name(name: str) -> None:
         raise UsageError(
             f"{name[:300]!r} cannot be the name of a share: {error.reason}.",
             code="bad-name",
-            hint="Choose another with --name.",
+            hint="Choose another name with --name.",
         ) from error

@@ -48,7 +48,7 @@ async def take_place(context: SharingContext, new: Copy) -> tuple[str, list[str]
                 await catalog.delete(copy)
     except (OSError, TrimaranError) as error:
         why = error.message if isinstance(error, TrimaranError) else f"{error.strerror}."
-        warnings.append(f"It is shared, but {new.folder} could not be tidied: {why}")
+        warnings.append(f"It is shared, but {new.folder} could not be cleaned up: {why}")
     return path, warnings
 
 

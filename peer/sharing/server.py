@@ -1,9 +1,11 @@
-"""The piece server: the requests of other peers for manifests, chunk lists, pieces and swarm connections (`docs/reference/peer-protocol.md`).
+"""The HTTP server from which other peers fetch manifests, chunk lists and pieces, and open swarm connections.
 
-The engine (`session/engine.py`) starts it. It owns the routes and the order of the checks. The token is checked first,
-and only then whether this peer has the content, so that peers outside the group learn nothing. A request for a piece
-waits for an upload slot (`strategy/upload_slots.py`). `swarm/authorization.py` checks the token,
-`strategy/seed_picker.py` picks pieces, `uploads.py` sends the bytes, and `listener.py` limits the connections.
+Every swarm request is authenticated before the server checks whether it has the content, so peers outside a group
+learn nothing. A piece request then waits for an upload slot. Authorization is checked again after each wait, because
+a token may have been revoked meanwhile.
+
+`Authorizer` verifies tokens, `UploadSlots` grants slots, `Uploads` sends the bytes, and `LimitedServer` limits the
+connections. Everything runs in the event loop, except for disk reads.
 """
 
 from __future__ import annotations
@@ -41,22 +43,22 @@ from state_machine.names import is_key_user
 
 QUEUE_SECONDS_MAX: Final = 8.0
 PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.
-NAMED_SECONDS: Final = 0.5  # from the choice of a piece until its upload begins, as the seed picker counts it
+NAMED_SECONDS: Final = 0.5  # The time that the seed picker assumes between picking a piece and uploading it.
 BODY_SECONDS_MAX: Final = 10.0
-IDLE_SECONDS_MAX: Final = 90.0  # then a connection without requests is closed
-MANIFESTS_MAX: Final = (
-    32  # or chunk lists, sent at once; they need no slot, so a new downloader does not wait behind pieces
-)
+IDLE_SECONDS_MAX: Final = 90.0  # The keep-alive timeout.
+# The most manifests and chunk lists sent at once. They need no upload slot, so a new leecher does not queue behind
+# pieces.
+MANIFESTS_MAX: Final = 32
 MANIFESTS_PER_USER_MAX: Final = 8
-MANIFESTS_PER_KEY_MAX: Final = 24  # an access key stands for a fleet
-HEAD_START_BYTES_MIN: Final = 32 << 10  # a smaller manifest or list is not worth a wait
+MANIFESTS_PER_KEY_MAX: Final = 24  # One access key is used by a whole fleet.
+HEAD_START_BYTES_MIN: Final = 32 << 10  # A smaller manifest or chunk list is always sent at once.
 
 T = TypeVar("T")
 _Route = Callable[[web.BaseRequest, str, int], Awaitable[web.StreamResponse]]
 
 
-class _Refusal(Exception):
-    """An answer other than success. `queue`: how many requests wait for a slot."""
+class _HttpError(Exception):
+    """An error response. `queue` is the number of requests that are waiting for an upload slot."""
 
     def __init__(
         self, status: int, code: str, message: str, retry_after_seconds: float | None = None, queue: int = 0
@@ -70,8 +72,11 @@ class _Refusal(Exception):
 
 
 class PieceServer:
-    """Serves the swarms of this peer. `on_lack` is called when the store lacks a chunk of a version that it should have
-    whole. `connect` opens a swarm connection."""
+    """Serves this peer's swarms.
+
+    `on_lack` is called when the store is missing a chunk of a version that should be complete. `connect` upgrades a
+    request to a swarm connection.
+    """
 
     def __init__(
         self,
@@ -99,10 +104,13 @@ class PieceServer:
         self._connect = connect
         self._loop = asyncio.get_running_loop()
         self._tickets = itertools.count(1)
-        self._waiting: dict[int, asyncio.Future[None]] = {}  # requests that wait for a slot, by ticket
-        self._slot_requests: dict[int, web.BaseRequest] = {}  # granted or waiting, by ticket
-        self._manifests_sent: Counter[str] = Counter()  # now, by user
-        # By method, resource of the swarm, and whether a piece's index follows.
+        # The requests that are waiting for a slot, by ticket.
+        self._waiting: dict[int, asyncio.Future[None]] = {}
+        # The requests that hold or await a slot, by ticket.
+        self._slot_requests: dict[int, web.BaseRequest] = {}
+        # The number of manifests and chunk lists being sent, by user.
+        self._manifests_sent: Counter[str] = Counter()
+        # The keys are the method, the swarm resource, and whether the path ends in a piece index.
         self.routes: dict[tuple[str, str, bool], _Route] = {
             ("GET", "manifest", False): self._send_manifest,
             ("POST", "lists", False): self._send_lists,
@@ -110,7 +118,7 @@ class PieceServer:
             ("POST", "next", False): self._send_next,
             ("GET", "link", False): self._open_connection,
         }
-        # By method and path. They have nothing to do with a group.
+        # The routes that belong to no group and need no token, by method and path.
         self.routes_without_token: dict[
             tuple[str, str], Callable[[web.BaseRequest], Awaitable[web.Response]]
         ] = {}
@@ -118,10 +126,10 @@ class PieceServer:
         self._http: LimitedServer | None = None
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None) -> tuple[str, int]:
-        """Listen; returns the address in use. Raises OSError."""
-        # aiohttp's server without its application, which is slower, and not needed for so few routes.
+        """Start listening, and return the bound host and port. Raises `OSError`."""
+        # This uses aiohttp's low-level server, because `web.Application` is slower and there are few routes.
         self._http = LimitedServer(
-            self._answer,
+            self._handle,
             tls=tls,
             handler_cancellation=True,
             access_log=None,
@@ -132,12 +140,12 @@ class PieceServer:
         return await self._http.listen(host, port)
 
     def serve_relayed(self, opened: socket.socket, caller: str) -> None:
-        """Serve a connection that a relay passes on. `caller` is the IP address of the other side."""
+        """Serve a connection that arrived through a relay. `caller` is the IP address of the remote peer."""
         if self._http is not None:
             self._http.add_relayed(opened, caller)
 
     def close_relayed(self) -> None:
-        """Close the connections through a relay, each after its present answer. The other peers then connect directly."""
+        """Close each relayed connection after its current response, so that the remote peer reconnects directly."""
         if self._http is not None:
             self._http.close_relayed()
 
@@ -156,14 +164,14 @@ class PieceServer:
         """The open connections."""
         return self._http.connections if self._http is not None else []
 
-    # --- rights ---------------------------------------------------------------------------------
+    # --- authorization ----------------------------------------------------------------------------
 
     def recheck(self) -> None:
-        """End every upload whose right was withdrawn."""
+        """Abort every upload that is no longer authorized."""
         self.uploads.recheck(self._is_allowed)
 
     def _is_allowed(self, claims: Claims, manifest_id: str) -> bool:
-        """Whether a request that was admitted would still be."""
+        """Return whether a request that was authorized earlier is still authorized."""
         swarm = self._swarms.offered_to(claims, manifest_id)
         return (
             swarm is not None
@@ -172,40 +180,42 @@ class PieceServer:
         )
 
     def _authenticate(self, request: web.BaseRequest) -> Claims:
-        """Return the claims of a request's token, which must belong to the peer that TLS proved. Raises _Refusal."""
+        """Return the claims of a request's token, which must belong to the peer in the TLS certificate. Raises
+        `_HttpError`.
+        """
         assert self._http is not None
         peer_id = self._http.peer_id_of(request.protocol)
         if peer_id == "":
-            raise _Refusal(403, "not-a-peer", "The certificate is not a peer's.")
+            raise _HttpError(403, "not-a-peer", "The certificate is not a peer's.")
         header = request.headers.get("Authorization", "")
         token = header.removeprefix("Bearer ") if header.startswith("Bearer ") else None
         try:
             claims = self._authorizer.check(token, peer_id)
-        except AccessRefusedError as refused:
-            raise _Refusal(refused.status, refused.code, refused.message) from refused
+        except AccessRefusedError as denied:
+            raise _HttpError(denied.status, denied.code, denied.message) from denied
         self._http.prove(request.protocol, claims.user, is_link=request.raw_path.endswith("/link"))
         return claims
 
-    def _admit(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
-        """Return the claims of a request's sender, and the swarm. Raises _Refusal if the sender may not have it."""
+    def _authorize(self, request: web.BaseRequest, manifest_id: str) -> tuple[Claims, Swarm]:
+        """Return the sender's claims and the swarm. Raises `_HttpError` if the sender may not access the swarm."""
         claims = self._authenticate(request)
         swarm = self._swarms.offered_to(claims, manifest_id)
         if swarm is None:
             raise _not_held()
         if not self._authorizer.allows(claims, manifest_id):
-            raise _Refusal(403, "withdrawn", "The right was withdrawn.")
+            raise _HttpError(403, "withdrawn", "Access was revoked.")
         if claims.peer_id in swarm.banned:
-            raise _Refusal(403, "banned", "This peer sent wrong pieces.")
+            raise _HttpError(403, "banned", "This peer sent corrupt pieces.")
         return claims, swarm
 
     # --- routes ---------------------------------------------------------------------------------
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Handle a request: aiohttp calls this."""
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Handle one request. aiohttp calls this."""
         try:
             return await self._route(request)
-        except _Refusal as refusal:
-            return _refuse(refusal)
+        except _HttpError as error:
+            return _error_response(error)
         except (TimeoutError, OSError):
             if request.transport is not None:
                 abort(request.transport)
@@ -223,31 +233,31 @@ class PieceServer:
             return _json(200, {"peer_id": self._peer_id})
         elif handler := self.routes_without_token.get((request.method, request.raw_path)):
             return await handler(request)
-        self._authenticate(request)  # only members of a group learn which paths exist
-        raise _Refusal(404, "no-such-path", "There is nothing here.")
+        self._authenticate(request)  # Only group members may learn which paths exist.
+        raise _HttpError(404, "no-such-path", "No such path.")
 
     async def _send_manifest(
         self, request: web.BaseRequest, manifest_id: str, index: int
     ) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
+        claims, swarm = self._authorize(request, manifest_id)
         swarm.head_start.count(claims.peer_id, self._loop.time())
-        async with self._turn(claims):
+        async with self._metadata_slot(claims):
             try:
                 body = await asyncio.to_thread(self._manifest_file(swarm.manifest_id).read_bytes)
             except FileNotFoundError:
                 raise _not_held() from None
-            self._admit(request, manifest_id)  # again: rights may have changed meanwhile
+            self._authorize(request, manifest_id)  # Access may have been revoked meanwhile.
             if len(body) >= HEAD_START_BYTES_MIN:
                 self._give_head_start(swarm, claims, MANIFEST)
             return await self.uploads.send(request, claims, swarm, body, {"Content-Type": "application/zstd"})
 
     async def _send_lists(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
+        claims, swarm = self._authorize(request, manifest_id)
         swarm.head_start.count(claims.peer_id, self._loop.time())
-        async with self._turn(claims):
+        async with self._metadata_slot(claims):
             asked = await _read_body(request, ListsBody)
             body = await asyncio.to_thread(read_lists, self._store, swarm.group, manifest_id, asked.files)
-            self._admit(request, manifest_id)
+            self._authorize(request, manifest_id)
             if len(body) >= HEAD_START_BYTES_MIN:
                 self._give_head_start(swarm, claims, LISTS)
             return await self.uploads.send(
@@ -255,15 +265,18 @@ class PieceServer:
             )
 
     async def _send_piece(self, request: web.BaseRequest, manifest_id: str, index: int) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
+        claims, swarm = self._authorize(request, manifest_id)
         _check_piece(swarm, index)
         asked = await _read_body(request, PieceBody)
         async with self._slot(request, claims):
             return await self._upload_piece(request, manifest_id, index, asked)
 
     async def _send_next(self, request: web.BaseRequest, manifest_id: str, _: int) -> web.StreamResponse:
-        """Send one piece of those that the other peer wants. This peer picks it."""
-        claims, swarm = self._admit(request, manifest_id)
+        """Let the seed picker choose one of the pieces that the other peer wants, as in super-seeding, and send it.
+
+        If the peer already has part of that piece, the response only names the piece, and the peer requests the rest.
+        """
+        claims, swarm = self._authorize(request, manifest_id)
         asked = await _read_body(request, NextBody)
         try:
             wanted, in_part = from_wire(asked.want, swarm.pieces), from_wire(asked.in_part, swarm.pieces)
@@ -281,13 +294,13 @@ class PieceServer:
     async def _upload_piece(
         self, request: web.BaseRequest, manifest_id: str, index: int, asked: PieceBody
     ) -> web.StreamResponse:
-        claims, swarm = self._admit(
-            request, manifest_id
-        )  # again: rights may have changed while the request waited
+        # Access may have been revoked while the request waited for a slot.
+        claims, swarm = self._authorize(request, manifest_id)
         self._give_head_start(swarm, claims, index)
-        wishes = {asked.compress, {"always": True, "never": False}.get(self._compress)}
-        compresses = True in wishes and False not in wishes
-        # At once, so that the piece is not picked for another peer while it is read.
+        # Compress if at least one side asks for it and neither side forbids it. None means no preference.
+        preferences = {asked.compress, {"always": True, "never": False}.get(self._compress)}
+        compresses = True in preferences and False not in preferences
+        # Record the upload now, so that the piece is not picked for another peer during the disk read.
         swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), NAMED_SECONDS)
         try:
             piece = await self._loop.run_in_executor(
@@ -295,12 +308,12 @@ class PieceServer:
             )
             if piece.lacks_chunks and swarm.is_whole:
                 self._on_lack(swarm)
-            self._admit(request, manifest_id)
+            self._authorize(request, manifest_id)
             seconds = self.uploads.seconds_for(len(piece.body))
             swarm.seed_picker.send_started(claims.peer_id, index, self._loop.time(), seconds)
-            headers = {"Trimaran-Piece": str(index)} | (
-                {"Content-Encoding": "zstd"} if piece.is_compressed else {}
-            )
+            headers = {"Trimaran-Piece": str(index)}
+            if piece.is_compressed:
+                headers["Content-Encoding"] = "zstd"
             return await self.uploads.send(request, claims, swarm, piece.body, headers)
         except BaseException:
             swarm.seed_picker.send_failed(claims.peer_id, index)
@@ -309,37 +322,39 @@ class PieceServer:
     async def _open_connection(
         self, request: web.BaseRequest, manifest_id: str, _: int
     ) -> web.StreamResponse:
-        claims, swarm = self._admit(request, manifest_id)
+        claims, swarm = self._authorize(request, manifest_id)
         return await self._connect(request, swarm, claims)
 
     # --- slots ----------------------------------------------------------------------------------
 
     def _give_head_start(self, swarm: Swarm, claims: Claims, part: int) -> None:
-        """Raise _Refusal (429) while other peers should pass the part on."""
+        """Raise `_HttpError` (429) if this seeder has just sent `part` to another peer, which should pass it on."""
         if not swarm.is_whole:
             return
         if not swarm.head_start.may_send(claims.peer_id, part, self._loop.time()):
-            raise _Refusal(429, "busy", "Another peer has just got this.", RETRY_AFTER_SECONDS)
+            raise _HttpError(429, "busy", "Another peer has just received this.", RETRY_AFTER_SECONDS)
 
     @asynccontextmanager
-    async def _turn(self, claims: Claims) -> AsyncIterator[None]:
-        """Context manager for sending a manifest or chunk lists. Raises _Refusal (429)."""
+    async def _metadata_slot(self, claims: Claims) -> AsyncIterator[None]:
+        """Count a manifest or chunk list upload against the concurrency limits. Raises `_HttpError` (429) above them."""
         user = claims.user
         sending = self._manifests_sent[user]
         user_limit = MANIFESTS_PER_KEY_MAX if is_key_user(user) else MANIFESTS_PER_USER_MAX
-        # Every user may have one, so that a few slow readers cannot lock the others out.
+        # Every user may always have one upload, so that a few slow readers cannot lock the others out.
         if sending >= user_limit or (sending and self._manifests_sent.total() >= MANIFESTS_MAX):
-            raise _Refusal(429, "busy", "Too many manifests are being sent.", 1.0)
+            raise _HttpError(429, "busy", "Too many manifests are being sent.", 1.0)
         self._manifests_sent[user] += 1
         try:
             yield
         finally:
             self._manifests_sent[user] -= 1
-            self._manifests_sent += Counter()  # removes zeros
+            self._manifests_sent += Counter()  # Adding an empty `Counter` drops the zero counts.
 
     @asynccontextmanager
     async def _slot(self, request: web.BaseRequest, claims: Claims) -> AsyncIterator[None]:
-        """Context manager for an upload slot; waits until it is granted. Raises _Refusal (429)."""
+        """Wait for an upload slot, and hold it inside the block. Raises `_HttpError` (429) if none is granted in
+        time.
+        """
         ticket = next(self._tickets)
         granted = self.slots.request(claims.peer_id, ticket, self._loop.time(), user=claims.user)
         if isinstance(granted, Busy):
@@ -372,40 +387,40 @@ class PieceServer:
     def release_slot(self, ticket: int) -> None:
         """Give the slot of a ticket to the next request."""
         for granted in self.slots.release(ticket, self._loop.time()):
-            if not self._waiting[granted].done():  # a cancelled request releases its slot itself
+            if not self._waiting[granted].done():  # A cancelled request releases its slot itself.
                 self._waiting[granted].set_result(None)
 
 
-def _refuse(refusal: _Refusal) -> web.Response:
-    body: dict[str, object] = {"code": refusal.code, "detail": refusal.message}
-    if refusal.retry_after_seconds is None:
-        return _json(refusal.status, body)
-    body |= {"retry_after_seconds": refusal.retry_after_seconds, "queue": refusal.queue}
-    response = _json(refusal.status, body)
-    response.headers["Retry-After"] = str(max(1, round(refusal.retry_after_seconds)))
+def _error_response(error: _HttpError) -> web.Response:
+    body: dict[str, object] = {"code": error.code, "detail": error.message}
+    if error.retry_after_seconds is None:
+        return _json(error.status, body)
+    body |= {"retry_after_seconds": error.retry_after_seconds, "queue": error.queue}
+    response = _json(error.status, body)
+    response.headers["Retry-After"] = str(max(1, round(error.retry_after_seconds)))
     return response
 
 
-def _busy(busy: Busy) -> _Refusal:
-    return _Refusal(429, "busy", "All upload slots are taken.", busy.retry_after_seconds, busy.queue)
+def _busy(busy: Busy) -> _HttpError:
+    return _HttpError(429, "busy", "All upload slots are taken.", busy.retry_after_seconds, busy.queue)
 
 
-def _not_held() -> _Refusal:
-    return _Refusal(404, "not-held", "This peer does not hold that for this group.")
+def _not_held() -> _HttpError:
+    return _HttpError(404, "not-held", "This peer does not have that version for this group.")
 
 
-def _piece_not_held() -> _Refusal:
-    return _Refusal(404, "piece-not-held", "This peer does not have that piece.")
+def _piece_not_held() -> _HttpError:
+    return _HttpError(404, "piece-not-held", "This peer does not have that piece.")
 
 
 def _check_piece(swarm: Swarm, index: int) -> None:
-    """Raise _Refusal unless this peer has the piece."""
+    """Raise `_HttpError` unless this peer has the piece."""
     if index >= swarm.pieces or not swarm.has(index):
         raise _piece_not_held()
 
 
 async def _read_body(request: web.BaseRequest, kind: type[T]) -> T:
-    """Raises _Refusal."""
+    """Read and decode a MessagePack request body. Raises `_HttpError` (400) or `TimeoutError`."""
     async with asyncio.timeout(BODY_SECONDS_MAX):
         body = await request.read()
     try:
@@ -414,8 +429,8 @@ async def _read_body(request: web.BaseRequest, kind: type[T]) -> T:
         raise _bad_body(error) from error
 
 
-def _bad_body(error: Exception) -> _Refusal:
-    return _Refusal(400, "bad-body", f"The body is not what it must be: {error}.")
+def _bad_body(error: Exception) -> _HttpError:
+    return _HttpError(400, "bad-body", f"Invalid request body: {error}.")
 
 
 def _json(status: int, body: object) -> web.Response:

@@ -92,4 +92,4 @@ class SourceWatch:
             )
             index.delete_unused_lists(lambda: read_file_hashes | context.store.lists_of_downloads())
         except (OSError, sqlite3.Error) as error:
-            log.warning("the home or a trash could not be cleaned: %s", error)
+            log.warning("cleaning up the home or a trash failed: %s", error)

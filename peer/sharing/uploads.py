@@ -1,7 +1,7 @@
-"""Uploads: sending answers to other peers, within the upload limit.
+"""Streams response bodies to other peers under the upload rate limit.
 
-`server.py` checks the requests and grants the slots. An upload ends early when its token expires, when the right to it
-is withdrawn, or when the other peer stops reading. For use in the event loop only.
+`PieceServer` authorizes the requests and grants the slots. An upload is aborted when its token expires or is revoked,
+or when the receiver stops reading. For the event loop only.
 """
 
 from __future__ import annotations
@@ -21,43 +21,44 @@ from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.upload_slots import UploadSlots
 from peer.swarm.swarm import Swarm
 
-WRITE_BYTES: Final = 256 << 10  # written to a connection at once
-WRITE_SECONDS_MAX: Final = 30.0  # a peer that does not read for so long loses its slot
-# With an upload limit, blocks are smaller and come more often, so that the receiver does not take a slow peer for a
-# dead one.
+WRITE_BYTES: Final = 256 << 10  # The size of one write without a rate limit.
+WRITE_SECONDS_MAX: Final = 30.0  # A peer that does not read for this long loses its slot.
+# Under a rate limit, blocks are smaller and more frequent, so that the receiver does not mistake this peer for
+# dead.
 BLOCK_BYTES_MAX: Final = 64 << 10
 BLOCK_BYTES_MIN: Final = 1 << 10
 BLOCK_SECONDS: Final = 0.1
-RATE_UNKNOWN: Final = 1e6  # bytes per second
-_LINGER_RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, no time
+RATE_UNKNOWN: Final = 1e6  # The bytes per second to assume before a rate has been measured.
+# SO_LINGER with a zero timeout makes `close` send a TCP reset.
+_LINGER_RESET: Final = struct.pack("ii", 1, 0)
 
 
 class Uploads:
-    """All running uploads. `seconds_left` returns how long a token is valid."""
+    """All running uploads. `seconds_left` returns the remaining lifetime of a token."""
 
     def __init__(self, *, seconds_left: Callable[[Claims], float], slots: UploadSlots) -> None:
-        self.limiter = RateLimiter()  # of all uploads together
+        self.limiter = RateLimiter()  # Shared by all uploads.
         self._seconds_left = seconds_left
         self._slots = slots
         self._loop = asyncio.get_running_loop()
         # The token claims and manifest id of each upload.
-        self._rights: dict[asyncio.Transport, tuple[Claims, str]] = {}
+        self._active: dict[asyncio.Transport, tuple[Claims, str]] = {}
 
     def __len__(self) -> int:
-        return len(self._rights)
+        return len(self._active)
 
     def recheck(self, is_allowed: Callable[[Claims, str], bool]) -> None:
-        """End the uploads for which `is_allowed(claims, manifest_id)` returns False."""
-        for transport, (claims, manifest_id) in list(self._rights.items()):
+        """Abort the uploads for which `is_allowed(claims, manifest_id)` returns False."""
+        for transport, (claims, manifest_id) in list(self._active.items()):
             if not is_allowed(claims, manifest_id):
                 reset(transport)
 
     def stop(self) -> None:
-        """End all uploads."""
+        """Abort all uploads."""
         self.recheck(lambda claims, manifest_id: False)
 
     def seconds_for(self, size_bytes: int) -> float:
-        """Estimate how long it takes to send so many bytes."""
+        """Estimate how many seconds an upload of this size takes."""
         rate = (
             self.limiter.bytes_per_second or self._slots.bytes_per_second(self._loop.time()) or RATE_UNKNOWN
         )
@@ -71,7 +72,7 @@ class Uploads:
         body: bytes | memoryview,
         headers: Mapping[str, str],
     ) -> web.StreamResponse:
-        """Send an answer that is not empty. Errors end the connection."""
+        """Send a 200 response with a non-empty body. Any error resets the connection."""
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the peer closed the connection")
@@ -79,31 +80,32 @@ class Uploads:
         response.content_length = len(body)
         is_piece = "Trimaran-Piece" in headers
         expiry = self._loop.call_later(self._seconds_left(claims), reset, transport)
-        self._rights[transport] = claims, swarm.manifest_id
+        self._active[transport] = claims, swarm.manifest_id
         try:
             await response.prepare(request)
-            left = memoryview(body)  # not bytes, which asyncio would copy again and again
-            while left:
-                count = await self.wait_for_limit(len(left))
-                data, left = left[:count], left[count:]
+            remaining = memoryview(body)  # Slicing a memoryview does not copy, unlike slicing bytes.
+            while remaining:
+                count = await self.wait_for_limit(len(remaining))
+                data, remaining = remaining[:count], remaining[count:]
                 async with asyncio.timeout(WRITE_SECONDS_MAX):
                     await response.write(data)
-                    if not left:
+                    if not remaining:
                         await response.write_eof()
                 self._slots.add_bytes(count, self._loop.time())
                 if is_piece:
                     swarm.upload_rate.add(count, self._loop.time())
         except BaseException:
-            reset(transport)  # the answer has begun, so only the end of the connection can report the error
+            reset(transport)  # The headers may be sent already, so only a reset can signal the error.
             raise
         finally:
             expiry.cancel()
-            del self._rights[transport]
-        swarm.uploaded_bytes += len(body) if is_piece else 0
+            del self._active[transport]
+        if is_piece:
+            swarm.uploaded_bytes += len(body)
         return response
 
     async def wait_for_limit(self, bytes_left: int) -> int:
-        """Wait until the upload limit allows the next block. Return how many bytes it may have."""
+        """Wait until the rate limit allows the next block, and return the block's size in bytes."""
         rate = self.limiter.bytes_per_second
         if not rate:
             return min(bytes_left, WRITE_BYTES)
@@ -113,7 +115,7 @@ class Uploads:
 
 
 def reset(transport: asyncio.Transport) -> None:
-    """End a connection, and drop the bytes that the kernel has not sent yet."""
-    with suppress(AttributeError, OSError):  # a lost TLS connection has no socket
+    """Abort a connection with a TCP reset, which discards the bytes that the kernel has not sent yet."""
+    with suppress(AttributeError, OSError):  # A closed TLS connection has no socket.
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
     abort(transport)

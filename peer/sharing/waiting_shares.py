@@ -120,7 +120,7 @@ class WaitingShares:
         path, new_path, *waiting = await asyncio.to_thread(real_paths)
         if path == new_path:
             return []
-        said = "This replaces an earlier input that waited for a tracker, and that is not shared now."
+        said = "This replaces an earlier queued input, which will not be shared."
         if not context.catalog.copies_within(str(path)) and path not in waiting:
             key = GroupKey(earlier.group, earlier.group_id)
             with suppress(OSError, TrimaranError):
@@ -240,9 +240,9 @@ def waiting_rows(database: StateDatabase) -> list[PsRow]:
             peers=0,
             path=each.path,
             reason_code=each.code,
-            reason=f"not shared (to give up: `{command_line('unshare', f'{each.group}/{each.name}')}`). {each.refusal}"
+            reason=f"not shared (to cancel: `{command_line('unshare', f'{each.group}/{each.name}')}`). {each.refusal}"
             if each.refusal
-            else "not shared yet; it is shared when a tracker answers",
+            else "not shared yet; queued until a tracker is reachable",
             is_source=True,
         )
         for each in _load(database)
