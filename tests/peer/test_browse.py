@@ -1,4 +1,4 @@
-"""Looking into a version without downloading it: `files.stat` and `files.browse`."""
+"""Browsing a version without downloading it: `files.stat` and `files.browse`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ PATHS = st.lists(st.sampled_from(["a", "a.", "a0", "b"]), min_size=1, max_size=3
 
 
 @given(st.dictionaries(PATHS, st.sampled_from(["link", "empty", 1, 2, (1 << 63) - 1]), max_size=12), PATHS)
-def test_bisection_finds_what_a_look_at_every_path_finds(drawn: dict[str, Any], other: str) -> None:
+def test_bisection_agrees_with_a_linear_scan(drawn: dict[str, Any], other: str) -> None:
     leaves = {
         path: kind for path, kind in drawn.items() if not any(each.startswith(f"{path}/") for each in drawn)
     }
@@ -65,7 +65,7 @@ def test_bisection_finds_what_a_look_at_every_path_finds(drawn: dict[str, Any], 
         assert sorted(paths(manifest, Order(folder, False, "size", False))) == within
 
 
-def test_names_are_sorted_and_found_as_people_read_them() -> None:
+def test_names_are_sorted_and_searched_in_natural_order() -> None:
     nfd = "Cafe\u0301"
     manifest = Manifest.of("folder", [file("img_10", 2), file("IMG_2", 2), file("img_003"), file(f"z/{nfd}")])
     assert paths(manifest, Order("", False, "name", False)) == ["z", "IMG_2", "img_003", "img_10"]
@@ -85,18 +85,18 @@ def test_a_folder_is_sorted_once_for_all_its_pages(monkeypatch: pytest.MonkeyPat
     assert listings.find(manifest, order, "") is not rows
 
 
-def test_long_paths_are_not_kept_for_each_folder_on_their_way() -> None:
+def test_long_paths_are_not_stored_for_each_ancestor_folder() -> None:
     top = "/".join(["\N{GRINNING FACE}" + "1a" * 110] * 4)
     manifest = Manifest.of("folder", [file(f"{top}/{n}{'/1' * 58}/f") for n in range(10)])
     tracemalloc.start()
     try:
         assert len(Listings().find(manifest, Order("", True, "modified", False), "f")) == 10
-        assert tracemalloc.get_traced_memory()[1] < 300_000  # the paths of the folders have 2 MB
+        assert tracemalloc.get_traced_memory()[1] < 300_000  # The folders' paths take 2 MB.
     finally:
         tracemalloc.stop()
 
 
-async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
+async def test_a_member_browses_a_version_and_needs_its_seeder_only_once(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos = write_content(tmp_path / "photos", {"day/a": b"12", "day/b": b"3", "hollow": None, "to": "day"})
@@ -128,7 +128,7 @@ async def test_a_member_looks_into_a_version_and_needs_its_sharer_only_once(
     assert (await ben.files.stat("boats/photos@1/day")).shared == day.shared
 
 
-async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
+async def test_the_web_ui_waits_neither_for_a_slow_peer_nor_for_another_share(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -158,7 +158,7 @@ async def test_the_page_waits_neither_for_a_slow_peer_nor_for_another_share(
     monkeypatch.setattr(browsing, "WAIT_SECONDS_MAX", 0.01)
     monkeypatch.setattr("peer.download.glances.PATIENCE_SECONDS", 0)
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
-    while len(asked) < 2:  # the first round was too short
+    while len(asked) < 2:  # The first round was too short.
         assert await on_page("slow") == "still-fetching"
     await fails("still-fetching", browsing.diff(ben.internals.host, browsing.DiffArguments("boats/slow@1")))
     is_sent.set()

@@ -1,4 +1,4 @@
-"""The translation of the trackers' errors into messages for a person."""
+"""The translation of tracker errors into messages for users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command that installs an optional part."""
+"""The hint that installs an optional extra."""
 
 from __future__ import annotations
 

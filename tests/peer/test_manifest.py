@@ -50,7 +50,7 @@ def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list
 
 
 def forged(**changes: object) -> bytes:
-    """The bytes of a manifest with some fields replaced, unchecked."""
+    """Encode a manifest with some fields replaced, without validation."""
     fields = {"format": 2, "kind": "folder", "files": [file("a")], "empty_folders": [], "links": []}
     return msgspec.msgpack.encode(list((fields | changes).values()))
 
@@ -74,7 +74,7 @@ def memory_below(size_bytes: int) -> Iterator[None]:
 
 
 def test_the_cut_points_are_pinned() -> None:
-    """If another release of the library cut elsewhere, each large file would be fetched anew."""
+    """If a new release of the chunking library cut elsewhere, every large file would be downloaded again."""
     chunks = cut(io.BytesIO(NOISE), MIB)
     assert [chunks[number].length for number in range(len(chunks))] == [
         74076, 101526, 32578, 48426, 83135, 41775, 40289, 102718, 58575, 52916, 40424, 115622, 67724, 122128, 66664
@@ -151,7 +151,7 @@ def test_decoding_returns_what_was_encoded(content: Content) -> None:
     try:
         manifest = Shared(content).manifest
     except ManifestError:
-        return  # paths that cannot be shared
+        return  # These paths cannot be shared.
     assert vars(Manifest.decode(manifest.encode(), manifest.id)) == vars(manifest)
 
 
@@ -178,7 +178,7 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
         ".trimaran-0123456789abcdef-01234567.part/x",
     ],
 )  # fmt: skip
-def test_hostile_paths_are_refused_at_share_and_at_download(path: str) -> None:
+def test_hostile_paths_are_rejected_at_share_and_at_download(path: str) -> None:
     with pytest.raises(ManifestError) as refused:
         Manifest.of("folder", [FileEntry(path, 5, HASH)])
     assert refused.value.path == path
@@ -210,7 +210,7 @@ def test_names_in_any_script_and_of_any_system_stay_unchanged() -> None:
         ([], [], ["a", "a/b"]),
     ],
 )
-def test_paths_that_cannot_exist_together_are_refused(
+def test_paths_that_cannot_exist_together_are_rejected(
     files: list[str], empty: list[str], links: list[str]
 ) -> None:
     with pytest.raises(ManifestError) as refused:
@@ -224,14 +224,14 @@ def test_paths_that_cannot_exist_together_are_refused(
     "target",
     ["/etc", "../..", "../../x", "./.././../x", "x/..", "../sub/../..", "", "a\0b", "a\x1bb", "ü" * 600],
 )
-def test_links_that_could_lead_out_are_refused(target: str) -> None:
+def test_links_that_could_escape_are_rejected(target: str) -> None:
     decode(forged(links=[["sub/link", "../a"]]))
     with pytest.raises(ManifestError) as refused:
         decode(forged(links=[["sub/link", target]]))
     assert refused.value.path == "sub/link"
 
 
-def test_a_name_that_is_not_utf8_is_refused_at_share() -> None:
+def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
     with pytest.raises(ManifestError, match="UTF-8"):
         Manifest.of("folder", [FileEntry("bad\udcff", 5, HASH)])
 
@@ -275,13 +275,13 @@ def test_a_name_that_is_not_utf8_is_refused_at_share() -> None:
         forged(kind="file", files=[file("")], links=[["a", "b"]]),
         forged(empty_folders=[f"f{number:06}" for number in range(200_000)]),
         forged().replace(b"\xa1a", b"\xa1\xff"),
-        # the same content in another encoding: a five as a 64-bit number
+        # This is the same content in a non-canonical encoding: 5 as a 64-bit integer.
         forged().replace(b"\xa1a\x05", b"\xa1a\xcf" + (5).to_bytes(8)),
     ],
     ids=lambda encoded: hash_of(encoded).hex()[:6],
 )
-def test_invalid_manifests_are_refused(encoded: bytes) -> None:
-    decode(forged())  # without changes, the manifest is valid
+def test_invalid_manifests_are_rejected(encoded: bytes) -> None:
+    decode(forged())  # The unchanged manifest is valid.
     with pytest.raises(ManifestError):
         decode(encoded)
 
@@ -305,7 +305,7 @@ def test_a_list_that_claims_many_entries_costs_no_memory(count: int) -> None:
         decode(encoded)
 
 
-def test_a_manifest_cannot_have_endless_folders() -> None:
+def test_the_number_of_folders_is_limited() -> None:
     """Each path has 59 folders of its own."""
     tail = "/".join(["é"] * 58)
     with pytest.raises(ManifestError, match="expand to more than"):
@@ -345,7 +345,7 @@ def test_any_cuts_within_the_limits_are_accepted() -> None:
     ],
     ids=lambda encoded: hash_of(encoded).hex()[:6],
 )
-def test_a_chunk_list_that_cannot_describe_its_file_is_refused(encoded: bytes) -> None:
+def test_a_chunk_list_that_cannot_describe_its_file_is_rejected(encoded: bytes) -> None:
     with memory_below(MIB), pytest.raises(ChunkListError):
         ChunkList.decode(encoded, 300_000)
 
@@ -360,7 +360,7 @@ def test_a_small_file_with_the_bytes_of_a_chunk_list_has_another_hash() -> None:
 
 
 def bomb(size_bytes: int, window_log: int = 20) -> bytes:
-    """A frame of zeros that does not tell its size (RFC 8878): blocks that repeat one byte 128 Ki times."""
+    """Return a frame of zeros without a content size (RFC 8878), made of blocks that repeat one byte 128 Ki times."""
     block = (128 * KIB << 3 | 2).to_bytes(3, "little") + b"\0"
     return (
         b"\x28\xb5\x2f\xfd\0"
@@ -383,13 +383,13 @@ def bomb(size_bytes: int, window_log: int = 20) -> bytes:
     ],
     ids=lambda each: each if isinstance(each, str) else len(each),
 )
-def test_hostile_frames_are_refused_in_bounded_memory(frame: bytes, reason: str) -> None:
+def test_hostile_frames_are_rejected_in_bounded_memory(frame: bytes, reason: str) -> None:
     assert decompress(bomb(MIB), MIB) == bytes(MIB)
     with memory_below(4 * MIB), pytest.raises(DecompressionError, match=reason):
         decompress(frame, MIB)
 
 
-def test_a_bomb_is_no_manifest_and_no_piece() -> None:
+def test_a_decompression_bomb_is_rejected_as_a_manifest_and_as_a_piece() -> None:
     frame = bomb(16 * GIB)
     with memory_below(3 * MANIFEST_BYTES_MAX), pytest.raises(OtherManifestError, match="more than"):
         Manifest.decode(frame, "0" * 64)
@@ -432,7 +432,7 @@ def test_a_piece_is_its_bytes_and_their_ranges() -> None:
     ],
     ids=lambda body: hash_of(body).hex()[:6],
 )
-def test_hostile_pieces_are_refused_in_bounded_memory(body: bytes) -> None:
+def test_hostile_pieces_are_rejected_in_bounded_memory(body: bytes) -> None:
     with memory_below(MIB), pytest.raises(PieceError):
         unpack(memoryview(body), decode(forged()), is_compressed=False)
 

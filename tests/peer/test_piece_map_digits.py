@@ -1,4 +1,4 @@
-"""The digits with which `ps --json` and the page show which parts of a file are complete."""
+"""The digits with which the transfer list and the web UI show which parts of a file are complete."""
 
 from __future__ import annotations
 

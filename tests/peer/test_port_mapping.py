@@ -1,4 +1,4 @@
-"""Which answers of a router count as an address outside."""
+"""Which addresses from a router count as external addresses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A complete download gets its final name while other peers read it, and whatever exists under that name already."""
+"""Finishing a download: staged files move into place while other peers read them, and existing files are preserved."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def trashed(folder: Path) -> list[bytes]:
 
 
 @pytest.mark.parametrize("older", [False, True])
-async def test_a_folder_is_served_while_its_files_get_their_names(
+async def test_a_folder_is_served_while_its_files_are_moved_into_place(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, older: bool
 ) -> None:
     ben, versions = await two_versions(devices, tmp_path / "there")
@@ -52,7 +52,7 @@ async def test_a_folder_is_served_while_its_files_get_their_names(
 @pytest.mark.skipif(os.geteuid() != 0, reason="becoming somebody else needs root")
 def test_a_replaced_read_only_folder_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tmp_path.chmod(0o777)
-    monkeypatch.chdir(tmp_path)  # the folders above let only root in
+    monkeypatch.chdir(tmp_path)  # Only root can enter the parent folders.
     os.seteuid(65534)
     try:
         inner = Path("boat/hold")
@@ -66,7 +66,7 @@ def test_a_replaced_read_only_folder_is_deleted(tmp_path: Path, monkeypatch: pyt
         os.seteuid(0)
 
 
-# --- an older version -----------------------------------------------------------------------------
+# --- replacing an older version -------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", ["file", "folder"])
@@ -111,7 +111,7 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
 
 
 @pytest.mark.parametrize("touched", ["edited", "edited with its time kept", "added", "linked", "not fetched"])
-async def test_what_the_user_changed_is_kept(devices: Devices, tmp_path: Path, touched: str) -> None:
+async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, touched: str) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     (source / "hull").write_bytes(os.urandom(1000))
@@ -126,7 +126,7 @@ async def test_what_the_user_changed_is_kept(devices: Devices, tmp_path: Path, t
         there.symlink_to(tmp_path / "moved")
     elif touched == "edited":
         (there / "hull").write_bytes(b"painted")
-    elif touched == "edited with its time kept":  # as encrypted containers are
+    elif touched == "edited with its time kept":  # Encrypted containers behave like this.
         corrupt(there / "hull")
     else:
         (there / "notes").write_bytes(b"mine")
@@ -150,10 +150,10 @@ async def test_what_the_user_changed_is_kept(devices: Devices, tmp_path: Path, t
     assert names(there.parent) <= {"boat", ".trimaran"}
 
 
-async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
+async def test_a_download_may_start_while_the_previous_one_is_cleaned_up(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """A refused download ends its offer in the background. The next one needs that offer to find peers."""
+    """A rejected download withdraws its offer in the background. The next download needs that offer to find peers."""
     source, there = tmp_path / "source/hull", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(1000))
@@ -166,7 +166,7 @@ async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
     (copy,) = catalog.find("boats", "hull")
     manifest = ada.internals.engine.store.manifest(shared.manifest_id)
     assert manifest is not None
-    await catalog.offer(copy.group, "hull", manifest, "")  # as a refused download leaves it
+    await catalog.offer(copy.group, "hull", manifest, "")  # This is the state after a rejected download.
     offer = catalog.offers(copy.group, "hull")[-1]
     async with catalog.lock(offer.key):
         clearing = asyncio.create_task(catalog.refresh(copy.group, "hull"))
@@ -181,7 +181,7 @@ async def test_a_download_may_begin_while_the_one_before_is_cleared_away(
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting needs root")
 @pytest.mark.parametrize("how", [["-t", "tmpfs", "tmpfs"], ["--bind", "."]])
 async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, how: list[str]) -> None:
-    """The error must say so, and not report a failure of the disk."""
+    """The error must name the mount point, and not report a disk failure."""
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     for folder in (source, there):
         folder.mkdir(parents=True)
@@ -203,7 +203,7 @@ async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, h
         await process.wait()
 
 
-async def test_a_file_that_took_the_place_of_an_empty_folder_is_kept(
+async def test_a_file_that_replaced_an_empty_folder_is_preserved(
     devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
@@ -266,7 +266,7 @@ def cut_off(*_: object, **__: object) -> None:
 
 
 class Killed(Exception):
-    """No handler for errors of the disk sees it."""
+    """Simulates a kill, so no handler for disk errors catches it."""
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -274,7 +274,7 @@ class Killed(Exception):
 async def test_an_interrupted_replacement_is_finished_later(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: str, *, restarted: bool
 ) -> None:
-    """Neither version is lost, and the old one is not taken for a change of the user."""
+    """Neither version is lost, and the old one is not mistaken for a local change."""
     there = tmp_path / "there"
     ben, versions = await two_versions(devices, there)
     steps_left = {"journal": 0, "first rename": 1, "exchange": 2, "moving aside": 4}[after]
@@ -329,7 +329,7 @@ async def test_edits_of_the_new_version_after_an_interrupted_replacement_are_kep
     assert mine in trashed(there)
 
 
-async def test_an_empty_folder_of_the_name_is_no_obstacle(devices: Devices, tmp_path: Path) -> None:
+async def test_an_empty_folder_with_the_same_name_does_not_block_a_download(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     there.mkdir(parents=True)
@@ -340,7 +340,7 @@ async def test_an_empty_folder_of_the_name_is_no_obstacle(devices: Devices, tmp_
     assert read(there) == read(source)
 
 
-async def test_a_replaced_target_that_did_not_come_from_the_group_gives_no_pieces(
+async def test_a_replaced_target_that_did_not_come_from_the_group_is_not_seeded(
     devices: Devices, tmp_path: Path
 ) -> None:
     """Part of the folder came from elsewhere, such as a USB stick."""
@@ -373,14 +373,14 @@ async def test_get_reads_a_complete_file_before_it_calls_it_verified(
     assert (there / "boat").read_bytes() == source.read_bytes()
 
 
-async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_row_of_the_previous_version(
+async def test_a_full_disk_at_the_end_of_a_replacement_leaves_no_record_of_the_previous_version(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = tmp_path / "there"
     ben, versions = await two_versions(devices, there)
     with monkeypatch.context() as patched:
         patched.setattr(Index, "change", cut_off)
-        for _ in range(2):  # the record cannot be saved, and neither at the next attempt
+        for _ in range(2):  # Saving the record fails twice.
             with pytest.raises(TrimaranError):
                 await ben.get("boats/boat", there, replace=True)
     await ben.get("boats/boat", there, replace=True)
@@ -459,7 +459,7 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
     assert trashed(there) == [b"tagged".ljust(1000)]
 
 
-async def test_a_version_that_differs_only_in_its_executable_bit_is_taken_over(
+async def test_a_version_that_differs_only_in_its_executable_bit_is_applied(
     devices: Devices, tmp_path: Path
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
@@ -476,7 +476,7 @@ async def test_a_version_that_differs_only_in_its_executable_bit_is_taken_over(
         assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
-async def test_a_new_version_copied_by_hand_and_shared_replaces_the_row_of_the_old_one(
+async def test_a_new_version_copied_by_hand_and_shared_replaces_the_old_record(
     devices: Devices, tmp_path: Path
 ) -> None:
     ben, versions = await two_versions(devices, tmp_path / "there")
@@ -499,7 +499,7 @@ async def test_a_slow_download_of_an_old_version_does_not_replace_a_newer_one(
     await ben.get("boats/boat", there)
     source.write_bytes(os.urandom(1_000_000))
     await ada.share(source, replace=True)
-    await cleo.get("boats/boat", tmp_path / "cleos")  # cleo's peer continues to serve the second version
+    await cleo.get("boats/boat", tmp_path / "cleos")  # Cleo keeps seeding the second version.
     getting = asyncio.create_task(ben.get("boats/boat", there, replace=True, down_bytes_per_second=300_000))
     await ben.until_transfers(lambda rows: any(row.state is State.DOWNLOADING for row in rows))
     source.write_bytes(os.urandom(1000))

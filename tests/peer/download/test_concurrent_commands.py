@@ -74,7 +74,7 @@ async def begun(
 async def test_two_pauses_wait_until_a_piece_is_written(
     devices: Devices, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise the thread would write to a closed descriptor, which may belong to another file."""
+    """Otherwise the thread would write to a closed descriptor, which may have been reused for another file."""
     monkeypatch.setattr(Staging, "receive", behind(gate, Staging.receive))
     closed: list[int] = []
     close = Staging.close
@@ -118,14 +118,14 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     await until(lambda: any(each.waiting_commands for each in engine.downloads.unfinished.values()))
     gate.open()
     await asyncio.wait({first})
-    # So the download would also continue after a kill.
+    # The download would therefore also resume after a kill.
     await until(lambda: (saved := engine.database.copies()[0].update) and saved.state is State.DOWNLOADING)
     await second
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
 async def rotten(ben: Device, getting: asyncio.Task[GetReport], folder: Path) -> None:
-    """Pause a download halfway, and damage its pieces."""
+    """Pause a download halfway, and corrupt its pieces."""
     await ben.until_transfers(lambda rows: rows and rows[0].done_bytes >= SIZE // 2)
     await ben.transfers.pause("boats/hull.bin")
     await asyncio.gather(getting, return_exceptions=True)
@@ -134,10 +134,10 @@ async def rotten(ben: Device, getting: asyncio.Task[GetReport], folder: Path) ->
         file.write(b"rotten__" * (SIZE // 8))
 
 
-async def test_pause_interrupts_the_hashing_of_what_was_fetched(
+async def test_pause_interrupts_the_verification_of_downloaded_pieces(
     devices: Devices, source: Path, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hashing a terabyte takes long, and `pause` must not wait for it. The wrong pieces must still be found."""
+    """Hashing a terabyte is slow, and `pause` must not wait for it. The corrupt pieces must still be found."""
     ben, getting = await begun(devices, source)
     await rotten(ben, getting, source.parent / "there")
     hashed: list[bytes] = []

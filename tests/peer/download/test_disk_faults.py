@@ -26,10 +26,10 @@ needs_root = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
-async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
+async def test_a_failed_fsync_after_the_last_piece_fails_the_download(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    """The kernel reports lost bytes once. The next sync would succeed."""
+    """The kernel reports a write-back error only once, so the next fsync would succeed."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
     ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(flush_seconds=0.01))
@@ -52,7 +52,7 @@ async def test_a_sync_that_fails_as_the_last_piece_arrives_fails_the_download(
     assert failed.value.exit_code is (Exit.NO_SPACE if code == errno.ENOSPC else Exit.UNFINISHED)
     assert not (tmp_path / "there/hull.bin").exists()
     (staged,) = tmp_path.glob("there/.*.part/*")
-    corrupt(staged)  # what the disk has lost
+    corrupt(staged)  # Simulate the data that the disk lost.
     await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
@@ -78,7 +78,7 @@ async def test_a_download_waits_for_its_disk(
     done_bytes = (await ben.transfers.list())[0].done_bytes
     await ben.stop()
     there.rename(away)
-    if is_mount_point:  # the disk of the machine is another one
+    if is_mount_point:  # The mount point now shows a different file system.
         there.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "tmpfs", str(there)], check=True)
     try:
@@ -108,10 +108,10 @@ async def test_a_deleted_file_is_downloaded_again(devices: Devices, tmp_path: Pa
         (folder / "hull.bin").unlink()
 
 
-async def test_a_share_whose_files_only_look_changed_is_offered_again(
+async def test_a_share_with_only_changed_metadata_is_seeded_again(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """As after a restore from a backup, or on a file system that changes its inodes."""
+    """This happens after a restore from a backup, or on a file system with unstable inode numbers."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -139,10 +139,10 @@ async def test_zeros_are_neither_sent_nor_stored(devices: Devices, tmp_path: Pat
     assert (tmp_path / "there/disk.img").stat().st_blocks * 512 < 4 << 20
 
 
-async def test_the_command_decides_who_may_read_the_files(
+async def test_the_umask_of_the_command_sets_the_file_modes(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its umask may differ from that of the running peer. A team's folder gives its group to what is in it."""
+    """The command's umask may differ from the daemon's. Files inherit the Unix group of a team's folder."""
     source, there = tmp_path / "boat", tmp_path / "there"
     (source / "inner").mkdir(parents=True)
     (source / "inner/hull").write_bytes(b"x")
@@ -169,7 +169,7 @@ async def with_a_small_share(devices: Devices) -> Device:
 
 
 @pytest.mark.parametrize(("blocks", "free"), [(0, 0), (10_000, 100)])
-async def test_a_download_that_fits_is_not_refused(
+async def test_a_download_that_fits_is_not_rejected(
     devices: Devices, tmp_path: Path, blocks: int, free: int
 ) -> None:
     """Some file systems do not report their size."""
@@ -178,7 +178,7 @@ async def test_a_download_that_fits_is_not_refused(
         await ben.get("boats/boat", tmp_path / "there")
 
 
-async def test_a_file_that_is_too_large_for_the_file_system_is_no_full_disk(
+async def test_a_file_too_large_for_the_file_system_is_not_reported_as_a_full_disk(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -191,10 +191,10 @@ async def test_a_file_that_is_too_large_for_the_file_system_is_no_full_disk(
 
 
 @pytest.mark.parametrize("kind", ["file", "folder"])
-def test_a_file_system_without_hard_links_is_enough(
+def test_downloads_work_without_hard_links(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """Shared folders of virtual machines have neither hard links nor a rename that refuses to replace."""
+    """The shared folders of virtual machines support neither hard links nor a no-replace rename."""
 
     def no_link(*_: object, **__: object) -> None:
         raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
@@ -215,7 +215,7 @@ def test_a_file_system_without_hard_links_is_enough(
             rename_new(tree.at("source"), tree.at("target"))
 
 
-async def test_changed_inodes_cost_no_progress(devices: Devices, tmp_path: Path) -> None:
+async def test_changed_inodes_lose_no_progress(devices: Devices, tmp_path: Path) -> None:
     there = tmp_path / "there"
     ben = await half_done(devices, tmp_path / "hull.bin", there)
     done_bytes = (await ben.transfers.list())[0].done_bytes

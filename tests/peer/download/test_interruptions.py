@@ -1,4 +1,4 @@
-"""Interrupted downloads continue: after a kill, a restart, a damaged part, and a full disk."""
+"""Downloads resume after a kill, a restart, corrupt staged data, and a full disk."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def test_a_restarted_peer_continues_its_downloads(devices: Devices, tmp_pa
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_files_of_a_part_that_were_replaced_are_fetched_again(devices: Devices, tmp_path: Path) -> None:
+async def test_replaced_staged_files_are_fetched_again(devices: Devices, tmp_path: Path) -> None:
     root = tmp_path / "boat"
     root.mkdir()
     for number in range(8):
@@ -112,7 +112,7 @@ async def test_files_of_a_part_that_were_replaced_are_fetched_again(devices: Dev
     assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/boat"]
 
 
-async def test_damaged_pieces_of_a_paused_download_are_fetched_again(
+async def test_corrupt_pieces_of_a_paused_download_are_fetched_again(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"
@@ -127,7 +127,7 @@ async def test_damaged_pieces_of_a_paused_download_are_fetched_again(
     await asyncio.gather(getting, return_exceptions=True)
     (part,) = tmp_path.glob("there/.*.part/*")
     with part.open("r+b") as file:
-        file.write(b"rotten__" * (4 << 17))  # wherever the first pieces are
+        file.write(b"rotten__" * (4 << 17))  # It is not known which files hold the first pieces.
     assert (await ben.verify("boats/hull.bin")).state is State.PAUSED
     await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
@@ -171,7 +171,7 @@ async def test_a_kill_between_rename_and_record_is_repaired(
 
 
 @pytest.mark.parametrize("gone", ["manifest", "part"])
-async def test_a_download_continues_when_its_manifest_or_part_is_missing(
+async def test_a_download_resumes_when_its_manifest_or_staging_folder_is_missing(
     devices: Devices, tmp_path: Path, gone: str
 ) -> None:
     source, there = tmp_path / "hull.bin", tmp_path / "there"
@@ -188,7 +188,7 @@ async def test_a_download_continues_when_its_manifest_or_part_is_missing(
 async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """It may belong to another group."""
+    """The download may belong to another group."""
     there = tmp_path / "there"
     ben = await paused_halfway(devices, tmp_path / "hull.bin", there)
     (there / "notes").write_bytes(b"for all")
@@ -205,7 +205,7 @@ async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(
 async def test_a_peer_starts_on_a_full_disk_after_a_kill(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, gone: bool
 ) -> None:
-    """At its start, a peer cannot save what it finds out about its downloads. It must start all the same."""
+    """The daemon must start even though it cannot save the state of its downloads."""
     source, there = tmp_path / "hull.bin", tmp_path / "there"
     ben = await paused_halfway(devices, source, there)
     (tmp_path / "another").write_bytes(b"x")
@@ -225,7 +225,7 @@ async def test_a_peer_starts_on_a_full_disk_after_a_kill(
     assert list(there.iterdir()) == [there / "hull.bin"]
 
 
-async def test_a_new_part_that_cannot_be_opened_is_deleted(
+async def test_a_new_staging_folder_that_cannot_be_opened_is_deleted(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, there = tmp_path / "hull.bin", tmp_path / "there"
@@ -244,7 +244,7 @@ async def test_a_new_part_that_cannot_be_opened_is_deleted(
     assert list(there.iterdir()) == []
 
 
-async def test_a_lack_of_room_is_reported_before_anything_is_fetched(
+async def test_a_lack_of_space_is_reported_before_anything_is_fetched(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"
@@ -262,7 +262,7 @@ async def test_a_lack_of_room_is_reported_before_anything_is_fetched(
 async def test_a_download_continues_after_the_disk_was_full(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "hull"
     source.mkdir()
-    # No room is reserved for small files, so the disk fills up while they are written.
+    # No space is preallocated for small files, so the disk fills up while they are written.
     for number in range(40):
         (source / f"{number:02}.bin").write_bytes(os.urandom(500_000))
     small = tmp_path / "small"
@@ -296,7 +296,7 @@ async def test_a_download_continues_after_the_disk_was_full(devices: Devices, tm
 
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting a small tmpfs needs root")
 async def test_cancel_works_on_a_full_disk(devices: Devices, tmp_path: Path) -> None:
-    """The home and the download are on the same disk. The record can only be deleted after the part."""
+    """The home and the download share a disk, so the staged data must be deleted before the record can be."""
     source, small = tmp_path / "hull.bin", tmp_path / "ben"
     small.mkdir()
     process = await asyncio.create_subprocess_exec(
@@ -309,7 +309,7 @@ async def test_cancel_works_on_a_full_disk(devices: Devices, tmp_path: Path) -> 
         with (small / "hog").open("wb", buffering=0) as hog, contextlib.suppress(OSError):
             while True:
                 hog.write(b"x" * 4096)
-        with contextlib.suppress(OSError):  # until the pages of the database are full
+        with contextlib.suppress(OSError):  # Fill the database's existing pages.
             for number in itertools.count():
                 ben.internals.engine.database.put_setting(f"filler {number}", bytes(1000))
         await ben.transfers.cancel("boats/hull.bin")
@@ -328,7 +328,7 @@ def set_full(database: StateDatabase, is_full: bool) -> None:
 
 
 @pytest.mark.parametrize("then", ["it stays", "it is taken away", "it is changed"])
-async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
+async def test_a_complete_download_is_saved_when_the_disk_has_space_again(
     devices: Devices,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -338,7 +338,7 @@ async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
     """The file has its final name, but the record could not be saved. The next `get` must repair that."""
     source = tmp_path / "hull"
     source.mkdir()
-    for number in range(300):  # their signatures need a new page
+    for number in range(300):  # Their signatures need a new page.
         (source / f"plank {number}").write_bytes(os.urandom(10_000))
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source)
@@ -356,7 +356,7 @@ async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
     assert [row.state for row in await ben.transfers.list()] == [State.FAILED]
     target = tmp_path / "bens/hull"
     set_full(database, False)
-    with monkeypatch.context() as patched:  # now there is room for the journal, but not for the record
+    with monkeypatch.context() as patched:  # Now there is space for the journal, but not for the record.
         patched.setattr(Index, "change", refuse)
         with pytest.raises(TrimaranError):
             await ben.get("boats/hull", tmp_path / "bens")
@@ -381,7 +381,7 @@ async def test_a_complete_download_is_saved_when_the_disk_has_room_again(
 async def test_background_work_continues_on_a_full_disk(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Tokens are still renewed, and the tracker cache is saved when there is room again."""
+    """Tokens are still renewed, and the tracker cache is saved once there is space again."""
     monkeypatch.setattr("peer.tracker.cache.SAVED_SECONDS", 0.05)
     monkeypatch.setattr("peer.home.saved_setting.RETRY_SECONDS", 0.05)
     ada = await devices.add("ada", timings=fast(tracker_check_seconds=0.02))
@@ -395,7 +395,7 @@ async def test_background_work_continues_on_a_full_disk(
     peer = SwarmPeer(
         peer_id="p" * 64, user="ben", addresses=["http://127.0.0.1:1" + "0" * 400], complete=True
     )
-    for number in range(200):  # more than fits into the existing pages
+    for number in range(200):  # This is more than fits into the existing pages.
         agent.cache.set_peers("boats", f"{number:064}", [peer])
     await until(lambda: "the setting known could not be saved: No space left" in caplog.text)
     (copy,) = engine.catalog.copies.values()
@@ -430,7 +430,7 @@ async def test_a_download_that_cannot_be_opened_can_be_cancelled(devices: Device
     ben = await paused_halfway(devices, source, tmp_path / "there")
     (part,) = (tmp_path / "there").iterdir()
     remove_tree(part)
-    part.symlink_to(part)  # a link to itself cannot be opened
+    part.symlink_to(part)  # A symbolic link to itself cannot be opened.
     await fails("disk-trouble", ben.get("boats/hull.bin", tmp_path / "there"))
     await ben.transfers.cancel("boats/hull.bin")
     assert await ben.transfers.list() == []
@@ -448,4 +448,5 @@ async def test_a_download_ends_when_the_session_does(devices: Devices, tmp_path:
     assert (await devices.trackers.call("PUT", "/v1/cluster/users/ben/disabled")).status == 200
     with pytest.raises(DeniedError, match="session") as ended:
         await asyncio.wait_for(getting, 20)
-    assert ended.value.code in ("withdrawn", "unauthenticated")  # The download or the watch notices first.
+    # Either the download or the tracker watch may notice first.
+    assert ended.value.code in ("withdrawn", "unauthenticated")

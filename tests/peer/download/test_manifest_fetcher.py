@@ -1,4 +1,5 @@
-"""The start of a download: the connections to the peers that sent the manifest also serve for the first pieces."""
+"""A download requests its first pieces from the peers that sent the manifest, without waiting for a swarm connection.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +16,7 @@ from testkit.peers.devices import Devices
 async def test_the_first_pieces_do_not_wait_for_a_connection(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A seeder that has just sent the manifest gets requests for pieces at once. In this test its connection never opens."""
+    """A seeder that has just sent the manifest gets piece requests at once. Here its swarm connection never opens."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
     ada, ben = await devices.add("ada"), await devices.add("ben")

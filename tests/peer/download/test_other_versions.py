@@ -1,4 +1,4 @@
-"""Downloads of a file that has several versions: pieces are reused, and downloads of a replaced version move on."""
+"""Downloads of a share with several versions reuse pieces, and switch away from a superseded version."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def test_no_other_file_reuses_a_version_that_was_removed(devices: Devices,
     assert (await ben.get("boats/bait", there)).received_bytes == 3_000_000
 
 
-async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(
+async def test_only_corrupt_pieces_of_a_complete_file_are_fetched_again(
     devices: Devices, tmp_path: Path
 ) -> None:
     """The size and time of the file are unchanged, but its bytes are not."""
@@ -56,7 +56,7 @@ async def test_only_damaged_pieces_of_a_complete_file_are_fetched_again(
     assert "--replace" in refused.value.hint
     ben.internals.engine.catalog.show_group(
         "boats", tries_again=True
-    )  # as when the user has joined the group again
+    )  # This simulates a user who has rejoined the group.
     assert [row.state for row in await ben.transfers.list()] == [State.CHANGED]
     assert (await ben.get("boats/boat", there, replace=True)).received_bytes <= 256 << 10
     assert (there / "boat").read_bytes() == source.read_bytes()
@@ -85,11 +85,11 @@ async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_ver
     report = await ben.get("boats/boat", there)
     assert report.received_bytes < 3_300_000
     assert (there / "boat").read_bytes() == source.read_bytes()
-    assert names(there) == {"boat"}  # the part of the old version is deleted
+    assert names(there) == {"boat"}  # The staging folder of the old version is deleted.
     assert [row.manifest_id for row in await ben.transfers.list()] == [report.manifest_id]
 
 
-async def test_get_moves_on_if_no_peer_has_the_replaced_version(devices: Devices, tmp_path: Path) -> None:
+async def test_get_switches_version_if_no_peer_has_the_superseded_one(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))

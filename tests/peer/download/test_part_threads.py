@@ -1,4 +1,4 @@
-"""Threads that use a part while its download ends: the part stays open until they have finished."""
+"""A staging folder stays open until the threads that use it have finished, even if its download ends."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from trimaran.reports import State
 
 @pytest.mark.parametrize("verb", ["pause", "cancel"])
 @pytest.mark.parametrize("step", ["reuse", "carry_out"])
-async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
+async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
@@ -49,7 +49,7 @@ async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
     go.set()
     said = (await asyncio.gather(ending, getting, return_exceptions=True))[0]
     assert not too_soon
-    if step == "carry_out":  # the download was complete before it could be cancelled
+    if step == "carry_out":  # The download completed before it could be cancelled.
         assert isinstance(said, TrimaranError) and said.code == "complete"
     is_paused = (step, verb) == ("reuse", "pause")
     assert [row.state for row in await ben.transfers.list()] == [
@@ -61,7 +61,7 @@ async def test_a_part_is_not_closed_or_deleted_while_a_thread_uses_it(
     assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE]
 
 
-async def test_a_part_that_is_being_made_when_its_command_is_interrupted_belongs_to_a_download(
+async def test_staging_created_during_an_interrupted_command_belongs_to_a_download(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
@@ -89,7 +89,7 @@ async def test_a_part_that_is_being_made_when_its_command_is_interrupted_belongs
     assert names(there) == {"boat"}
 
 
-async def test_a_part_is_not_closed_while_it_is_synced(
+async def test_staging_is_not_closed_during_an_fsync(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = tmp_path / "boat"

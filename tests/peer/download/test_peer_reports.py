@@ -18,7 +18,7 @@ from testkit.peers.devices import Devices, fast
 from testkit.waiting import until
 
 
-async def test_a_get_reports_a_wrong_piece_before_it_ends(
+async def test_a_get_reports_a_corrupt_piece_before_it_ends(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[str] = []
@@ -27,7 +27,7 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
     async def slowly(
         self: TrackerClient, group: str, name: str, manifest_id: str, peer_id: str, fault: Any
     ) -> t.Done:
-        await asyncio.sleep(0.7)  # as if the tracker were busy
+        await asyncio.sleep(0.7)  # This simulates a busy tracker.
         done = await plain(self, group, name, manifest_id, peer_id, fault)
         told.append(fault)
         return done
@@ -44,7 +44,7 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
     await ben.share(source)
     monkeypatch.setattr(
         ada.internals.engine.store, "read", lambda *_: []
-    )  # ada sends her buffers without filling them
+    )  # Ada sends buffers that she has not filled.
     async with asyncio.timeout(20):
         await cleo.get("boats/hull.bin", tmp_path / "there")
     await cleo.stop()
@@ -54,7 +54,7 @@ async def test_a_get_reports_a_wrong_piece_before_it_ends(
 async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for node in devices.trackers.nodes:  # so that no regular announcement comes during the test
+    for node in devices.trackers.nodes:  # No periodic announce may happen during the test.
         node.service.settings = msgspec.structs.replace(
             node.service.settings, announce_seconds=600.0, lease_seconds=1800.0
         )
@@ -84,10 +84,10 @@ async def test_a_peer_that_was_reported_as_unreachable_announces_itself_at_once(
     await until(is_named, 20.0)
 
 
-async def test_a_report_of_an_unreachable_peer_is_given_up_soon(
+async def test_a_report_of_an_unreachable_peer_times_out_early(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The peer may be reachable again. A report of a wrong piece stays true, and has more time."""
+    """The peer may be reachable again by then. A report of a corrupt piece stays true, so it has a longer timeout."""
     deadlines: dict[str, float] = {}
 
     async def nobody_there(

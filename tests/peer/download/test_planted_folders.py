@@ -1,4 +1,4 @@
-"""In a folder such as /tmp, another user can make the hidden folder of a download first."""
+"""In a world-writable folder such as /tmp, another user can create a download's staging folder first."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a 
 
 
 def plant(path: Path, link_to: Path | None = None) -> Path:
-    """Make a folder or a link of another user."""
+    """Create a folder or a symbolic link that another user owns."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.symlink_to(link_to) if link_to else path.mkdir()
     os.lchown(path, 65534, 65534)
@@ -66,7 +66,7 @@ async def test_no_old_version_goes_to_another_user(devices: Devices, tmp_path: P
     await fails("foreign-folder", ben.sync.add("boats", mark.parent))
 
 
-async def test_a_disk_that_shows_another_owner_for_everything_can_be_used(
+async def test_a_file_system_that_reports_a_different_owner_for_every_file_works(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ben = await devices.add("ben")

@@ -1,4 +1,4 @@
-"""Reading a part of a file: the right bytes, few others, and an error when the bytes or the right are gone."""
+"""Range reads return the right bytes, fetch little else, and fail when the content or the permission is gone."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def read(device: Device, entry: Entry, start: int = 0, end: int | None = N
 
 
 async def settled(device: Device) -> int:
-    """Return how many bytes have come for reads, once nothing more is wanted."""
+    """Return the number of bytes downloaded for reads, once no read is pending."""
     engine = device.internals.engine
     await until(lambda: all(each.scheduler.is_complete for each in engine.drivers))
     return engine.readings.received_bytes
@@ -61,7 +61,7 @@ def cached_bytes(device: Device) -> int:
     return sum(each.stat().st_size for each in folder.glob("*"))
 
 
-# The peers use `random` while the thread of hypothesis draws.
+# The peers use `random` while the Hypothesis thread draws examples.
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")
 async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cache_is_tiny(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -97,12 +97,13 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
         await asyncio.gather(*(run(*each) for each in runs))
 
     @settings(max_examples=15, deadline=None, database=None)
-    @example([("c", MIB, [MIB, MIB]), ("d", 997, [2 * MIB])])  # it comes first, and needs the seeders
+    # This example runs first, and needs the seeders.
+    @example([("c", MIB, [MIB, MIB]), ("d", 997, [2 * MIB])])
     @given(st.lists(st.tuples(st.sampled_from("cdeab"), places, st.lists(places, max_size=3)), max_size=4))
     def agrees(runs: list[tuple[str, int, list[int]]]) -> None:
         asyncio.run_coroutine_threadsafe(at_once(runs), loop).result()
 
-    # Both seeders stop in the middle of an answer. The first one that does so dies there, and the other goes on.
+    # Both seeders stall in the middle of a response. The first to stall is killed, and the other continues.
     stuck: asyncio.Queue[Device] = asyncio.Queue()
     has_died = asyncio.Event()
 
@@ -119,9 +120,9 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
         monkeypatch.setattr(server.uploads, "wait_for_limit", Mock(side_effect=ConnectionResetError))
         server.uploads.stop()
         has_died.set()
-        await server.stop()  # without a goodbye
+        await server.stop()  # The seeder dies without announcing that it leaves.
 
-    for name in "cde":  # the chunk lists are here then, so all further answers are pieces
+    for name in "cde":  # The chunk lists are then cached, so all further responses are pieces.
         await run(name, 0, [1])
     await settled(cleo)
     for seeder in (ada, ben):
@@ -136,7 +137,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     assert cached_bytes(cleo) <= MIB
 
 
-async def test_a_read_moves_little_more_than_its_bytes_and_its_cache_serves_nobody_else(
+async def test_a_read_fetches_little_extra_and_its_cache_is_not_seeded(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -205,7 +206,7 @@ async def test_an_entry_keeps_its_version_until_that_is_removed(devices: Devices
     await fails("withdrawn", read(ben, entry))
 
 
-async def test_a_content_can_be_read_while_any_of_its_names_has_it(devices: Devices, tmp_path: Path) -> None:
+async def test_content_can_be_read_while_any_share_has_it(devices: Devices, tmp_path: Path) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben")
     data = await shared(ada, tmp_path / "a", os.urandom(2 * MIB))
     for name in ("b", "c"):
@@ -235,7 +236,7 @@ async def test_a_content_can_be_read_while_any_of_its_names_has_it(devices: Devi
     assert not engine.store.cache.has_group(GroupKey("boats", second.group_id))
 
 
-async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
+async def test_cached_reads_are_evicted_and_are_reused_by_a_download(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.storage.index._UNUSED_SECONDS", -60)
@@ -257,19 +258,19 @@ async def test_what_was_read_leaves_the_home_and_costs_a_download_nothing(
     await engine.source_watch.clean()
     assert saved(engine) == (2, 2)
 
-    engine.home.manifest_file(seen.manifest_id).unlink()  # as an hour after a look into it
+    engine.home.manifest_file(seen.manifest_id).unlink()  # This is the state an hour after the last access.
     reused: list[int] = []
     reuse = Staging.reuse
     monkeypatch.setattr(Staging, "reuse", lambda self, _, *rest: reuse(self, reused.append, *rest))
     await ben.get("boats/seen", tmp_path / "bens")
     assert 0 < sum(reused) < MIB, "only what the cache has counts as read"
     assert engine.home.manifest_file(seen.manifest_id).exists()
-    await ben.stop()  # a peer on demand ends before its first round
+    await ben.stop()  # An on-demand daemon exits before its first periodic cleanup.
     await ben.start()
     assert saved(ben.internals.engine) == (1, 1)
 
 
-async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
+async def test_a_read_respects_the_download_limit_and_times_out_on_a_trickle(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(give_up_seconds=3))
@@ -300,7 +301,7 @@ async def test_a_read_keeps_the_download_limit_and_gives_up_on_a_trickle(
 
 
 @pytest.mark.parametrize("has_key", [False, True])
-async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
+async def test_a_revocation_ends_a_stream_of_cached_bytes(
     devices: Devices, tmp_path: Path, has_key: bool
 ) -> None:
     ada, key = (
@@ -325,14 +326,14 @@ async def test_the_end_of_a_right_ends_a_stream_of_cached_bytes(
         await read(ben, entry, 0, 1)
 
 
-async def test_a_liar_is_dropped_and_the_read_ends_with_the_reason(
+async def test_a_corrupt_seeder_is_dropped_and_the_read_fails_with_the_reason(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(give_up_seconds=3))
     await shared(ada, tmp_path / "hull.bin", os.urandom(MIB))
     monkeypatch.setattr(
         ada.internals.engine.store, "read", lambda *_: []
-    )  # she sends buffers that she has not filled
+    )  # She sends buffers that she has not filled.
     reading = asyncio.create_task(read(ben, await stat(ben)))
     await until(lambda: any(each.banned for each in ben.internals.engine.swarms))
     with pytest.raises(UnfinishedError, match="wrong pieces") as raised:
@@ -340,10 +341,10 @@ async def test_a_liar_is_dropped_and_the_read_ends_with_the_reason(
     assert raised.value.code == "no-peers"
 
 
-async def test_a_read_overtakes_a_download_and_needs_nobody_for_what_is_here(
+async def test_a_read_has_priority_over_a_download_and_serves_local_bytes_without_peers(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.storage.cache.DISK_SHARE_MAX", 0.0)  # as on a full disk
+    monkeypatch.setattr("peer.storage.cache.DISK_SHARE_MAX", 0.0)  # This simulates a full disk.
     ada, ben = await devices.add("ada"), await devices.add("ben")
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(6 * MIB))
     entry, engine = await stat(ben), ben.internals.engine
@@ -355,7 +356,7 @@ async def test_a_read_overtakes_a_download_and_needs_nobody_for_what_is_here(
     with pytest.raises(UnfinishedError):
         await getting
     await ada.stop()
-    await ben.get("boats/hull.bin", tmp_path / "bens")  # from the cache
+    await ben.get("boats/hull.bin", tmp_path / "bens")  # This comes from the cache.
     assert (tmp_path / "bens/hull.bin").read_bytes() == data
     await ben.stop()
     await unreachable(devices.trackers)

@@ -1,4 +1,4 @@
-"""Downloads of some files of a shared folder, and of the files that a folder lacks."""
+"""Selective downloads of a shared folder, and completing a partial folder."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PIECE = 256 << 10
 
 
 def make_photos(root: Path) -> Path:
-    """Make two days of photos that do not end at the borders of pieces, an empty file and an empty folder."""
+    """Create two days of photos that are not aligned to pieces, an empty file and an empty folder."""
     for day in ("day1", "day2"):
         (root / day).mkdir(parents=True)
         for number in range(6):
@@ -63,7 +63,7 @@ async def test_one_file_of_a_folder_costs_only_its_pieces_and_the_folder_can_be_
     assert names(there) == {"photos"}
 
 
-async def test_files_from_a_stick_are_used_and_other_files_are_left_alone(
+async def test_files_copied_by_hand_are_reused_and_other_files_are_left_alone(
     devices: Devices, tmp_path: Path
 ) -> None:
     photos, there = make_photos(tmp_path / "photos"), tmp_path / "there"
@@ -111,7 +111,7 @@ async def test_a_path_that_is_not_in_the_folder_is_not_found(devices: Devices, t
     assert not (tmp_path / "there").exists()
 
 
-async def test_a_download_does_not_wait_because_the_one_before_has_just_asked_for_peers(
+async def test_a_download_is_not_delayed_by_the_previous_peer_lookup(
     devices: Devices, tmp_path: Path
 ) -> None:
     ada, ben = await devices.add("ada"), await devices.add("ben", timings=fast(peer_lookup_seconds=600))

@@ -180,7 +180,7 @@ async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_de
     assert (names(copy), (copy / "one").read_text()) == ({"one", "two"}, "ben's")
 
 
-# --- a synced directory reaches the newest version, or says why not -----------------------------
+# --- a synced directory reaches the newest version, or reports why not ----------------------------
 
 
 async def test_a_file_that_is_excluded_later_blocks_nothing(

@@ -1,4 +1,4 @@
-"""The rules for a followed group: which files arrive, and what the others wait for."""
+"""The rules of a synced folder: which shares are downloaded, in which order, and why the others are skipped."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from peer.follow.rules import GroupFile, HoldReason, Kind, Local, Rules
 from peer.settings import FollowOptions
 
 
-def test_what_has_begun_comes_first_and_then_the_smallest() -> None:
+def test_started_downloads_come_first_and_then_the_smallest() -> None:
     files = [
         GroupFile(name="large", size_bytes=9),
         GroupFile(name="begun", size_bytes=20, is_downloading=True),
@@ -17,7 +17,7 @@ def test_what_has_begun_comes_first_and_then_the_smallest() -> None:
     assert (plan.here, plan.coming) == (1, ["begun", "small", "large"])
 
 
-def test_patterns_and_sizes_decide_by_the_name() -> None:
+def test_filters_and_size_limits_select_shares() -> None:
     options = FollowOptions(only=("*.odt", "photos/"), exclude=("draft*",), max_size_bytes=10)
     files = [
         GroupFile(name="plan.odt", size_bytes=10),
@@ -36,7 +36,7 @@ def test_patterns_and_sizes_decide_by_the_name() -> None:
     assert all(each.is_chosen for each in plan.held_back.values())
 
 
-def test_what_the_user_chose_is_told_from_what_stands_in_the_way() -> None:
+def test_deliberate_skips_are_distinguished_from_failures() -> None:
     files = [
         GroupFile(name="deleted", size_bytes=1, was_here=True),
         GroupFile(

@@ -1,4 +1,4 @@
-"""Receive-only sync: shares arrive by themselves, and nothing that the user made is lost."""
+"""Receive-only sync downloads shares automatically, and never loses the user's changes."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
     assert sum(file.stat().st_size for file in (ben.home / "manifests").iterdir()) < 8 * MIB
 
 
-async def test_manifests_of_old_versions_make_room_for_a_new_version(
+async def test_manifests_of_old_versions_are_evicted_for_a_new_version(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.download.manifest_quota.QUOTA_BYTES_DEFAULT", 2 * 4096)

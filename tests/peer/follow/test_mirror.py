@@ -70,7 +70,7 @@ async def test_local_changes_are_reverted_and_none_is_lost(devices: Devices, tmp
     assert trashed == ["config", "config", "deep/er/new", "door"]
     assert sorted(read(crew / ".trimaran/trash").values()) == ["added", "edited", "foreign", "link"]
 
-    await ben.sync.remove("boats")  # so that no rescan comes between the two steps
+    await ben.sync.remove("boats")  # No rescan may happen between the two steps.
     shutil.rmtree(model / "weights")
     (model / "weights").symlink_to(outside)
     assert "notes" in (await fails("target-exists", ben.sync.add("boats", crew, mode="mirror"))).message

@@ -168,7 +168,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     await ana.share(plan)
     await ben.sync.add("boats", tmp_path / "crew", command=f"until [ -e {go} ]; do sleep 0.02; done")
     await until_rollout(ana, lambda report: report.fetching)
-    for number in range(limits.FOLLOWER_NOTES_MAX + 1):  # Nobody has these.
+    for number in range(limits.FOLLOWER_NOTES_MAX + 1):  # No peer has these shares.
         path = f"/v1/groups/boats/files/junk{number}"
         assert (
             await trackers.call("PUT", path, body=file_body(path), session=devices.owner_session)
@@ -207,7 +207,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     await until_rollout(ana, lambda report: report.followers[0].why == held.why, "junk32")
 
 
-async def test_a_device_that_the_trackers_have_no_room_to_list_is_done_and_serves(
+async def test_a_device_beyond_the_trackers_list_limit_still_syncs_and_seeds(
     devices: Devices, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "HOLDINGS_PER_USER_MAX", 0)
@@ -232,12 +232,12 @@ async def run(tmp_path: Path, command: str) -> command_process.Run:
     return ended
 
 
-async def test_a_command_that_never_ends_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_command_that_never_ends_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_process, "COMMAND_SECONDS_MAX", 1)
     assert "did not end within 1 second" in (await run(tmp_path, "sleep 600 & sleep 600")).failure
 
 
-async def test_a_child_of_the_command_holds_nothing_up_and_can_go_on_writing(tmp_path: Path) -> None:
+async def test_a_child_of_the_command_blocks_nothing_and_can_keep_writing(tmp_path: Path) -> None:
     child = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; seq 100000 && echo alive > {tmp_path}/log"
     assert (await run(tmp_path, f"({child}) &")).failure == ""
     (tmp_path / "go").touch()
@@ -267,7 +267,7 @@ def test_a_download_that_keeps_stalling_costs_few_reports() -> None:
 
 @pytest.mark.parametrize("other", ["fetching", "failed", "unwanted"])
 @pytest.mark.parametrize("done_every", [2, 200, 10_000])
-def test_many_files_of_one_member_leave_the_standing_of_others_alone(other: Any, done_every: int) -> None:
+def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(other: Any, done_every: int) -> None:
     """Eve's files lie on both sides of ana's, which is among the oldest."""
     files = {
         f"f{n}": FileStanding(f"{n:05}", 1, other if n % done_every else "done", "x" * 999, n, "eve")

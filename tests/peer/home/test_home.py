@@ -54,7 +54,7 @@ def test_the_database_keeps_its_content(tmp_path: Path) -> None:
     assert "bad.db" in refused.value.message
 
 
-def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_room_again(tmp_path: Path) -> None:
+def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_space_again(tmp_path: Path) -> None:
     database = StateDatabase(tmp_path / "state.db")
     full(database, True)
     for write in (
@@ -74,7 +74,7 @@ def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_room_again(tmp
 @pytest.mark.skipif(os.geteuid() != 0 or sys.platform != "linux", reason="mounting a small disk needs root")
 @pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
 @pytest.mark.slow
-def test_commands_report_a_full_disk_and_work_when_there_is_room_again(tmp_path: Path, kind: str) -> None:
+def test_commands_report_a_full_disk_and_work_when_there_is_space_again(tmp_path: Path, kind: str) -> None:
     """On a file system with small blocks, a full disk must not kill the process (see `StateDatabase`)."""
     small, image = tmp_path / "small", tmp_path / "image"
     small.mkdir()
@@ -117,7 +117,7 @@ def test_a_file_is_replaced_completely(tmp_path: Path) -> None:
     assert len(list(tmp_path.iterdir())) == 1
 
 
-def test_other_users_of_the_machine_read_nothing_in_a_home_that_was_made_before(tmp_path: Path) -> None:
+def test_other_users_cannot_read_a_home_in_an_existing_folder(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     earlier = os.umask(0o022)
     try:

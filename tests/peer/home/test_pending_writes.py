@@ -1,5 +1,4 @@
-"""Pending writes: a command that was killed before the answer arrived is repeated, and the trackers perform its write
-only once."""
+"""Idempotency keys: the trackers apply a write only once if a command is killed before the response and repeated."""
 
 from __future__ import annotations
 
@@ -27,7 +26,7 @@ from trimaran.errors import Exit
 
 
 class Withholding:
-    """A way to a tracker on which the answer to a write never arrives; `answered` when it would have."""
+    """A proxy to a tracker that drops the responses to writes. `answered` is set when it has dropped one."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -80,7 +79,7 @@ async def command(home: Path, trackers: str, *argv: str) -> asyncio.subprocess.P
 
 
 async def _nothing(devices: Devices) -> None:
-    """There is all that it needs."""
+    """A client whose home is fully set up."""
 
 
 async def _asks(devices: Devices) -> None:
@@ -108,14 +107,14 @@ async def _is_member(devices: Devices) -> None:
     ],
     ids=lambda each: "-".join(each[:2]) if isinstance(each, tuple) else "",
 )
-async def test_a_killed_command_that_is_repeated_gets_the_first_answer(
+async def test_a_repeated_command_gets_the_original_response(
     devices: Devices, tmp_path: Path, argv: tuple[str, ...], before: Callable[[Devices], Awaitable[None]]
 ) -> None:
     ada = await devices.add("ada")
     await before(devices)
     await ada.stop()
     way = Withholding(devices.trackers[0].port)
-    home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # a home belongs to one user
+    home = tmp_path / ("yan" if argv == ("register", "yan") else "ada")  # A home belongs to one user.
     first = await command(home, await way.start(), *argv)
     try:
         async with asyncio.timeout(60):
@@ -176,7 +175,7 @@ async def test_a_key_is_used_until_the_outcome_is_known(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("code", ["request-too-old", "request-mismatch"])
-async def test_a_saved_key_that_the_trackers_refuse_is_replaced(tmp_path: Path, code: str) -> None:
+async def test_a_saved_key_that_the_trackers_reject_is_replaced(tmp_path: Path, code: str) -> None:
     database = StateDatabase(tmp_path / "state.db")
     database.put_pending("join/ana/crew", kept := new_key(), b"")
     seen: list[str] = []
@@ -223,7 +222,7 @@ async def test_a_write_whose_key_the_trackers_have_forgotten_is_sent_with_a_new_
 
 
 async def test_an_old_key_is_not_used_again(tmp_path: Path) -> None:
-    """A user who joined, was removed and asks to join again must not get the answer to the first request."""
+    """A user who joined, was removed and asks to join again must not get the response to the first request."""
     database = StateDatabase(tmp_path / "state.db")
     long_ago = time.time_ns() // 1_000_000 - round(KEY_SECONDS_MAX * 1000) - 1000
     database.put_pending("join/ana/crew", kept := new_key(wall_milliseconds=lambda: long_ago), b"")
@@ -236,7 +235,7 @@ async def test_an_old_key_is_not_used_again(tmp_path: Path) -> None:
 
 
 async def test_a_write_is_sent_although_its_key_cannot_be_saved(tmp_path: Path) -> None:
-    """As on a full disk."""
+    """This happens on a full disk."""
     StateDatabase(tmp_path / "state.db").close()
     database = StateDatabase(tmp_path / "state.db")
     database.connection.execute("PRAGMA query_only=ON")

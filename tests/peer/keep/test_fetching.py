@@ -1,4 +1,4 @@
-"""No file, and no version, keeps a replica from fetching another: not one that fails, and not one that is slow."""
+"""No head-of-line blocking: a failing or slow version does not keep a replica from fetching another."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def kept_as(crew: Crew, folder: Path) -> None:
     await until(lambda: kept.exists() and read(kept) == read(folder))
 
 
-async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back(crew: Crew) -> None:
+async def test_a_forged_entry_with_the_manifest_of_a_file_does_not_block_that_file(crew: Crew) -> None:
     real = await crew.share(write(crew.directory / "thesis", text=BIG), wait=False)
     encoded = await crew.devices.request_manifest(crew["ana"], real.manifest_id)
     assert encoded is not None
@@ -56,7 +56,7 @@ async def test_a_false_entry_with_the_manifest_of_a_file_does_not_hold_that_back
     assert codes == {"alias": "bad-manifest", "thesis": "no-room"}
 
 
-async def test_a_slow_version_holds_back_no_newer_one_and_arrives_later(crew: Crew) -> None:
+async def test_a_slow_version_blocks_no_newer_one_and_arrives_later(crew: Crew) -> None:
     await crew.add_replica("ben")
     await crew["ana"].call(lambda client: client.groups.config("boats", {"editors": "all"}))
     await trickle(crew, "plan")
@@ -66,7 +66,7 @@ async def test_a_slow_version_holds_back_no_newer_one_and_arrives_later(crew: Cr
     await crew.until_replicated("plan", 1, 1)
 
 
-async def test_a_slow_version_holds_back_no_earlier_one_of_another_member(crew: Crew) -> None:
+async def test_a_slow_version_blocks_no_earlier_one_of_another_member(crew: Crew) -> None:
     await crew.add_replica("ben")
     await crew["ana"].call(lambda client: client.groups.config("boats", {"editors": "all"}))
     await trickle(crew, "plan", BIG[::-1], "ana")
@@ -87,7 +87,7 @@ async def test_a_slow_file_that_is_renamed_leaves_its_name_to_another(crew: Crew
     await kept_as(crew, report)
 
 
-async def test_slow_files_do_not_keep_all_slots(crew: Crew) -> None:
+async def test_slow_files_do_not_occupy_all_slots(crew: Crew) -> None:
     await crew["ben"].restart(downloads_max=1)
     await crew.add_replica("ben")
     await trickle(crew, "junk")
@@ -95,7 +95,7 @@ async def test_slow_files_do_not_keep_all_slots(crew: Crew) -> None:
     await crew.share(write(crew.directory / "plan", data=b"two"), timeout_seconds=60)
 
 
-async def test_a_slow_file_with_the_same_content_holds_back_no_other(crew: Crew) -> None:
+async def test_a_slow_file_with_the_same_content_blocks_no_other(crew: Crew) -> None:
     """With two sources, a download does not look for more by itself."""
     await crew.start("eve")
     await crew.share(alias := write(crew.directory / "alias", data=BIG), "eve", wait=False)
@@ -116,7 +116,7 @@ async def test_a_slow_file_with_the_same_content_holds_back_no_other(crew: Crew)
     await crew.until_replicated("thesis", 1)
 
 
-async def test_a_file_that_changes_faster_than_it_arrives_is_kept(crew: Crew) -> None:
+async def test_a_file_that_changes_faster_than_it_downloads_is_replicated(crew: Crew) -> None:
     await crew.add_replica("ben")
     await crew["ana"].limit(upload=1 << 20)
     numbers = itertools.count(10)
@@ -125,7 +125,7 @@ async def test_a_file_that_changes_faster_than_it_arrives_is_kept(crew: Crew) ->
         number = next(numbers)
         log = write(crew.directory / str(number) / "log", data=random.Random(number).randbytes(1 << 20))
         await crew.share(log, wait=False, force=True)
-        await asyncio.sleep(0.3)  # the pace of the changes
+        await asyncio.sleep(0.3)  # This sets the pace of the changes.
         return (crew.replica("ben") / "log" / "data").exists()
 
     await until(changes_and_is_kept)

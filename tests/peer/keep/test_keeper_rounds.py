@@ -28,7 +28,7 @@ async def test_the_replica_of_an_empty_group_learns_how_often_it_must_check(tmp_
         assert await ana.internals.engine.keepers.by_group["boats"].try_round() < patience_seconds
 
 
-async def test_a_replica_whose_session_has_ended_says_how_to_sign_in(crew: Crew) -> None:
+async def test_a_replica_whose_session_has_ended_says_how_to_log_in(crew: Crew) -> None:
     ana = crew["ana"]
     await crew.add_replica("ana")
     keep_account(ana.home, KeptAccount("ana", PASSWORD))
@@ -41,7 +41,7 @@ async def test_a_replica_whose_session_has_ended_says_how_to_sign_in(crew: Crew)
     assert not await ana.internals.host.sign_in_again(ana.internals.engine.agent.credentials.session_error)
 
 
-async def test_a_replica_signs_in_by_itself_if_the_trackers_have_lost_the_key_of_its_session(
+async def test_a_replica_logs_in_automatically_if_the_trackers_have_lost_its_session_key(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana = crew["ana"]

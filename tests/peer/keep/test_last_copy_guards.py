@@ -33,11 +33,11 @@ def version(number: int) -> t.FileView:
         ({"surplus": False}, {}, None),
         ({"short": 1}, {}, None),
         ({}, {"has_forgotten": True}, None),
-        ({}, {"whole": {"m1", "m2"}}, None),  # it has not announced version 1 yet
-        ({}, {"was_whole": {"m1"}}, None),  # it has the sound parts of version 1
+        ({}, {"whole": {"m1", "m2"}}, None),  # This peer has not announced version 1 yet.
+        ({}, {"was_whole": {"m1"}}, None),  # This peer has the intact parts of version 1.
     ],
 )
-def test_a_replica_leaves_only_what_others_cover(
+def test_a_replica_releases_only_what_others_hold(
     duty: dict[str, Any], held: dict[str, Any], expected: Leave | None
 ) -> None:
     surplus = t.Duty(
@@ -49,14 +49,14 @@ def test_a_replica_leaves_only_what_others_cover(
 
 
 @pytest.mark.parametrize("change", [{"is_forgotten": True}, {"era": 1}, {"revision": 11}, {"number": 3}])
-def test_an_unlisted_version_was_withdrawn_only_if_the_trackers_must_know_it(change: dict[str, Any]) -> None:
+def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(change: dict[str, Any]) -> None:
     answer = t.DutiesAnswer(duties=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10)
     withdrawn = KeptVersion(number=1, era=0, revision=10)
     assert not is_forgotten(withdrawn, version(2), answer)
     assert is_forgotten(replace(withdrawn, **change), version(2), answer)
 
 
-async def test_a_released_file_waits_for_a_day_and_for_ten_minutes_without_a_break(crew: Crew) -> None:
+async def test_a_released_file_is_retained_for_a_day_and_ten_minutes_of_uptime(crew: Crew) -> None:
     folder = await crew.released_by_ben()
     await crew.reconcile("ben")
     before = set(stored_contents(folder))
@@ -92,7 +92,7 @@ async def test_a_release_that_is_rejected_releases_nothing(
     await crew.share(write(crew.directory / "model", notes=b"1"))
 
     async def refuse(*_: object) -> t.ClaimsAnswer:
-        """As when another replica was faster."""
+        """This happens when another replica released the file first."""
         return t.ClaimsAnswer(claimed=[], released=[])
 
     monkeypatch.setattr(TrackerClient, "change_claims", refuse)
@@ -111,7 +111,7 @@ async def test_the_30_days_of_a_removed_file_are_never_cut_short(
     engine = crew["ben"].internals.engine
 
     async def stays(trackers_days: int = 0) -> bool:
-        """The trackers' clock is so far ahead."""
+        """Advance the trackers' clock by this much."""
         monkeypatch.setattr(
             engine.agent.clock, "trackers_seconds", lambda: time.time() + trackers_days * DAY_SECONDS
         )
@@ -139,7 +139,7 @@ async def test_the_30_days_of_a_removed_file_are_never_cut_short(
     assert await stays(), "the trackers have forgotten it"
 
 
-async def test_a_withdrawal_takes_no_file_of_another_version_and_a_purge_none_of_a_person(crew: Crew) -> None:
+async def test_a_withdrawal_spares_other_versions_and_a_purge_spares_working_copies(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     model = crew.directory / "model"
     await crew.share(write(model, common=b"common", notes=b"1"))
@@ -178,7 +178,7 @@ async def test_a_withdrawn_version_that_is_still_in_place_stays_with_its_removed
     assert stored_contents(folder) == [b"1"]
 
 
-async def test_a_duplicate_stays_if_the_other_is_damaged(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_duplicate_stays_if_the_other_is_corrupt(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
     async def nothing(*_: object) -> None: ...
 
     tidy = Holder.tidy
@@ -188,13 +188,13 @@ async def test_a_duplicate_stays_if_the_other_is_damaged(crew: Crew, monkeypatch
         await crew.share(write(crew.directory / "model", notes=content))
     await until(lambda: (folder / "model/notes").read_bytes() == b"a")
     keeper = crew["ben"].internals.engine.keepers.by_group["boats"]
-    async with keeper.lock:  # so that it is not repaired
+    async with keeper.lock:  # This prevents the repair.
         flip_bit(folder / "model/notes")
         await tidy(keeper.holder, *keeper.holder.copies.values())
         assert b"a" in stored_contents(folder)
 
 
-async def test_a_new_group_with_the_name_has_no_say_over_the_files(crew: Crew) -> None:
+async def test_a_new_group_with_the_same_name_cannot_delete_the_files(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share(write(crew.directory / "model", notes=b"1"))
     await crew["ana"].call(lambda client: client.groups.delete("boats"))

@@ -1,4 +1,4 @@
-"""What `status` says of a group, and what `share --wait` promises. The trackers' part is in `test_keep.py`."""
+"""The redundancy report of `status`, and the guarantees of `share --wait`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ YES = "boats can lose any one computer."
 
 
 async def says(crew: Crew, *parts: str) -> Safety:
-    """Wait until the advice contains these parts. Its wording and its commands are the subject of these tests."""
+    """Wait until the report contains these parts. These tests pin its wording and its commands."""
     report = await eventually(
         lambda: crew["ana"].replicas.redundancy("boats"),
         lambda found: all(part in found.sentence for part in parts),
@@ -29,20 +29,20 @@ async def says(crew: Crew, *parts: str) -> Safety:
 
 
 async def until_seeders(crew: Crew, version: int, count: int) -> None:
-    """Wait until the trackers know so many seeders of a version of `model`."""
+    """Wait until the trackers list this many seeders of a version of `model`."""
     await eventually(
         lambda: crew["ana"].log("boats/model"), lambda versions: versions[version - 1].seeders == count
     )
 
 
-async def test_status_asks_for_two_replicas_and_names_those_that_wait(crew: Crew) -> None:
+async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
     await says(crew, "it needs two keepers", "trimaran replica add boats")
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
     await says(crew, "only ben/ben keeps it", "trimaran replica add boats")
-    for user, machine in (("dan", "ben"), ("cho", "cho")):  # dan would not help
+    for user, machine in (("dan", "ben"), ("cho", "cho")):  # Approving Dan's replica would not help.
         await crew.start(user, machine)
         await crew[user].replicas.add("boats", crew.replica(user))
     await crew.set_replication_factor(1)
@@ -55,7 +55,7 @@ async def test_status_asks_for_two_replicas_and_names_those_that_wait(crew: Crew
 
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:
     ana, model = crew["ana"], crew.directory / "model"
-    for content in (b"1", b"22"):  # the first is lost before there is a keeper
+    for content in (b"1", b"22"):  # The first version is lost before there is a replica.
         await crew.share(write(model, weights=content), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
     await until_seeders(crew, version=2, count=2)
@@ -86,7 +86,7 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     await says(crew, "only cho/cho keeps it", "Switch ben/ben on", "trimaran replica add boats")
 
 
-async def test_yes_rests_only_on_replicas_that_run_and_an_admin_can_end_each_no(crew: Crew) -> None:
+async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_problem(crew: Crew) -> None:
     model = write(crew.directory / "model", weights=b"1")
     await crew.add_replica("ben")
     await crew.add_replica("cho")
@@ -95,7 +95,8 @@ async def test_yes_rests_only_on_replicas_that_run_and_an_admin_can_end_each_no(
     await crew["ben"].stop()
     await says(crew, "Switch ben/ben on", "trimaran replica remove boats ben/ben")
     await crew.add_replica("dan")
-    await crew.share(write(model, weights=b"22"))  # the spare takes it, and not the first version
+    # The spare replica gets this version, but not the first one.
+    await crew.share(write(model, weights=b"22"))
     await says(crew, "version 1 of model", "Switch ben/ben on", "trimaran replica remove boats ben/ben")
 
     await crew["cho"].stop()
@@ -126,12 +127,12 @@ async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> N
 
 
 @pytest.mark.parametrize("own", ["ana", "ben"])
-async def test_the_one_copy_that_a_group_wants_is_on_another_device(crew: Crew, own: str) -> None:
+async def test_with_replication_factor_one_the_copy_is_on_another_device(crew: Crew, own: str) -> None:
     await crew.set_replication_factor(1)
     await crew.add_replica(own, machine="ana")
     await crew.add_replica("cho")
     model = write(crew.directory / "model", weights=b"1")
-    async with crew.suspended("cho"):  # the own one is first
+    async with crew.suspended("cho"):  # The local replica is the first to get it.
         await crew.share(model, wait=False)
         await crew.until_replicated("model", 1)
         await fails("timeout", crew.share(model, timeout_seconds=0.1))
@@ -163,7 +164,7 @@ async def test_the_wait_fails_when_the_only_two_replicas_report_the_same_device(
     assert [(crew.replica(user) / "model/weights").read_bytes() for user in ("ben", "cho")] == [b"1", b"1"]
 
 
-async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew) -> None:
+async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
     await crew["ana"].restart(timings=fast(tracker_probe_seconds=0.3))
     await crew.add_replica("ben")
     await crew.share(write(crew.directory / "first", weights=b"0"))

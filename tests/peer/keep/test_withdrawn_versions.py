@@ -1,4 +1,4 @@
-"""What has left the history: a member can neither destroy it on a replica, nor get it back from any peer."""
+"""A member can neither destroy a withdrawn version on a replica, nor download it again from any peer."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_a_replica_is_full_rather_than_delete_a_withdrawn_version(crew: Cr
     await crew.until_replicated("junk", 1)
 
 
-async def test_a_flood_of_versions_lets_only_passing_saves_go_early(
+async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish = TrackerClient.publish_file
@@ -62,10 +62,10 @@ async def test_a_flood_of_versions_lets_only_passing_saves_go_early(
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
     monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
-    monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # so that no hour ends during the test
+    monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
     await crew.add_replica("ben")
     model = write(crew.directory / "model", thesis=b"good")
-    for number in range(1, 7):  # the first two are thinned, and the good thesis leaves with the second
+    for number in range(1, 7):  # The first two are pruned, and the good thesis is pruned with the second.
         await crew.share(write(model, {"thesis": b"junk"} if number == 3 else {}, log=b"%d" % number))
         await crew.reconcile("ben")
     await until_trashed(crew, "dropped", "dropped", "replaced")
@@ -75,7 +75,7 @@ async def test_a_flood_of_versions_lets_only_passing_saves_go_early(
 
 
 @pytest.mark.parametrize("role", ["replica", "sync"])
-async def test_the_manifest_of_a_withdrawn_version_brings_none_of_it_back(crew: Crew, role: str) -> None:
+async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(crew: Crew, role: str) -> None:
     ben, directory = await crew.start("ben"), crew.replica("ben")
     if role == "replica":
         await crew.add_replica("ben")

@@ -1,4 +1,4 @@
-"""Peers that nobody can connect to are reached by relay: a tracker passes the connections on."""
+"""Peers that accept no incoming connections are reached through a tracker that relays them."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from testkit.waiting import until
 
 
 async def add_unreachable(cluster: TlsDevices, user: str) -> Device:
-    """Add a member whose announced address does not answer, as behind a router."""
+    """Add a member whose announced address is unreachable, as behind a NAT."""
     timings = fast(reachability_check_seconds=0.05, reachability_retry_seconds=0.5)
     return await cluster.add(user, advertise=(f"https://127.0.0.1:{free_ports(1)[0]}",), timings=timings)
 
 
-async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
+async def test_a_file_is_relayed_until_a_direct_connection_works(
     tls_devices: TlsDevices, tmp_path: Path
 ) -> None:
     source = random_file(tmp_path / "hull.bin", 24 << 20)
@@ -43,7 +43,7 @@ async def test_a_file_travels_by_relay_until_there_is_a_direct_way(
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert announcer.relayed_addresses[0] != first
 
-    # A way in is open now: the relay is given up.
+    # Direct connections work now, so the relay is released.
     announcer.own_addresses = [f"https://{ada.address}"]
     await until(lambda: not announcer.relayed_addresses)
     status = await ada.status()

@@ -1,4 +1,4 @@
-"""Peers that run for a long time: credentials are renewed, and unneeded data is deleted."""
+"""A long-running daemon renews its credentials and deletes unneeded data."""
 
 from __future__ import annotations
 
@@ -28,10 +28,11 @@ def session_of(device: Device) -> str:
     return sign_in.session
 
 
-async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
+async def test_a_peer_stays_logged_in_for_longer_than_a_session_lasts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)  # so that a slow machine has enough time
+    # This leaves enough time on a slow machine.
+    monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)
     async with running_devices(tmp_path, 1, session_seconds=6.0) as devices:
         ada = await devices.add("ada", timings=fast(certify_seconds=0.0, tracker_check_seconds=0.05))
         first = session_of(ada)
@@ -45,7 +46,7 @@ async def test_a_peer_stays_signed_in_for_longer_than_a_session_lasts(
         assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
 
 
-def test_the_session_of_a_user_who_signed_out_is_not_renewed(tmp_path: Path) -> None:
+def test_the_session_of_a_user_who_logged_out_is_not_renewed(tmp_path: Path) -> None:
     identity = Identity(Home(tmp_path), None, insecure=True)
     signed_in = SignIn("ada", "first", "2026-01-01T00:00:00Z")
     identity.set_sign_in(signed_in)
@@ -64,11 +65,12 @@ async def test_unneeded_manifests_are_deleted(devices: Devices, tmp_path: Path) 
     versions = []
     for day in range(5):
         source.write_text(f"day {day}")
-        if day == 1:  # this peer notices the change before it is shared
+        if day == 1:  # The daemon notices the change before the file is shared again.
             await fails("integrity", ada.verify("boats/log.txt"))
         versions.append((await ada.share(source, "boats", replace=True)).manifest_id)
     manifests = tmp_path / "ada" / "manifests"
-    assert {each.name for each in manifests.iterdir()} == set(versions)  # manifests are deleted after a day
+    # Age the manifests by a day, so that they can be deleted.
+    assert {each.name for each in manifests.iterdir()} == set(versions)
     for each in manifests.iterdir():
         os.utime(each, (0, 0))
     await ada.stop()
@@ -116,7 +118,7 @@ def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
     assert {each.name for each in home.manifests.iterdir()} == {"needed", "fresh"}
 
 
-async def test_a_share_is_offered_again_when_its_disk_is_back(devices: Devices, tmp_path: Path) -> None:
+async def test_a_share_is_seeded_again_when_its_disk_is_back(devices: Devices, tmp_path: Path) -> None:
     ada, ben = await devices.add("ada", timings=fast(rescan_seconds=0.1)), await devices.add("ben")
     disk = tmp_path / "disk"
     disk.mkdir()
@@ -134,13 +136,13 @@ async def test_a_share_is_offered_again_when_its_disk_is_back(devices: Devices, 
     assert (tmp_path / "got" / "hull.bin").read_bytes() == b"hull"
 
 
-async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
+async def test_a_slow_scan_is_followed_by_a_longer_pause(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sleep = Mock(wraps=asyncio.sleep)
 
     def slowly(*given: Any) -> Inspection:
-        time.sleep(0.1)  # like a disk that was in standby
+        time.sleep(0.1)  # This simulates a disk that wakes from standby.
         return inspect(*given)
 
     monkeypatch.setattr("peer.sharing.source_watch.inspect", slowly)
@@ -151,7 +153,7 @@ async def test_a_slow_look_at_the_files_is_followed_by_a_longer_pause(
     await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))
 
 
-async def test_a_start_with_many_shares_uses_few_calls_to_threads(
+async def test_a_start_with_many_shares_makes_few_thread_calls(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ada = await devices.add("ada")
@@ -173,7 +175,7 @@ async def test_a_start_with_many_shares_uses_few_calls_to_threads(
     assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE] * 41
 
 
-async def test_ps_reports_that_nothing_is_offered_after_the_session_has_ended(
+async def test_the_transfer_list_shows_that_nothing_is_seeded_after_the_session_has_ended(
     devices: Devices, tmp_path: Path
 ) -> None:
     ada = await devices.add("ada")
@@ -194,7 +196,7 @@ async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_pat
     assert not ben.internals.engine.catalog._locks
 
 
-async def test_seeders_close_surplus_connections_to_each_other(
+async def test_seeders_close_unneeded_connections_to_each_other(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)

@@ -19,7 +19,7 @@ from testkit.peers.tls_devices import TlsDevices
 from testkit.waiting import until
 
 
-async def test_a_stolen_token_is_refused(tls_devices: TlsDevices, tmp_path: Path) -> None:
+async def test_a_stolen_token_is_rejected(tls_devices: TlsDevices, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 << 20))
     ada, ben, cleo = [await tls_devices.add(user) for user in ("ada", "ben", "cleo")]
@@ -49,7 +49,7 @@ async def test_a_stolen_token_is_refused(tls_devices: TlsDevices, tmp_path: Path
         with pytest.raises(aiohttp.ClientConnectorCertificateError):
             async with http.get(url, ssl=own, server_hostname="x" * 52):
                 pass
-    async with aiohttp.ClientSession() as http:  # without a certificate, the connection is refused
+    async with aiohttp.ClientSession() as http:  # A connection without a certificate is rejected.
         strange = ssl.create_default_context()
         strange.check_hostname, strange.verify_mode = False, ssl.CERT_NONE
         with pytest.raises((aiohttp.ClientError, ConnectionError)):
@@ -97,7 +97,8 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(40 << 20))
     leader = await tls_devices.trackers.leader()
-    near = next(node for node in sorted(tls_devices.trackers.nodes) if node != leader)  # the seeder's tracker
+    # This is the seeder's tracker.
+    near = next(node for node in sorted(tls_devices.trackers.nodes) if node != leader)
     process = tls_devices.trackers.nodes[near].process
     assert process is not None
     ada = await tls_devices.add("ada", first=near, up_bytes_per_second=4 << 20)
@@ -117,7 +118,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
             peer_id=ada.peer_id,
         )
         await until(lambda asker=asker: asker.bytes > 1 << 20)
-        if trouble == "paused":  # the tracker stands still when the right is withdrawn
+        if trouble == "paused":  # The tracker is frozen at the time of the revocation.
             process.pause()
         elif trouble == "killed":
             process.kill()

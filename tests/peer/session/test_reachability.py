@@ -1,4 +1,4 @@
-"""`ps` says whether other peers can reach this one, and how fast it sends."""
+"""`status` and the transfer list report reachability, bans and upload rates."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ FREQUENT_CHECKS = fast(reachability_check_seconds=0.05)
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-async def test_status_says_whether_other_peers_can_reach_this_one(
+async def test_status_reports_whether_other_peers_can_connect(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_open: bool
 ) -> None:
     monkeypatch.setattr("cluster.service.peers.dial_back.SECONDS", 0.3)
-    blocked = f"http://127.0.0.1:{free_ports(1)[0]}"  # as if a firewall stopped all connections
+    blocked = f"http://127.0.0.1:{free_ports(1)[0]}"  # This simulates a firewall that blocks all connections.
     ada = await devices.add("ada", advertise=() if is_open else (blocked,), timings=FREQUENT_CHECKS)
     await ada.share(random_file(tmp_path / "hull.bin", 4))
 
@@ -32,7 +32,7 @@ async def test_status_says_whether_other_peers_can_reach_this_one(
     assert (f"http://{ada.address}" if is_open else blocked) in row.reachability
 
 
-async def test_the_sentence_of_a_tracker_keeps_one_full_stop(
+async def test_a_tracker_message_ends_with_one_full_stop(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(*_: object) -> None:
@@ -46,7 +46,7 @@ async def test_the_sentence_of_a_tracker_keeps_one_full_stop(
     assert ".." not in row.reachability
 
 
-async def test_ps_says_that_this_peer_is_in_quarantine(devices: Devices, tmp_path: Path) -> None:
+async def test_the_transfer_list_shows_that_this_peer_is_banned(devices: Devices, tmp_path: Path) -> None:
     await devices.register("ana")  # Reports by members cannot ban the owner.
     ada = await devices.add("ada")
     (tmp_path / "hull.bin").write_bytes(b"hull")
@@ -56,7 +56,7 @@ async def test_ps_says_that_this_peer_is_in_quarantine(devices: Devices, tmp_pat
     assert "member unban" in row.reason
 
 
-async def test_ps_shows_the_rate_of_uploads(devices: Devices, tmp_path: Path) -> None:
+async def test_the_transfer_list_shows_the_upload_rate(devices: Devices, tmp_path: Path) -> None:
     ada, ben = await devices.add("ada", up_bytes_per_second=500_000), await devices.add("ben")
     (tmp_path / "hull.bin").write_bytes(os.urandom(1_000_000))
     await ada.share(tmp_path / "hull.bin", "boats")

@@ -1,4 +1,4 @@
-"""A running peer stays signed in when the tracker that signed its session is removed."""
+"""A running peer stays logged in when the tracker that signed its session is removed."""
 
 from __future__ import annotations
 

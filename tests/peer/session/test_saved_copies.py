@@ -1,4 +1,4 @@
-"""The input of `share -` and dropped files: where they go in the folder of their group, and what stays there."""
+"""Where the input of `share -` and dropped files are saved in the group's folder, and which files are preserved."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_the_file_of_another_share_stays(devices: Devices, folder: Path) -
     assert texts(folder) == {"db.sql": "thursday"}
 
 
-async def test_the_target_of_a_download_is_taken(devices: Devices, folder: Path) -> None:
+async def test_the_target_of_a_download_is_not_overwritten(devices: Devices, folder: Path) -> None:
     ada = await devices.add("ada")
     await dump(ada, "old")
     (copy,) = ada.internals.engine.catalog.find("boats", "db.sql")
@@ -89,7 +89,7 @@ async def test_the_target_of_a_download_is_taken(devices: Devices, folder: Path)
     assert texts(folder) == {"db (2).sql": "new"}
 
 
-async def test_of_the_inputs_that_wait_for_a_tracker_the_last_is_shared(
+async def test_the_last_queued_input_is_shared(
     devices: Devices, folder: Path
 ) -> None:
     ada = await devices.add("ada")

@@ -1,4 +1,4 @@
-"""No secret reaches a log, and strangers cannot fill one."""
+"""No secret reaches a log, and unauthenticated clients cannot fill one."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ async def under_way(device: Device) -> None:
 
 @pytest.fixture
 async def two(devices: Devices, tmp_path: Path) -> tuple[Device, Device]:
-    """ada, who shares hull.bin, and ben."""
+    """Return Ada, who shares hull.bin, and Ben."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(SIZE))
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -131,7 +131,7 @@ async def test_a_file_may_be_downloaded_into_two_folders_at_once(
     await asyncio.gather(waiting, return_exceptions=True)
     assert (await other).received_bytes < SIZE
     (tmp_path / "link").symlink_to(tmp_path / "there")
-    await ben.get("boats/hull.bin", tmp_path / "link")  # another path of the same folder
+    await ben.get("boats/hull.bin", tmp_path / "link")  # This is another path to the same folder.
     assert [row.state for row in await ben.transfers.list()] == [State.COMPLETE] * 2
     for folder in ("there", "elsewhere"):
         assert (tmp_path / folder / "hull.bin").read_bytes() == (tmp_path / "hull.bin").read_bytes()
@@ -207,14 +207,14 @@ async def test_stopping_the_daemon_ends_waiting_calls_and_the_next_start_continu
     await until((tmp_path / "there/hull.bin").exists)
 
 
-async def test_only_share_and_ls_take_none_for_the_only_group(devices: Devices) -> None:
+async def test_only_share_and_ls_default_to_the_only_group(devices: Devices) -> None:
     ada = await devices.add("ada")
     assert await ada.ls(None) == []
     with pytest.raises(UsageError):
         await ada.call(lambda client: client.groups.delete(None))  # type: ignore[arg-type]
 
 
-async def test_numbers_out_of_range_are_refused(devices: Devices) -> None:
+async def test_numbers_out_of_range_are_rejected(devices: Devices) -> None:
     ada = await devices.add("ada")
     for call in (ada.links.create("boats/x", valid_seconds=10**15), ada.sync.add("boats", quota_bytes=-1)):
         assert "Expected `int`" in (await fails("usage", call)).message
@@ -233,7 +233,7 @@ async def test_a_serving_daemon_rejects_a_call_for_another_cluster(
 async def test_a_call_that_arrives_while_the_peer_stops_is_not_accepted(devices: Devices) -> None:
     ada = await devices.add("ada")
     reader, writer = await asyncio.open_unix_connection(ada.home / "control.sock")
-    # After this answer, the server has also accepted the first connection.
+    # After this response, the server has also accepted the first connection.
     assert not await in_thread(ask_to_exit, devices.directory / "ada", if_idle=True)
     await ada.stop()
     writer.write(encode_message(Call("transfers.list", {}, build())))
@@ -282,7 +282,7 @@ async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_mode
     assert modes == {0o644}
 
 
-async def test_signing_in_through_a_running_peer_keeps_its_socket(devices: Devices) -> None:
+async def test_logging_in_through_a_running_peer_keeps_its_socket(devices: Devices) -> None:
     ada = await devices.add("ada")
     socket_file = (ada.home / "control.sock").stat().st_ino
     with CommandClient(ada.options) as client:
@@ -294,7 +294,7 @@ async def test_signing_in_through_a_running_peer_keeps_its_socket(devices: Devic
 
 
 async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    home = tmp_path / ("long" * 30)  # longer than the kernel allows for a socket
+    home = tmp_path / ("long" * 30)  # This path is longer than the kernel allows for a socket.
     home.mkdir()
     with socket.socket(socket.AF_UNIX) as stale:
         monkeypatch.chdir(home)
@@ -309,10 +309,10 @@ async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.Mo
 @pytest.mark.parametrize(
     "connect", [trimaran.connect, lambda home: CommandClient(HomeOptions(home=str(home)))]
 )
-def test_a_call_that_begins_after_the_closing_does_not_run(
+def test_a_call_that_starts_after_close_does_not_run(
     connect: Callable[[Path], trimaran.Client], tmp_path: Path
 ) -> None:
-    """Ctrl-C closes a client while another thread is about to call it. Nobody would cancel that call."""
+    """Ctrl-C closes a client while another thread is about to call it. Nothing would cancel that call."""
     client = connect(tmp_path / "home")
     client.close()
     with pytest.raises(TrimaranError) as raised:

@@ -228,7 +228,7 @@ async def test_a_download_is_paused_resumed_and_cancelled(devices: Devices, tmp_
     await asyncio.gather(other, return_exceptions=True)
 
 
-async def test_what_cannot_be_shared_is_refused(devices: Devices, tmp_path: Path) -> None:
+async def test_what_cannot_be_shared_is_rejected(devices: Devices, tmp_path: Path) -> None:
     ada = await devices.add("ada")
     root = tmp_path / "bad"
     root.mkdir()
@@ -246,10 +246,10 @@ async def test_what_cannot_be_shared_is_refused(devices: Devices, tmp_path: Path
     assert stranger.value.exit_code is Exit.DENIED
 
 
-async def test_a_path_that_is_not_utf8_is_refused_before_anything_is_done(
+async def test_a_path_that_is_not_utf8_is_rejected_before_anything_is_done(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """The home saves paths as UTF-8 text, so another path must be refused before files are hashed or fetched."""
+    """The home saves paths as UTF-8 text, so another path must be rejected before files are hashed or fetched."""
     odd = random_file(tmp_path / os.fsdecode(b"odd\xff"), 10)
     (tmp_path / "link").symlink_to(odd)
     ada = await devices.add("ada")
@@ -279,10 +279,10 @@ async def test_a_file_that_was_deleted_while_no_daemon_ran_is_listed_as_missing(
     assert str(source) in rows[0].reason
 
 
-async def test_a_file_that_is_unshared_during_verify_is_not_offered_again(
+async def test_a_file_that_is_unshared_during_verify_is_not_seeded_again(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was offered again, and in no list; and the `verify` ended in a defect."""
+    """Regression test: the file was seeded again without being listed, and `verify` crashed."""
     ada = await devices.add("ada")
     await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
     reached, go = threading.Event(), threading.Event()
@@ -302,16 +302,18 @@ async def test_a_file_that_is_unshared_during_verify_is_not_offered_again(
     try:
         await verifying
     except TrimaranError as error:
-        assert error.code == "unfinished"  # either command may end first
+        assert error.code == "unfinished"  # Either command may finish first.
     engine = ada.internals.engine
     assert list(engine.swarms) == []
     assert await ada.transfers.list() == []
 
 
-async def test_a_failed_unshare_keeps_the_share_in_ps(
+async def test_a_failed_unshare_keeps_the_share_listed(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a full disk, `unshare` fails. The share is still served, so `ps` and the next `unshare` must know it."""
+    """On a full disk, `unshare` fails. The share is still served, so the transfer list and the next `unshare` must
+    know it.
+    """
     ada = await devices.add("ada")
     shared = await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
 
@@ -362,7 +364,7 @@ async def test_a_deleted_copy_leaves_the_other_copy_shared(devices: Devices, tmp
 async def test_a_piece_that_a_peer_lacked_for_a_moment_is_requested_again(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As when it changes to another copy: its refusal arrives after its connection has said that it has the piece."""
+    """When a peer switches to another copy, its error can arrive after it has announced the piece."""
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
     engine = ben.internals.engine
@@ -378,7 +380,7 @@ async def test_a_piece_that_a_peer_lacked_for_a_moment_is_requested_again(
             await ben.get("boats/hull.bin", tmp_path / "there")
 
 
-async def test_a_cancelled_name_is_not_offered_beside_another_name_of_the_same_content(
+async def test_a_cancelled_name_is_not_seeded_beside_another_name_of_the_same_content(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = random_file(tmp_path / "hull.bin", 1 << 20)

@@ -28,8 +28,8 @@ async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: 
         path.write_bytes(os.urandom(size))
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(before, "boats")
-    await ben.share(small, "boats")  # ben's peer watches the group, but has not downloaded the other files
-    await ada.share(after, "boats")  # ben's peer learns of this file from an event
+    await ben.share(small, "boats")  # Ben's peer watches the group, but has not downloaded the other files.
+    await ada.share(after, "boats")  # Ben's peer learns of this file from an event.
     for name in ("before.bin", "after.bin"):
         await ben.until_cached(name, seeder=ada)
     await all_gone(devices.trackers)
@@ -42,10 +42,10 @@ async def test_a_new_download_starts_from_the_cache(devices: Devices, tmp_path: 
     assert {file.name for file in await ben.ls("boats")} == {"before.bin", "after.bin", "small.bin"}
 
 
-async def test_whoami_answers_soon_without_trackers(devices: Devices) -> None:
+async def test_whoami_responds_quickly_without_trackers(devices: Devices) -> None:
     ada = await devices.add("ada")
     await all_gone(devices.trackers)
-    async with asyncio.timeout(6):  # A starting daemon asks it before it serves
+    async with asyncio.timeout(6):  # A starting daemon calls this before it serves.
         assert (await ada.call(lambda client: client.account.whoami())).user == "ada"
 
 
@@ -101,9 +101,9 @@ async def test_a_file_removed_from_its_group_is_removed_from_the_cache(
 
 @asynccontextmanager
 async def download_without_trackers(devices: Devices, folder: Path) -> AsyncIterator[tuple[Device, Device]]:
-    """Yield a seeder and a peer that downloads slowly from it, while no tracker can be reached.
+    """Yield a seeder and a peer that downloads slowly from it, while no tracker is reachable.
 
-    Afterwards the trackers return, and the download must come to its end by itself.
+    Afterwards the trackers return, and the download must finish automatically.
     """
     source = folder / "hull.bin"
     source.write_bytes(os.urandom(40 << 20))
@@ -150,12 +150,12 @@ async def test_a_download_waits_while_its_token_cannot_be_renewed(devices: Devic
     await follower
 
 
-async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
+async def test_a_download_reports_that_the_token_of_its_seeder_expired(
     devices: Devices, tmp_path: Path
 ) -> None:
     async with download_without_trackers(devices, tmp_path) as (ada, ben):
         seeder = ada.internals.engine
-        # As at the end of a token: the seeder has none, and its connections close.
+        # This simulates an expired token: the seeder has none, and its connections close.
         seeder.agent.credentials.forget_group("boats")
         for swarm in seeder.swarms:
             seeder.connections.reopen(swarm)
@@ -164,12 +164,12 @@ async def test_a_download_says_so_when_the_token_of_its_seeder_ends_first(
 
 
 async def rejected_shares(device: Device) -> dict[str, str]:
-    """Wait until no share waits for a tracker any more. Return the error codes of the rejected ones, by name."""
+    """Wait until no share is queued. Return the error codes of the rejected ones, by name."""
     rows = await device.until_transfers(lambda rows: "share-pending" not in [row.reason_code for row in rows])
     return {row.name: row.reason_code for row in rows if not row.manifest_id}
 
 
-async def test_waiting_shares_are_published_unless_the_user_could_not_have_meant_it(
+async def test_queued_shares_are_published_unless_the_group_has_changed_in_conflict(
     devices: Devices, tmp_path: Path
 ) -> None:
     for name in ("plan", "new", "withdrawn", "gone", "ada/plan", "keys/.env"):
@@ -205,7 +205,7 @@ async def test_waiting_shares_are_published_unless_the_user_could_not_have_meant
     assert await rejected_shares(ben) == {"gone": "no-such-path"}
 
 
-async def test_a_waiting_share_does_not_go_to_another_group_of_the_same_name(
+async def test_a_queued_share_does_not_go_to_another_group_of_the_same_name(
     devices: Devices, tmp_path: Path
 ) -> None:
     (source := tmp_path / "plan").write_text("for the old group")

@@ -1,4 +1,4 @@
-"""What waits for a seeder hears of it through the watch. Here nothing asks the trackers again by itself."""
+"""Waiting downloads learn of a seeder through the tracker watch. Polling is disabled here."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran.reports import Progress
 
 
 @pytest.mark.parametrize("named_swarms_max", [16, 0], ids=["few files", "many files"])
-async def test_a_get_and_a_follower_hear_of_a_seeder_that_returns(
+async def test_a_get_and_a_synced_folder_learn_of_a_returning_seeder(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, named_swarms_max: int
 ) -> None:
     monkeypatch.setattr("state_machine.rules.swarm_news.NAMED_SWARMS_MAX", named_swarms_max)

@@ -1,4 +1,4 @@
-"""A piece server without the rest of a peer and without trackers, and raw connections to it."""
+"""A standalone piece server, without an engine or trackers, and raw connections to it."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from testkit.peers.piece_requester import WHOLE_PIECE
 
 PIECE = 256 << 10
 PIECES = 5
-LAST = PIECES - 1  # a piece of a few bytes, for tests with many requests
+LAST = PIECES - 1  # A piece of a few bytes, for tests with many requests.
 LAST_BYTES = 1000
 EPOCH = 100
 LONG = "X-Long-Way: yes\r\n"
@@ -54,7 +54,7 @@ class Seeder:
     bytes: bytes
     port: int
     key: Ed25519PrivateKey
-    doubted: list[str]  # the files in which the store has missed a chunk
+    doubted: list[str]  # The files in which the store has missed a chunk.
 
     def token(
         self,
@@ -91,7 +91,7 @@ class Seeder:
         ).encode() + body
 
     def data(self, index: int) -> bytes:
-        """Return the answer with a whole piece."""
+        """Return the response that carries a whole piece."""
         content = self.bytes[index * PIECE : (index + 1) * PIECE]
         table = msgspec.msgpack.encode([(index * PIECE, index * PIECE + len(content))])
         return content + table + len(table).to_bytes(4)
@@ -166,7 +166,7 @@ class Line(RawLine):
         return await cls.to(seeder.server, seeder.port, room_bytes=room_bytes)
 
     async def ended(self) -> int:
-        """How many bytes came before the connection ended."""
+        """Return the number of bytes received before the connection closed."""
         count = 0
         async with asyncio.timeout(10):
             try:

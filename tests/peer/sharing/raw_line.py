@@ -17,7 +17,7 @@ class RawLine:
 
     @classmethod
     async def to(cls, server: PieceServer, port: int, *, room_bytes: int = 0) -> Self:
-        """`room_bytes`: of each socket's buffer, 0 for the system's own."""
+        """`room_bytes` is the size of each socket's buffer, or 0 for the system default."""
         before = set(server.connections)
         own = socket.socket()
         if room_bytes:
@@ -40,7 +40,7 @@ class RawLine:
         self.theirs.data_received(data)
 
     async def answer(self) -> tuple[int, dict[str, str], bytes]:
-        """(status, fields but for the date, body)"""
+        """Return the status, the headers without the date, and the body."""
         async with asyncio.timeout(10):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode()
             status, *lines = head.split("\r\n")[:-2]

@@ -1,4 +1,4 @@
-"""A sharer and a crowd: it sends each part once, the others pass it on, and its connections in use stay open."""
+"""A flash crowd: the seeder sends each part once, the leechers pass it on, and active connections stay open."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def crowded(downloaders: int) -> HeadStart:
 
 
 @pytest.mark.parametrize("part", [0, MANIFEST])
-def test_only_the_first_copy_has_a_head_start_and_no_crowd_makes_it_longer(part: int) -> None:
+def test_only_the_first_copy_has_a_head_start_and_a_crowd_does_not_extend_it(part: int) -> None:
     head_start = crowded(3000)
     assert head_start.may_send("ben", part, 1.0)
     assert head_start.may_send("ben", part, 1.5), "its transfer may have broken"
@@ -42,7 +42,7 @@ def test_only_the_first_copy_has_a_head_start_and_no_crowd_makes_it_longer(part:
     assert head_start.may_send("dan", part, 1.0 + SECONDS_MAX)
 
 
-def test_nobody_waits_among_two_downloaders_or_at_a_peer_that_has_downloaded() -> None:
+def test_there_is_no_head_start_with_two_leechers_or_at_a_former_leecher() -> None:
     downloaded = crowded(16)
     downloaded.end()
     for head_start in (crowded(2), downloaded):
@@ -77,7 +77,7 @@ async def test_in_a_crowd_the_manifest_the_lists_and_the_pieces_are_passed_on(
     assert swarm.uploaded_bytes < 1.5 * len(content)
 
 
-async def test_a_fetch_without_patience_waits_for_a_sharer_that_is_only_busy(
+async def test_a_fetch_with_no_timeout_budget_still_waits_for_a_busy_seeder(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To share what the group has already, a peer compares the manifests."""
@@ -95,7 +95,7 @@ async def test_a_fetch_without_patience_waits_for_a_sharer_that_is_only_busy(
     assert next(answers, None) is None
 
 
-async def test_the_idle_connections_of_a_fleet_close_no_connection_that_is_in_use(
+async def test_the_idle_connections_of_a_fleet_evict_no_active_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.sharing.listener.CONNECTIONS_MAX", 8)
@@ -120,10 +120,10 @@ async def test_the_idle_connections_of_a_fleet_close_no_connection_that_is_in_us
 
 
 @pytest.mark.parametrize("withheld", ["manifest", "pieces"])
-async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
+async def test_fake_seeders_and_a_stalled_seeder_block_no_download(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, withheld: str
 ) -> None:
-    """The trackers name the true seeder only to a download that says that it is stuck."""
+    """The trackers return the real seeder only to a download that reports being stuck."""
     monkeypatch.setattr("peer.download.peer_discovery.SAMPLE_SECONDS", 0.05)
     monkeypatch.setattr("peer.strategy.scheduler.FIND_PEERS_SECONDS", 0.1)
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
@@ -150,7 +150,7 @@ async def test_invented_seeders_and_one_that_sends_nothing_hold_no_download(
     client = cleo.internals.engine.peer_client
     request = client.request
 
-    async def never_end(endpoint: Any, asked: Any) -> Any:  # as with a byte now and then
+    async def never_end(endpoint: Any, asked: Any) -> Any:  # This simulates a peer that trickles bytes.
         if withheld == "manifest" and endpoint.peer_id != real["ada"].peer_id:
             await asyncio.Event().wait()
         return await request(endpoint, asked)

@@ -1,4 +1,4 @@
-"""Shares whose files changed, vanished or rotted: only the chunks that are wrong are lost."""
+"""When shared files change, vanish or suffer bit rot, only the affected chunks are lost."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def row_in_state(device: Device, state: State) -> PsRow:
     return row
 
 
-async def test_one_rotten_piece_costs_only_that_piece_and_nobody_is_reported(
+async def test_one_corrupt_piece_costs_only_that_piece_and_no_peer_is_reported(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reported: list[object] = []
@@ -51,7 +51,7 @@ async def test_one_rotten_piece_costs_only_that_piece_and_nobody_is_reported(
     row = await row_in_state(ada, State.CHANGED)
     assert "3.bin" in row.reason
     await ben.until_transfers(lambda rows: any(row.done_bytes >= 7 * PIECE for row in rows))
-    # A second sharer has the piece: the download goes on by itself.
+    # A second seeder has the piece, so the download continues automatically.
     cleo = await devices.add("cleo")
     await cleo.share(whole, "boats")
     async with asyncio.timeout(20):
@@ -72,13 +72,13 @@ async def test_a_file_that_vanished_costs_only_itself(devices: Devices, tmp_path
     getting = asyncio.create_task(ben.get("boats/boat", tmp_path / "there"))
     (row,) = await ben.until_transfers(lambda rows: rows and rows[0].reason.endswith(" .draft"))
     assert (row.reason_code, row.done_bytes) == ("missing-pieces", 8 * PIECE)
-    draft.write_bytes(b"ada")  # the same bytes again, in a new file
+    draft.write_bytes(b"ada")  # This writes the same bytes to a new file.
     async with asyncio.timeout(20):
         await getting
     assert (await row_in_state(ada, State.COMPLETE)).reason == ""
 
 
-async def test_a_restored_copy_is_shared_again_because_its_bytes_are_right(
+async def test_a_restored_copy_is_seeded_again_because_its_content_matches(
     devices: Devices, tmp_path: Path
 ) -> None:
     """Every file has another inode and time, as after a restore from a backup."""
@@ -97,7 +97,7 @@ async def test_a_restored_copy_is_shared_again_because_its_bytes_are_right(
 async def test_pieces_that_are_withdrawn_while_a_connection_opens_can_return(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The other peer believed the first list of pieces, and ignored the news that they are there again."""
+    """Regression test: the other peer trusted the first bitfield, and ignored the later `have` messages."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(3 * PIECE))
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -125,7 +125,7 @@ async def test_pieces_that_are_withdrawn_while_a_connection_opens_can_return(
         await ben.get("boats/hull.bin", tmp_path / "there")
 
 
-async def test_replace_reads_a_file_anew_whose_time_was_kept(devices: Devices, tmp_path: Path) -> None:
+async def test_replace_rehashes_a_file_whose_mtime_is_unchanged(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "safe.img"
     source.write_bytes(os.urandom(3 * PIECE))
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -137,10 +137,10 @@ async def test_replace_reads_a_file_anew_whose_time_was_kept(devices: Devices, t
     assert (tmp_path / "there/safe.img").read_bytes() == source.read_bytes()
 
 
-async def test_a_damaged_unfinished_download_passes_on_no_wrong_bytes_and_is_repaired(
+async def test_a_corrupt_unfinished_download_serves_no_bad_bytes_and_is_repaired(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """Otherwise the wrong chunks would be in the complete file."""
+    """Otherwise the corrupt chunks would end up in the complete file."""
     source = random_file(tmp_path / "hull.bin", 24 * PIECE)
     ada, ben = await devices.add("ada"), await devices.add("ben")
     member = await raw_member(devices, "ada")
@@ -162,7 +162,7 @@ async def test_a_damaged_unfinished_download_passes_on_no_wrong_bytes_and_is_rep
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_verify_keeps_the_right_chunks_of_a_damaged_file_shared(
+async def test_verify_keeps_seeding_the_intact_chunks_of_a_corrupt_file(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"

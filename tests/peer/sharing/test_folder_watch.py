@@ -61,7 +61,7 @@ async def test_a_watched_folder_is_shared_again_when_it_is_quiet(devices: Device
     assert names(tmp_path / "there/photos") == {"b.jpg"}
 
 
-async def test_ps_lists_a_share_at_every_moment_of_its_replacement(devices: Devices, tmp_path: Path) -> None:
+async def test_a_share_stays_listed_throughout_its_replacement(devices: Devices, tmp_path: Path) -> None:
     photos = make_folder(tmp_path / "photos")
     ada = await devices.add("ada")
     await ada.share(photos, "boats")
@@ -110,7 +110,7 @@ async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
     assert await ada.transfers.list() == []
 
 
-async def test_a_watched_file_is_shared_again_if_it_changed_while_the_peer_was_off(
+async def test_a_watched_file_is_shared_again_if_it_changed_while_the_daemon_was_stopped(
     devices: Devices, tmp_path: Path
 ) -> None:
     notes = tmp_path / "notes.txt"
@@ -130,7 +130,7 @@ async def test_a_watched_folder_without_its_disk_is_not_shared_as_empty(
     ada = await devices.add("ada")
     first = await watch(ada, photos)
     shutil.move(photos, tmp_path / "disk")
-    photos.mkdir()  # the mount point
+    photos.mkdir()  # This is the empty mount point.
     row = await until_blocked(ada, "mass-deletion")
     assert row.manifest_id == first.manifest_id
 
@@ -181,7 +181,7 @@ async def test_a_watched_folder_does_not_replace_the_version_of_another_member(
     assert "ada.jpg" in await ben.file_paths("boats/photos")
 
 
-async def test_the_watcher_goes_on_when_the_response_to_its_own_version_was_lost(
+async def test_the_watcher_continues_when_the_response_to_its_own_version_was_lost(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
@@ -199,7 +199,7 @@ async def test_the_watcher_goes_on_when_the_response_to_its_own_version_was_lost
     assert TrackerClient.publish_file is publish
 
 
-async def test_a_busy_file_is_named_and_holds_back_no_other(
+async def test_a_busy_file_is_reported_and_blocks_no_other(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
@@ -235,7 +235,7 @@ async def test_only_what_changed_is_read(
 
 
 @pytest.mark.parametrize("loss", ["deleted", "emptied"])
-async def test_a_large_loss_waits_for_the_users_word(devices: Devices, tmp_path: Path, loss: str) -> None:
+async def test_a_mass_deletion_needs_confirmation(devices: Devices, tmp_path: Path, loss: str) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
     (photos / "note").write_text("note")
     first = await watch(ada, photos)
@@ -248,7 +248,7 @@ async def test_a_large_loss_waits_for_the_users_word(devices: Devices, tmp_path:
     assert [row.is_watched for row in await ada.transfers.list()] == [True]
 
 
-async def test_an_open_database_is_warned_of(devices: Devices, tmp_path: Path) -> None:
+async def test_an_open_database_causes_a_warning(devices: Devices, tmp_path: Path) -> None:
     database = sqlite3.connect(tmp_path / "lab.db")
     database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE results (value)")
     ada = await devices.add("ada")

@@ -1,6 +1,6 @@
-"""A peer offers bytes in a group only if its user shared them there, or if they came from that group.
+"""Group isolation: a peer seeds data in a group only if its user shared it there, or if it came from that group.
 
-ana has a secret in `board`. mal is only in `boats`. He knows the hashes of the secret, and has none of its bytes.
+Ana has a secret in `board`. Mal is only in `boats`. He knows the secret's hashes, but has none of its bytes.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ async def share_with_manifest(devices: Devices, ana: Device, path: Path, group: 
 
 
 async def publish_bait(seeder: FakeSeeder, manifest: Manifest, tmp_path: Path) -> None:
-    """mal knows even the hashes of the chunks."""
+    """Mal even knows the hashes of the chunks."""
     contents = [file.read_bytes() for file in (tmp_path / "own/pay").iterdir()]
     await seeder.publish("pay", manifest, [cut(io.BytesIO(content), len(content)) for content in contents])
 
@@ -97,7 +97,7 @@ async def until_any_piece(member: RawMember, device: Device, manifest_id: str, p
 
 @asynccontextmanager
 async def getting(ana: Device, folder: Path, **options: Any) -> AsyncIterator[None]:
-    """Enter when ana's download has taken all that it finds on her disk."""
+    """Enter the block once Ana's download has reused everything on her disk."""
     seen: list[Progress] = []
     task = asyncio.create_task(ana.get("boats/pay", folder, on_progress=seen.append, **options))
     try:
@@ -152,7 +152,7 @@ async def test_pieces_stay_in_their_group(
         assert not (tmp_path / "got/pay").exists()
 
 
-async def test_what_the_user_wrote_into_an_earlier_version_is_not_offered(
+async def test_what_the_user_wrote_into_an_earlier_version_is_not_seeded(
     devices: Devices, ana: Device, mal: RawMember, mals_seeder: FakeSeeder, tmp_path: Path
 ) -> None:
     await (await devices.sign_in("mal")).share(folder_of_two_pieces(tmp_path / "mals/pay"))
@@ -178,7 +178,7 @@ async def test_a_new_group_of_the_same_name_gets_nothing_by_a_download(
             assert not await (await raw_member(devices, "mal")).is_served(ana, secret.id)
 
 
-async def test_a_running_selection_is_not_offered_to_a_new_group_of_the_same_name(
+async def test_a_running_selection_is_not_seeded_to_a_new_group_of_the_same_name(
     devices: Devices, tmp_path: Path
 ) -> None:
     ben, ana = await devices.add("ben"), await devices.add("ana")
@@ -195,14 +195,14 @@ async def test_a_running_selection_is_not_offered_to_a_new_group_of_the_same_nam
         other = await mals_device.share(folder_of_two_pieces(tmp_path / "mals/other"))
         await ana.get("boats/other", tmp_path / "got")
         mal = await raw_member(devices, "mal")
-        await until(lambda: mal.is_served(ana, other.manifest_id))  # ana serves the new group
+        await until(lambda: mal.is_served(ana, other.manifest_id))  # Ana serves the new group.
         assert not await mal.is_served(ana, report.manifest_id, piece)
         assert not await mal.is_served(ana, report.manifest_id, "manifest")
 
 
 @pytest.mark.parametrize("is_running", [True, False])
 @pytest.mark.parametrize("ended", ["/v1/groups/boats", "/v1/groups/boats/members/ben"])
-async def test_the_rows_of_a_lost_group_can_be_removed_and_the_files_stay(
+async def test_the_records_of_a_lost_group_can_be_removed_and_the_files_stay(
     devices: Devices, tmp_path: Path, ended: str, is_running: bool
 ) -> None:
     await devices.register("ana")
@@ -222,14 +222,14 @@ async def test_the_rows_of_a_lost_group_can_be_removed_and_the_files_stay(
     assert (source / "a").exists()
 
 
-async def test_the_rows_of_a_present_group_are_not_forgotten(
+async def test_the_records_of_a_current_group_are_not_removed(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ana = await devices.add("ana")
     await ana.share(folder_of_two_pieces(tmp_path / "own"))
     with pytest.raises(TrimaranError):
         await ana.files.forget("boats")
-    # The trackers also refuse a member a token, if the peer is not hers.
+    # The trackers also deny a member a token for a peer that is not hers.
     issue = TrackerClient.issue_token
     monkeypatch.setattr(TrackerClient, "issue_token", lambda self, group, _: issue(self, group, "a" * len(_)))
     with pytest.raises(TrimaranError):
@@ -260,7 +260,7 @@ async def test_a_hash_does_not_bring_a_removed_file_back(
         await ana.start()
     assert not await mal.is_served(ana, manifest.id)
     await ana.verify("boats/pay")
-    async with getting(ana, tmp_path / "got"):  # as her synced folder would
+    async with getting(ana, tmp_path / "got"):  # Her synced folder would do the same.
         assert not await mal.is_served(ana, manifest.id)
     await ana.transfers.cancel("boats/pay")
     (row,) = await ana.transfers.list()
@@ -272,7 +272,7 @@ async def test_a_hash_does_not_bring_a_removed_file_back(
 
 
 @pytest.mark.parametrize("is_off", [False, True])
-async def test_copies_come_back_when_their_sharer_shares_a_removed_file_again(
+async def test_copies_come_back_when_their_publisher_shares_a_removed_file_again(
     devices: Devices, ana: Device, tmp_path: Path, is_off: bool
 ) -> None:
     ben, folder = await devices.add("ben"), folder_of_two_pieces(tmp_path / "own/pay")
@@ -289,7 +289,7 @@ async def test_copies_come_back_when_their_sharer_shares_a_removed_file_again(
     await until(lambda: member.is_served(ben, report.manifest_id))
 
 
-async def test_an_unfinished_download_of_a_removed_file_is_not_offered_again(
+async def test_an_unfinished_download_of_a_removed_file_is_not_seeded_again(
     devices: Devices, ana: Device, mal: RawMember, mals_seeder: FakeSeeder, tmp_path: Path
 ) -> None:
     ben = await devices.add("ben")

@@ -1,7 +1,7 @@
-"""Walks the routes of the peer server over mutual TLS: who is refused where, and what a refusal gives away.
+"""Checks the authorization of every route of the piece server over mutual TLS, and what its errors reveal.
 
-A route that is not in `REQUESTS` fails the walk. Everyone without a right is refused before anything is looked up:
-what they are told of a manifest that is here is, to the byte, what they are told of one that is nowhere.
+A route that is missing from `REQUESTS` fails the tests. Unauthorized clients are rejected before any lookup, so they
+get byte-identical responses for an existing manifest and an unknown one.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def requests(manifest_id: str) -> dict[str, Asked]:
 
 
 class Party:
-    """A person with a key, and perhaps a certificate for it."""
+    """A client with a key, and optionally a certificate for it."""
 
     def __init__(self, name: str, folder: Path, ca: Path, peers: PeerAuthority | None) -> None:
         self.key_file, self.certificate_file = folder / f"{name}.key", folder / f"{name}.pem"
@@ -131,7 +131,7 @@ class Here:
 
 @pytest.fixture
 async def here(tmp_path: Path) -> AsyncIterator[Here]:
-    """ada's peer shares a file with boats. ben and eve are members; carl was kicked; dora is in ships alone."""
+    """Ada shares a file with `boats`. Ben and Eve are members, Carl was removed, and Dora is only in `ships`."""
     root, other_root = ClusterAuthority.make("ours"), ClusterAuthority.make("theirs")
     ca = tmp_path / "ca.pem"
     ca.write_text(root.pem)
@@ -182,7 +182,7 @@ def test_every_route_has_a_request_in_this_module(here: Here) -> None:
     assert served | {"/{anything}"} == set(requests(NOWHERE)), "a route that this walk does not know"
 
 
-async def test_a_compressed_body_is_not_unpacked(here: Here) -> None:
+async def test_a_compressed_body_is_not_decompressed(here: Here) -> None:
     """A megabyte could become a gigabyte."""
     body = gzip.compress(msgspec.msgpack.encode(NextBody(b"\xe0", b"\0")))
     asked = Asked("POST", f"/v2/swarms/{here.manifest_id}/next", body, headers="Content-Encoding: gzip\r\n")
@@ -191,7 +191,7 @@ async def test_a_compressed_body_is_not_unpacked(here: Here) -> None:
 
 
 async def test_a_member_is_served(here: Here) -> None:
-    """Without this, the refusals below would prove nothing."""
+    """Without this test, the rejections below would prove nothing."""
     tls, token = here.parties["ben"].tls, here.token("ben")
     seen = {path: await here.ask(asked, tls, token) for path, asked in requests(here.manifest_id).items()}
     assert {path: status for path, (status, _, _) in seen.items()} == {
@@ -206,7 +206,7 @@ async def test_a_member_is_served(here: Here) -> None:
     assert here.connected == ["ben"]
 
 
-async def test_a_peer_without_a_right_learns_nothing(here: Here) -> None:
+async def test_an_unauthorized_peer_learns_nothing(here: Here) -> None:
     parties = here.parties
     here.access.revocations.add("boats", EPOCH + 1, user="carl")
     later, past = now_ms() + 600_000, now_ms() - 1000
@@ -216,7 +216,7 @@ async def test_a_peer_without_a_right_learns_nothing(here: Here) -> None:
     )  # fmt: skip
     good = here.token("ben")
     head, body, signature = good.split(".")
-    # the peer, the token that it shows, and the allowed status codes
+    # Each case is the peer, the token that it sends, and the allowed status codes.
     cases: dict[str, tuple[str, str | None, set[int]]] = {
         "a member of no group": ("dora", None, {401}),
         "a member of another group": ("dora", here.token("dora", group="ships"), {404}),
@@ -250,7 +250,7 @@ async def test_a_peer_without_a_right_learns_nothing(here: Here) -> None:
     assert not len(here.server.uploads)
 
 
-async def test_the_peer_client_gets_the_same_answers_as_another_http_client(here: Here) -> None:
+async def test_the_peer_client_gets_the_same_responses_as_another_http_client(here: Here) -> None:
     here.access.revocations.add("boats", EPOCH + 1, user="carl")
     good = here.token("ben")
     cases = {
@@ -294,17 +294,17 @@ async def ask_with_peer_client(here: Here, asked: Asked, who: str, token: str) -
 
 
 @pytest.mark.parametrize("who", ["nobody", "stranger"])
-async def test_a_connection_without_a_certificate_of_this_cluster_gets_no_answer(
+async def test_a_connection_without_a_certificate_of_this_cluster_gets_no_response(
     here: Here, who: str
 ) -> None:
-    """Neither without a certificate, nor with one of another cluster."""
+    """This covers both no certificate and a certificate of another cluster."""
     for asked in [*requests(here.manifest_id).values(), Asked("GET", "/v1/hello")]:
         with pytest.raises((OSError, asyncio.IncompleteReadError)):
             await here.ask(asked, here.parties[who].tls, here.token("ben"))
 
 
-async def test_a_revocation_counts_on_open_connections(here: Here) -> None:
-    """Also for a token that was checked before."""
+async def test_a_revocation_applies_to_open_connections(here: Here) -> None:
+    """It also applies to a token that was verified before."""
     tls, token = here.parties["ben"].tls, here.token("ben")
     asked = requests(here.manifest_id)["/v2/swarms/{manifest_id}/pieces/{index}"]
     assert (await here.ask(asked, tls, token))[0] == 200
@@ -312,7 +312,7 @@ async def test_a_revocation_counts_on_open_connections(here: Here) -> None:
     assert (await here.ask(asked, tls, token))[0] == 403
     again = here.token("ben", epoch=EPOCH + 2)
     assert (await here.ask(asked, tls, again))[0] == 200
-    # After a key is retired, its tokens are refused, even if they were accepted before.
+    # After a key is retired, its tokens are rejected, even if they were accepted before.
     here.access.set_keys([VerifyingKey("n1-old", here.keys["n1-old"].public_key().public_bytes_raw())])
     assert (await here.ask(asked, tls, again))[0] == 401
 
@@ -337,7 +337,7 @@ async def test_an_upload_over_tls_ends_when_its_token_expires(here: Here) -> Non
     assert last < ends + 250
 
 
-async def test_a_peer_with_too_many_requests_gets_busy_and_a_time_to_wait(here: Here) -> None:
+async def test_a_peer_with_too_many_requests_gets_busy_and_a_retry_delay(here: Here) -> None:
     """Its earlier requests keep their slots."""
     here.server.uploads.limiter.set_rate(256 * 1024, 0.0)
     tls, token = here.parties["ben"].tls, here.token("ben")
@@ -354,21 +354,21 @@ async def test_a_peer_with_too_many_requests_gets_busy_and_a_time_to_wait(here: 
         assert told["code"] == "busy"
         assert 0 < told["retry_after_seconds"] <= 10.0
         assert "retry-after: " in head.lower()
-        await until(lambda: len(here.server.uploads))  # their pieces may still be read from the disk
+        await until(lambda: len(here.server.uploads))  # Their pieces may still be being read from the disk.
     finally:
         for task in asking:
             task.cancel()
         await asyncio.gather(*asking, return_exceptions=True)
 
 
-async def test_a_request_whose_right_ends_while_it_waits_is_refused(here: Here) -> None:
-    """The right is checked again when the request gets a slot."""
+async def test_a_request_whose_token_is_revoked_while_it_waits_is_rejected(here: Here) -> None:
+    """Authorization is checked again when the request gets a slot."""
     queue, tls, token = here.server.slots, here.parties["ben"].tls, here.token("ben")
     now = asyncio.get_running_loop().time()
     taken = 0
     while queue.request(f"another {taken}", taken - 1, now) is True:
         taken -= 1
-    waiting = taken - 1  # the request that got no slot
+    waiting = taken - 1  # This is the request that got no slot.
     here.server.release_slot(waiting)
     asked = requests(here.manifest_id)
     asking = [
@@ -396,7 +396,7 @@ async def test_a_peer_that_does_not_read_a_manifest_is_disconnected(
             f"GET /v2/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
             f"Authorization: Bearer {here.token('ben')}\r\n\r\n".encode()
         )
-        await reader.readuntil(b"\r\n\r\n")  # reads nothing more, so that the buffers fill up
+        await reader.readuntil(b"\r\n\r\n")  # The client stops reading, so that the buffers fill up.
         await no_connection_is_left(here)
     finally:
         writer.transport.abort()
@@ -405,7 +405,7 @@ async def test_a_peer_that_does_not_read_a_manifest_is_disconnected(
 async def asking_for_the_manifest(
     here: Here, name: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, int]:
-    """Request the manifest, and read only the head of the answer. Return the connection and the status."""
+    """Request the manifest, and read only the head of the response. Return the connection and the status."""
     reader, writer = await asyncio.open_connection("127.0.0.1", here.port, ssl=here.parties[name].tls)
     writer.write(
         f"GET /v2/swarms/{here.manifest_id}/manifest HTTP/1.1\r\nHost: peer\r\n"
@@ -415,7 +415,7 @@ async def asking_for_the_manifest(
     return reader, writer, int(head.split()[1])
 
 
-async def test_the_upload_of_a_manifest_ends_with_the_right_to_it(here: Here, tmp_path: Path) -> None:
+async def test_a_revocation_aborts_the_upload_of_a_manifest(here: Here, tmp_path: Path) -> None:
     here.server.uploads.limiter.set_rate(1 << 20, 0.0)
     (tmp_path / here.manifest_id).write_bytes(bytes(32 << 20))
     reader, writer, status = await asking_for_the_manifest(here, "ben")
@@ -495,14 +495,16 @@ async def served(here: Here, name: str, address: str = "127.0.0.1") -> asyncio.S
 
 @pytest.fixture
 def few_slots(monkeypatch: pytest.MonkeyPatch) -> None:
-    """10 slots for handshakes, 10 for strangers, and 60 for users."""
+    """Allow 10 handshakes, 10 unauthenticated connections and 60 authenticated ones."""
     monkeypatch.setattr("peer.sharing.listener.CONNECTIONS_MAX", 80)
 
 
 @pytest.mark.usefixtures("few_slots")
-async def test_members_are_served_while_strangers_hold_all_connections(here: Here) -> None:
-    """Each address of the stranger opens new connections as fast as the peer closes them. Some never begin the TLS
-    handshake, and some have a certificate, but no token."""
+async def test_members_are_served_during_a_flood_of_unauthenticated_connections(here: Here) -> None:
+    """Each of the attacker's addresses opens connections as fast as the peer closes them.
+
+    Some never start the TLS handshake, and some have a certificate but no token.
+    """
     tls = [None, here.parties["dora"].tls]
 
     async def hold(number: int) -> None:
@@ -534,7 +536,7 @@ async def test_members_are_served_while_strangers_hold_all_connections(here: Her
 
 
 @pytest.mark.usefixtures("few_slots")
-async def test_a_user_with_many_connections_takes_none_of_others(here: Here) -> None:
+async def test_a_user_with_many_connections_evicts_none_of_other_users(here: Here) -> None:
     own = await served(here, "ben")
     many = [await served(here, "eve") for _ in range(64)]
     await until(lambda: len(here.server.connections) <= 60)

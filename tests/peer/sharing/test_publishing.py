@@ -13,8 +13,8 @@ from testkit.peers.devices import Device, Devices
 from trimaran.errors import Exit, TrimaranError
 
 
-async def test_the_same_file_with_another_mode_is_no_other_content(devices: Devices, tmp_path: Path) -> None:
-    """On a stick, all files look executable."""
+async def test_the_same_file_with_another_mode_is_not_different_content(devices: Devices, tmp_path: Path) -> None:
+    """On a FAT drive, all files look executable."""
     source = tmp_path / "film.mkv"
     source.write_bytes(os.urandom(300_000))
     (tmp_path / "stick").mkdir()
@@ -26,7 +26,7 @@ async def test_the_same_file_with_another_mode_is_no_other_content(devices: Devi
     assert (await ben.share(copy, "boats")).manifest_id == first.manifest_id
 
 
-async def test_a_name_from_a_mac_is_shared_in_the_form_that_the_trackers_store(
+async def test_a_name_from_macos_is_normalized_as_the_trackers_store_it(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "cafe\u0301.txt"

@@ -1,4 +1,4 @@
-"""Rights to pieces: only members get them, and a right ends the moment it is withdrawn."""
+"""Authorization of piece requests: only members are served, and a revocation takes effect at once."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def test_the_list_of_routes_is_complete(devices: Devices) -> None:
     assert served | {"/{anything}"} == set(routes("0" * 64))
 
 
-async def test_every_route_refuses_peers_without_a_right(devices: Devices, tmp_path: Path) -> None:
+async def test_every_route_rejects_unauthorized_peers(devices: Devices, tmp_path: Path) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
     ada = await devices.add("ada")
@@ -130,7 +130,8 @@ async def test_a_download_of_a_removed_member_ends(devices: Devices, tmp_path: P
         "DELETE", "/v1/groups/boats/members/ben", session=devices.owner_session
     )
     assert reply.status == 200
-    await until(lambda: asker.last_status == 403)  # `make campaign NAME=revocation` measures how soon
+    # The revocation campaign of the chaos tests measures how quickly.
+    await until(lambda: asker.last_status == 403)
     await asker.stop()
     with pytest.raises(TrimaranError) as refused:
         await getting
@@ -140,7 +141,7 @@ async def test_a_download_of_a_removed_member_ends(devices: Devices, tmp_path: P
     assert again.value.exit_code is Exit.DENIED
 
 
-async def test_old_tokens_end_with_a_session_and_the_users_other_peers_go_on(
+async def test_old_tokens_end_with_a_session_and_the_users_other_peers_continue(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"
@@ -180,7 +181,7 @@ async def test_downloads_continue_without_trackers(devices: Devices, tmp_path: P
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_an_expired_token_is_refused(devices: Devices, tmp_path: Path) -> None:
+async def test_an_expired_token_is_rejected(devices: Devices, tmp_path: Path) -> None:
     ada = await devices.add("ada")
     shared = await ada.share(random_file(tmp_path / "hull.bin", 1 << 20))
     await devices.register("ben")
@@ -195,7 +196,8 @@ async def test_an_expired_token_is_refused(devices: Devices, tmp_path: Path) -> 
 async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files(
     devices: Devices, tmp_path: Path, running: bool
 ) -> None:
-    """mal takes the name of ada's deleted group, publishes her file's manifest id there, and accepts her as a member."""
+    """Mal takes the name of Ada's deleted group, publishes her file's manifest id there, and accepts her as a member.
+    """
     source = tmp_path / "salaries.xlsx"
     source.write_bytes(os.urandom(1 << 20))
     ada = await devices.add("ada")
@@ -219,13 +221,13 @@ async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files
         await ada.start()
     mal, attacker = await devices.sign_in("mal"), await raw_member(devices, "mal")
     other = await ada.share(random_file(tmp_path / "other.bin", 1000))
-    await until(lambda: attacker.is_served(ada, other.manifest_id))  # ada serves the new group
+    await until(lambda: attacker.is_served(ada, other.manifest_id))  # Ada serves the new group.
     requester = PieceRequester(ada.address, manifest_id, 4, lambda: attacker.token, None)
     await until(lambda: requester.refused >= 50)
     await requester.stop()
     assert requester.bytes == 0
 
-    if not running:  # a running peer has removed the row
+    if not running:  # A running daemon has removed the record.
         lost = ("salaries.xlsx", State.WAITING, True)
         await ada.until_transfers(
             lambda rows: lost in [(row.name, row.state, row.is_group_lost) for row in rows]
@@ -273,7 +275,7 @@ async def test_a_user_who_joined_again_shares_again(devices: Devices, tmp_path: 
     await ada.share(source, "boats")
     await ben.get("boats/hull.bin", tmp_path / "there")
     bens = await devices.trackers.login("ben")
-    # ben joins again after a while; the second time, before his peer knows that he was removed.
+    # Ben rejoins twice: once after a while, and once before his peer knows that he was removed.
     for pause in (True, False):
         await seeders(devices, 2)
         reply = await devices.trackers.call(
@@ -292,7 +294,7 @@ async def test_a_user_who_joined_again_shares_again(devices: Devices, tmp_path: 
     await cleo.get("boats/hull.bin", tmp_path / "cleos")
 
 
-async def test_a_file_that_is_shared_again_is_offered_by_all_peers_that_have_it(
+async def test_a_file_that_is_shared_again_is_seeded_by_all_peers_that_have_it(
     devices: Devices, tmp_path: Path
 ) -> None:
     source = tmp_path / "hull.bin"
@@ -364,7 +366,7 @@ async def test_downloads_continue_while_signing_keys_change(
 async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """ada shares one file with boats and with ships. ben and cleo fetch it from her at the same time."""
+    """Ada shares one file with `boats` and `ships`. Ben and Cleo download it from her at the same time."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(8 << 20))
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -393,7 +395,7 @@ async def test_groups_with_the_same_content_do_not_learn_of_each_others_members(
     assert together, "they were never connected to her together"
 
 
-async def test_a_download_in_quarantine_reports_it_and_continues_when_it_is_lifted(
+async def test_a_banned_download_reports_the_ban_and_resumes_when_it_is_lifted(
     devices: Devices, tmp_path: Path
 ) -> None:
     source, other, bens = tmp_path / "hull.bin", tmp_path / "other.bin", tmp_path / "bens.bin"
@@ -407,7 +409,7 @@ async def test_a_download_in_quarantine_reports_it_and_continues_when_it_is_lift
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
     await ben.until_transfers(lambda rows: any(row.done_bytes for row in rows if row.name == "hull.bin"))
     await devices.ban(ben, await ben.files.info("boats/bens.bin"))
-    async with asyncio.timeout(10):  # both the running download and a new one end
+    async with asyncio.timeout(10):  # Both the running download and a new one fail.
         for getting_one in (getting, ben.get("boats/other.bin", tmp_path / "there")):
             with pytest.raises(TrimaranError) as refused:
                 await getting_one
@@ -417,14 +419,15 @@ async def test_a_download_in_quarantine_reports_it_and_continues_when_it_is_lift
     assert (row.state, row.reason_code) == (State.FAILED, "quarantined")
     path = f"/v1/groups/boats/quarantine/{ben.peer_id}"
     assert (await devices.trackers.call("DELETE", path, session=devices.owner_session)).status == 200
-    await ben.until_transfers(lambda rows: any(row.state is State.COMPLETE for row in rows))  # his own share
+    # This is his own share.
+    await ben.until_transfers(lambda rows: any(row.state is State.COMPLETE for row in rows))
     await ada.limit(upload=0)
     async with asyncio.timeout(30):
         await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def test_a_user_signs_in_and_out(devices: Devices) -> None:
+async def test_a_user_logs_in_and_out(devices: Devices) -> None:
     ada = await devices.add("ada")
 
     async def user() -> str:

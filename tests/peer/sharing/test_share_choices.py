@@ -1,4 +1,4 @@
-"""A new version keeps the choices of its share, until the user changes them."""
+"""A new version keeps the saved options of its share, until the user changes them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def publish(device: Device, path: Path, name: str | None = None, **options
 
 
 @pytest.mark.parametrize("between", ["restart", "copy", "version of another member"])
-async def test_all_choices_are_kept(devices: Devices, course: Path, tmp_path: Path, between: str) -> None:
+async def test_all_options_are_kept(devices: Devices, course: Path, tmp_path: Path, between: str) -> None:
     await devices.register("ben")
     ana, name = await devices.add("ana"), "course" if "member" in between else "maths"
     await publish(
@@ -47,7 +47,7 @@ async def test_all_choices_are_kept(devices: Devices, course: Path, tmp_path: Pa
     assert {"--exclude=solutions", "--allow-secret=/.env", "--dereference"} <= set(report.kept)
 
 
-async def test_choices_change_only_when_the_user_says_so(devices: Devices, course: Path) -> None:
+async def test_options_change_only_when_the_user_overrides_them(devices: Devices, course: Path) -> None:
     ana = await devices.add("ana")
     await publish(ana, course, exclude=("solutions",), watch=True)
     assert (await publish(ana, course, exclude=("*.tmp",), watch=False)).files == 1

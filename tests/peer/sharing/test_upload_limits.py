@@ -51,7 +51,7 @@ async def test_two_changes_at_once_do_not_undo_each_other(devices: Devices) -> N
 
 
 @pytest.mark.parametrize("bad", [{"upload": -1}, {"download": RATE_MAX + 1}])
-async def test_invalid_limits_are_refused(devices: Devices, bad: dict[str, int]) -> None:
+async def test_invalid_limits_are_rejected(devices: Devices, bad: dict[str, int]) -> None:
     ada = await devices.add("ada")
     with pytest.raises(TrimaranError) as refused:
         await ada.limit(**bad)

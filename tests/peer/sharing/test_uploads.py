@@ -20,7 +20,7 @@ from testkit.waiting import until
 
 
 @pytest.mark.parametrize("more", ["", LONG])
-async def test_a_withdrawn_right_ends_the_upload(seeder: Seeder, more: str) -> None:
+async def test_a_revocation_aborts_the_upload(seeder: Seeder, more: str) -> None:
     line = await Line.open(seeder, room_bytes=8192)
     line.feed(seeder.piece(1, more))
     await until(lambda: len(seeder.server.uploads) == 1)
@@ -31,7 +31,7 @@ async def test_a_withdrawn_right_ends_the_upload(seeder: Seeder, more: str) -> N
 
 
 @pytest.mark.parametrize("more", ["", LONG])
-async def test_a_withdrawn_right_also_drops_the_bytes_in_the_kernels_buffer(
+async def test_a_revocation_also_discards_the_bytes_in_the_kernel_buffer(
     seeder: Seeder, more: str
 ) -> None:
     line = await Line.open(seeder, room_bytes=8192)
@@ -90,7 +90,7 @@ async def test_a_peer_that_stops_reading_loses_its_slot(
 
 
 @pytest.mark.parametrize("change", ["other bytes", "shorter", "gone"])
-async def test_an_answer_lacks_just_the_chunks_of_a_changed_file(seeder: Seeder, change: str) -> None:
+async def test_a_response_lacks_just_the_chunks_of_a_changed_file(seeder: Seeder, change: str) -> None:
     line, file = await Line.open(seeder), seeder.source / "0005"
     if change == "gone":
         file.unlink()
@@ -101,7 +101,7 @@ async def test_an_answer_lacks_just_the_chunks_of_a_changed_file(seeder: Seeder,
     whole = chunks_in(seeder.data(1))
     assert (status, chunks_in(body)) == (200, whole[: PIECE // 4] + whole[PIECE // 2 :])
     assert seeder.doubted == ["hull/0005"]
-    line.feed(seeder.piece(LAST))  # the connection can still be used
+    line.feed(seeder.piece(LAST))  # The connection is still usable.
     assert (await line.answer())[2] == seeder.data(LAST)
 
 
@@ -142,7 +142,7 @@ async def test_the_slot_of_a_request_that_is_gone_goes_to_the_next_request(seede
     staying.feed(seeder.piece(2, token=seeder.token("c")))
     await until(lambda: seeder.server.slots.queued == 2)
     seeder.server.release_slot(tickets.pop())
-    leaving.theirs.connection_lost(None)  # before the event loop starts the upload
+    leaving.theirs.connection_lost(None)  # This happens before the event loop starts the upload.
     leaving.writer.transport.abort()
     assert (await staying.answer())[2] == seeder.data(2)
     for ticket in tickets:
@@ -154,7 +154,7 @@ async def test_the_slot_of_a_request_that_is_gone_goes_to_the_next_request(seede
 def no_descriptors() -> Iterator[None]:
     """Let this process open no more files."""
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    free = os.open(os.devnull, os.O_RDONLY)  # the lowest free descriptor
+    free = os.open(os.devnull, os.O_RDONLY)  # This is the lowest free descriptor.
     os.close(free)
     resource.setrlimit(resource.RLIMIT_NOFILE, (free, limits[1]))
     try:
@@ -164,7 +164,7 @@ def no_descriptors() -> Iterator[None]:
 
 
 async def refused_requests(seeder: Seeder) -> tuple[Line, int, bytes]:
-    """Send a request with short and with long headers; the answers must be equal. Return the last connection, status
+    """Send a request with short and with long headers; the responses must be equal. Return the last connection, status
     and body."""
     answers = []
     for more in ("", LONG):
@@ -175,7 +175,7 @@ async def refused_requests(seeder: Seeder) -> tuple[Line, int, bytes]:
     return line, answers[0][0], answers[0][2]
 
 
-async def test_a_request_that_gets_no_slot_in_time_is_told_when_to_try_again(
+async def test_a_request_that_gets_no_slot_in_time_gets_a_retry_delay(
     seeder: Seeder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "QUEUE_SECONDS_MAX", 0.2)
@@ -189,7 +189,7 @@ async def test_a_request_that_gets_no_slot_in_time_is_told_when_to_try_again(
     assert (await line.answer())[0] == 200
 
 
-async def test_a_full_queue_refuses_requests(seeder: Seeder) -> None:
+async def test_a_full_queue_rejects_requests(seeder: Seeder) -> None:
     tickets = seeder.take_all_slots()
     now = asyncio.get_running_loop().time()
     ticket = tickets[-1] - 1

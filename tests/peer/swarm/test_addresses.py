@@ -1,4 +1,5 @@
-"""Addresses that other peers and trackers name: only a peer is connected to, and only with the request of the protocol."""
+"""Addresses from peers and trackers cannot be used for request forgery: the client sends only peer protocol requests.
+"""
 
 from __future__ import annotations
 
@@ -49,13 +50,13 @@ def test_a_peer_is_a_host_and_a_port(address: str, expected: tuple[str, int]) ->
         "https://١.example:٧٣٠٠",
     ],
 )
-def test_any_other_url_is_refused(address: str) -> None:
+def test_any_other_url_is_rejected(address: str) -> None:
     with pytest.raises(ValueError, match=r"address|port"):
         host_and_port(address)
 
 
 class Server:
-    """Any HTTP server that is no peer. Notes the first lines of the requests that it gets."""
+    """An HTTP server that is not a peer. It records the first line of each request."""
 
     def __init__(self) -> None:
         self.requests: list[bytes] = []
@@ -90,7 +91,7 @@ async def test_an_encrypted_client_sends_nothing_to_an_address_without_encryptio
     assert servers[0].requests == []
 
 
-async def test_connections_go_to_no_url_that_a_member_invents(
+async def test_a_forged_url_is_never_requested(
     devices: Devices, tmp_path: Path, servers: list[Server]
 ) -> None:
     """A member names a URL with a path, and a server that answers with a redirect."""

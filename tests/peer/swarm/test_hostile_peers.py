@@ -1,4 +1,6 @@
-"""Peers that send wrong pieces, disconnect, stall or break the protocol: no wrong byte is written, and others send the piece."""
+"""When peers send corrupt pieces, disconnect, stall or violate the protocol, no bad byte is written and others take
+over.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ async def sends_too_much(transport: asyncio.Transport, length: int) -> None:
 
 
 async def sends_wrong_bytes(transport: asyncio.Transport, length: int) -> None:
-    """As the only chunk of a file of 1000 bytes."""
+    """Encode the data as the only chunk of a 1000-byte file."""
     table = msgspec.msgpack.encode([(0, 1000)])
     body = b"x" * 1000 + table + len(table).to_bytes(4)
     transport.write(head(len(body)) + body)
@@ -93,14 +95,14 @@ async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
 
 
 @pytest.mark.parametrize("behaviour", [sends_wrong_bytes, sends_no_piece])
-async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
+async def test_nothing_is_written_when_the_only_seeder_sends_corrupt_pieces(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, behaviour: Start
 ) -> None:
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1000))
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source, "boats")
-    misbehave(ada, behaviour, monkeypatch)  # a seeder with a damaged disk would leave the chunk out
+    misbehave(ada, behaviour, monkeypatch)  # An honest seeder with a corrupt disk would omit the chunk.
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there"))
     rows = await ben.until_transfers(lambda rows: rows and rows[0].reason_code == "wrong-pieces")
     assert rows[0].done_bytes == 0
@@ -121,10 +123,10 @@ async def test_nothing_is_written_when_the_only_seeder_sends_wrong_pieces(
         ("through/x", LinkEntry("through", "a")),
     ],
 )
-async def test_a_manifest_with_a_dangerous_path_is_refused(
+async def test_a_manifest_with_a_dangerous_path_is_rejected(
     devices: Devices, tmp_path: Path, path: str, link: LinkEntry | None
 ) -> None:
-    """Its author can publish and serve it. Only the downloader can refuse it."""
+    """Its author can publish and serve it. Only the downloader can reject it."""
     ben = await devices.add("ben")
     wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else ())
     manifest = Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
@@ -139,7 +141,7 @@ async def test_a_manifest_with_a_dangerous_path_is_refused(
     assert [each for each in sorted(tmp_path.rglob("*"), key=str) if "ben" not in each.parts] == outside
 
 
-async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_refused(
+async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_rejected(
     devices: Devices, tmp_path: Path
 ) -> None:
     ben, shared = await devices.add("ben"), Shared({"": os.urandom(1 << 20)})
@@ -169,7 +171,7 @@ MALFORMED_ANSWERS = [
 
 
 @pytest.mark.parametrize("answer", MALFORMED_ANSWERS)
-async def test_a_malformed_answer_is_an_error_or_has_the_requested_length(answer: bytes) -> None:
+async def test_a_malformed_response_is_an_error_or_has_the_requested_length(answer: bytes) -> None:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(answer)
@@ -183,7 +185,7 @@ async def test_a_malformed_answer_is_an_error_or_has_the_requested_length(answer
     try:
         async with asyncio.timeout(5):
             said = await fetcher.request(Endpoint("p", (f"http://127.0.0.1:{port}",)), request)
-        assert said.status != 200 or len(said.body) == 3  # a wrong body has a wrong hash
+        assert said.status != 200 or len(said.body) == 3  # A corrupt body fails the hash check.
     except FetchError:
         pass
     await fetcher.close()

@@ -20,7 +20,7 @@ BODY = os.urandom(300_000)
 
 
 class Peer:
-    """Answers each request with `answer`, and counts connections."""
+    """A server that responds to each request with `answer`, and counts connections."""
 
     def __init__(self) -> None:
         self.answer = b"HTTP/1.1 200 OK\r\nTrimaran-Piece: 7\r\nContent-Length: %d\r\n\r\n%b" % (
@@ -79,7 +79,7 @@ async def test_a_connection_to_an_address_that_the_peer_has_left_is_not_used(
     assert server.opened == 2
 
 
-async def test_a_rate_limit_also_applies_to_small_answers(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+async def test_a_rate_limit_also_applies_to_small_responses(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     _, client, endpoint = peer
     began, limiter = time.monotonic(), RateLimiter(1_000_000)
     for _ in range(3):
@@ -87,7 +87,7 @@ async def test_a_rate_limit_also_applies_to_small_answers(peer: tuple[Peer, Peer
     assert time.monotonic() - began > 0.75
 
 
-async def test_under_a_rate_limit_an_answer_arrives_steadily(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+async def test_under_a_rate_limit_a_response_arrives_steadily(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     """One large read would be followed by a long pause, in which the peer seems to have stopped sending."""
     _, client, endpoint = peer
     limit = RateLimiter(200_000)
@@ -123,7 +123,7 @@ async def test_unrequested_bytes_close_the_connection(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the length of Linux's queue")
-async def test_a_silent_address_does_not_delay_the_next_one(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+async def test_an_unresponsive_address_does_not_delay_the_next_one(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
     _, client, endpoint = peer
     # With a full queue, the kernel drops further attempts to connect, as a router does.
     with (
@@ -136,7 +136,7 @@ async def test_a_silent_address_does_not_delay_the_next_one(peer: tuple[Peer, Pe
 
 
 @pytest.mark.parametrize("is_remembered", [True, False])
-async def test_a_better_address_gets_a_chance_when_the_last_one_is_forgotten(
+async def test_a_better_address_is_tried_once_the_last_used_one_is_forgotten(
     peer: tuple[Peer, PeerClient, Endpoint], monkeypatch: pytest.MonkeyPatch, is_remembered: bool
 ) -> None:
     monkeypatch.setattr("peer.swarm.client.REMEMBERED_SECONDS", 60 if is_remembered else 0)

@@ -1,4 +1,4 @@
-"""Which connected peers get the news of a piece at once."""
+"""Which connected peers get a `have` message at once instead of in a batch."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from peer.bitfield import full_mask, mask_of
 from peer.swarm.piece_news import CHOICE_PIECES, urgent_peers
 
 ALL = full_mask(13)
-PIECES = st.sets(st.integers(0, 11))  # never all of them
+PIECES = st.sets(st.integers(0, 11))  # This is never all of them.
 
 
 class Peer(NamedTuple):
@@ -20,7 +20,7 @@ class Peer(NamedTuple):
 
 
 @given(announced=PIECES, new=PIECES, theirs=PIECES)
-def test_news_is_urgent_for_a_peer_that_lacks_the_piece_and_has_little_choice(
+def test_have_is_urgent_for_a_peer_that_lacks_the_piece_and_has_little_choice(
     announced: set[int], new: set[int], theirs: set[int]
 ) -> None:
     expected = bool(new - announced - theirs) and len(announced - theirs) < CHOICE_PIECES
@@ -28,7 +28,7 @@ def test_news_is_urgent_for_a_peer_that_lacks_the_piece_and_has_little_choice(
     assert bool(urgent_peers(mask_of(announced | new), ALL, [peer])) == expected
 
 
-def test_news_is_urgent_for_a_seeder_only_beside_another_seeder() -> None:
+def test_have_is_urgent_for_a_seeder_only_beside_another_seeder() -> None:
     assert urgent_peers(1, ALL, [Peer(ALL), Peer(1)]) == []
     assert urgent_peers(1, ALL, [Peer(ALL), Peer(ALL), Peer(1)]) == [Peer(ALL), Peer(ALL)]
 

@@ -1,4 +1,4 @@
-"""Swarm connections: frames arrive in order, slow readers delay nobody, and peers tell each other of further peers."""
+"""Swarm connections: frames arrive in order, slow readers delay no other peer, and peer exchange works."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def test_the_connection_to_a_peer_that_never_reads_is_closed() -> None:
         assert with_close < sent
 
 
-async def test_connected_peers_and_newcomers_are_told_of_each_other(
+async def test_peer_exchange_introduces_connected_peers_and_newcomers(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("peer.swarm.connections.MAINTENANCE_SECONDS", 0.1)
@@ -168,7 +168,7 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
         with suppress(ConnectionError):
             for _ in range(20_000):
                 await connection.ping()
-        async for _ in connection:  # until the peer closes it
+        async for _ in connection:  # Read until the peer closes the connection.
             pass
         with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
             await session.ws_connect(url, headers=headers)

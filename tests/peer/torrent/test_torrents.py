@@ -46,7 +46,7 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 
 @needs_libtorrent
-async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
+async def test_a_magnet_download_is_shared_with_a_group_and_reaches_another_member(
     seeder: Aria2, devices: Devices, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     ana, ben = await devices.add("ana"), await devices.add("ben")
@@ -56,7 +56,7 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
         home=str(settings.home), trackers=",".join(settings.trackers), insecure=True, json=True
     )
     magnet, downloads = seeder.seeded[FOLDER].magnet, tmp_path / "downloads"
-    with pytest.raises(DeniedError):  # before anything is downloaded
+    with pytest.raises(DeniedError):  # This fails before anything is downloaded.
         await asyncio.to_thread(get_command, magnet, group="no-such-group", output=downloads, common=common)
     await asyncio.to_thread(get_command, magnet, group="boats", output=downloads, common=common)
     answer = orjson.loads(capfd.readouterr().out)
@@ -73,8 +73,8 @@ async def test_a_magnet_ends_in_a_group_and_goes_on_to_another_member(
 
 
 @needs_libtorrent
-async def test_an_interrupted_download_goes_on(seeder: Aria2, tmp_path: Path) -> None:
-    """Without an account and without trackers."""
+async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) -> None:
+    """This needs neither an account nor trackers."""
     person = Person(tmp_path / "home", python_path())
     command = [sys.executable, "-m", "trimaran", "get", seeder.seeded[FILM].magnet, "--json"]
     environment = os.environ | {"TRIMARAN_HOME": str(person.home), "PYTHONPATH": python_path()}
@@ -95,7 +95,7 @@ async def test_an_interrupted_download_goes_on(seeder: Aria2, tmp_path: Path) ->
 
 
 @needs_libtorrent
-def test_what_is_there_stays(seeder: Aria2, tmp_path: Path) -> None:
+def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
     person = Person(tmp_path / "home", python_path())
     (tmp_path / FILM).write_bytes(b"mine")
     torrent = seeder.seeded[FILM].torrent
@@ -119,7 +119,7 @@ def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -
 
 @needs_libtorrent
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to another user")
-def test_a_hidden_folder_of_another_user_is_refused(seeder: Aria2, tmp_path: Path) -> None:
+def test_a_hidden_folder_of_another_user_is_rejected(seeder: Aria2, tmp_path: Path) -> None:
     magnet = seeder.seeded[FILM].magnet
     info_hash = magnet.partition("btih:")[2][:40].lower()
     (part := tmp_path / staging_name(info_hash)).mkdir()

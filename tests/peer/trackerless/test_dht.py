@@ -1,4 +1,4 @@
-"""The DHT as a meeting place: against libtorrent's nodes, and beside a node that answers nonsense."""
+"""DHT discovery, tested against libtorrent's nodes and with a node that sends invalid responses."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Nonsense(asyncio.DatagramProtocol):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
-async def test_one_peer_finds_the_port_that_another_left(
+async def test_one_peer_finds_the_port_that_another_announced(
     host: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pytest.importorskip("libtorrent")
@@ -68,7 +68,7 @@ async def test_one_peer_finds_the_port_that_another_left(
     assert not [record for record in caplog.records if record.exc_info]
 
 
-def test_the_place_changes_daily_and_peers_meet_across_midnight() -> None:
+def test_the_rendezvous_key_changes_daily_and_peers_meet_across_midnight() -> None:
     midnight, hour = datetime(2030, 1, 1, tzinfo=UTC), timedelta(hours=1)
     assert set(KEYS.meeting_places(midnight - 12 * hour)).isdisjoint(
         KEYS.meeting_places(midnight + 12 * hour)

@@ -1,4 +1,4 @@
-"""The text of a file link: what comes back from it, and what is refused."""
+"""Encoding and parsing of send links."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LINK = FileLink(
 )
 
 
-def test_a_link_survives_what_chats_do_to_it() -> None:
+def test_a_link_survives_being_mangled_by_chat_programs() -> None:
     text = str(LINK)
     assert not set(text) & set(" &?*[]()<>|;$`'\"\\#!"), "a shell would change it"
     for received in (text, f" <{text}>\n", f"„{text}“", f"{text[:40]}\n{text[40:]}."):
@@ -27,7 +27,7 @@ def test_a_link_survives_what_chats_do_to_it() -> None:
 
 
 @given(st.data())
-def test_a_link_with_a_missing_or_changed_part_is_refused(data: st.DataObject) -> None:
+def test_a_link_with_a_missing_or_changed_part_is_rejected(data: st.DataObject) -> None:
     text = str(LINK)
     at = data.draw(st.integers(len("trimaran:"), len(text) - 1))
     damaged = [text[:at], text[:at] + text[at + 1 :]]
