@@ -43,7 +43,7 @@ _ID_BYTES: Final = 20
 
 
 class Dht:
-    """Implements `Discovery`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names."""
+    """Implements `DiscoveryMethod`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names."""
 
     def __init__(self, first_nodes: Sequence[Address]) -> None:
         self._first_nodes = first_nodes

@@ -105,10 +105,10 @@ class FileLinkTrackers:
         return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
 
     async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckAnswer:
-        raise _refusal(problems.NO_SUCH_ROUTE, "reachability cannot be checked without trackers")
+        raise _api_problem(problems.NO_SUCH_ROUTE, "reachability cannot be checked without trackers")
 
     def relay_peer(self, tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
-        raise _refusal(problems.NO_SUCH_ROUTE, "there is no relay without trackers")
+        raise _api_problem(problems.NO_SUCH_ROUTE, "there is no relay without trackers")
 
     # --- the file -------------------------------------------------------------------------------
 
@@ -123,14 +123,14 @@ class FileLinkTrackers:
 
     async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
         if name not in self.files:
-            raise _refusal(problems.NOT_FOUND, f"this peer knows no file {name}")
+            raise _api_problem(problems.NOT_FOUND, f"this peer knows no file {name}")
         return t.FileAnswer(file=self.files[name])
 
     async def list_versions(self, group: str, name: str) -> t.VersionsAnswer:
         return t.VersionsAnswer(versions=[(await self.show_file(group, name)).file])
 
     async def show_group(self, group: str) -> t.GroupAnswer:
-        raise _refusal(problems.NOT_FOUND, "A send link has no group.")
+        raise _api_problem(problems.NOT_FOUND, "A send link has no group.")
 
     async def list_files(self, group: str) -> t.FilesAnswer:
         return t.FilesAnswer(files=list(self.files.values()))
@@ -214,7 +214,7 @@ def _file_view(link: FileLink) -> t.FileView:
     )
 
 
-def _refusal(kind: problems.Kind, detail: str) -> ApiProblem:
+def _api_problem(kind: problems.Kind, detail: str) -> ApiProblem:
     return ApiProblem(
         t.Problem(
             type=kind.type, title=kind.title, status=kind.status, detail=detail, outcome=kind.outcome, hint=""

@@ -30,7 +30,7 @@ NAMES_MAX: Final = 256
 
 
 class Lan:
-    """Implements `Discovery`."""
+    """Implements `DiscoveryMethod`."""
 
     async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         while True:
@@ -47,8 +47,8 @@ async def _visit_until_change(
     mdns: AsyncZeroconf, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found
 ) -> None:
     """Publish this peer and look for others, until the day or this peer's addresses change."""
-    rendezvous_keys, urls = keys.meeting_places(), own_addresses()
-    prefixes = tuple(key[:16].hex() for key in rendezvous_keys)
+    daily_keys, urls = keys.meeting_places(), own_addresses()
+    prefixes = tuple(key[:16].hex() for key in daily_keys)
     names: set[str] = set()  # The service names that have not been resolved yet.
 
     def note(name: str, state_change: ServiceStateChange, **_: object) -> None:
@@ -64,7 +64,7 @@ async def _visit_until_change(
             for prefix in prefixes:
                 # The name is random, so zeroconf can skip probing for conflicts.
                 await mdns.async_register_service(_service(prefix, urls[0]), cooperating_responders=True)
-        while (rendezvous_keys, urls) == (keys.meeting_places(), own_addresses()):
+        while (daily_keys, urls) == (keys.meeting_places(), own_addresses()):
             while names:
                 other = await mdns.async_get_service_info(SERVICE, names.pop(), ANSWER_MS)
                 if other is not None and other.port:

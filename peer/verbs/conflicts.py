@@ -67,14 +67,14 @@ async def obstacles(host: Host, report: FollowReport) -> list[Obstacle]:
         for path, why in sorted(copy.conflicts.items())
     ]
     wanted = (held for held in report.held_back if not held.is_chosen)
-    return found + [_held_back(held, copies.get(held.name), may_change=may_change) for held in wanted]
+    return found + [_skipped_obstacle(held, copies.get(held.name), may_change=may_change) for held in wanted]
 
 
 def _has_two_sides(copy: Copy, path: str) -> bool:
     return copy.conflicts.get(path) == two_sides(path)
 
 
-def _held_back(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstacle:
+def _skipped_obstacle(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstacle:
     name = held.name
     if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
         return Obstacle(name=name, path=name, why=held.why, remedy="resume")

@@ -26,7 +26,7 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 
 @performs(Groups.consequences)
-async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
+async def impact_of_group_action(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
     """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "unkeep", a device.
 
     "reader" and "member" are demotions to that role, "kick" and "leave" end a membership, "delete" deletes the group,
@@ -59,7 +59,7 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
 
 
 @performs(Devices.consequences)
-async def of_removal(host: Host, peer_id: str) -> r.Consequences:
+async def impact_of_device_removal(host: Host, peer_id: str) -> r.Consequences:
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):

@@ -76,7 +76,7 @@ async def keep(
 @performs(Replicas.remove)
 async def remove_replica(host: Host, group: str, device: str | None) -> None:
     if device is not None:
-        peer_id = await _find_keeper(host, group, device)
+        peer_id = await _find_replica(host, group, device)
         await host.write(c.RemoveKeeper(group, peer_id))
         return
     engine = await host.engine()
@@ -104,7 +104,7 @@ async def keepers(host: Host, group: str) -> t.KeepersAnswer:
     return await host.read(t.ListKeepers(group))
 
 
-async def _find_keeper(host: Host, group: str, typed: str) -> str:
+async def _find_replica(host: Host, group: str, typed: str) -> str:
     """Return the peer id of the replica that matches an id, an id prefix, DEVICE or USER/DEVICE.
 
     Device names are unique only per user, so an ambiguous name raises `UsageError`.
@@ -129,7 +129,7 @@ async def _find_keeper(host: Host, group: str, typed: str) -> str:
 
 @performs(Replicas.approve)
 async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
-    peer_id = await _find_keeper(host, group, device)
+    peer_id = await _find_replica(host, group, device)
     return await host.write(c.AcceptKeeper(group, peer_id))
 
 
@@ -145,7 +145,7 @@ async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
     if computer == "this":
         computer = (await (await host.session()).status()).peer_id
     elif computer != "all" and not is_peer_id(computer):
-        computer = await _find_keeper(host, group, computer)
+        computer = await _find_replica(host, group, computer)
     last = await host.read(t.CountLastCopies(group, None if computer == "all" else computer))
     return r.LastCopies(
         group=group,
@@ -231,7 +231,7 @@ async def safety(host: Host, group: str) -> r.Safety:
     async with host.account() as account:
         trackers = account.trackers.within(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
-    return _safety(group, risk, await trackers_fault(host, nodes))
+    return _redundancy(group, risk, await trackers_fault(host, nodes))
 
 
 async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
@@ -241,13 +241,13 @@ async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) ->
         async with host.account() as account:
             for group in names[:GROUPS_JUDGED_MAX]:
                 risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)
-                found.append(_safety(group, risk, of_trackers))
+                found.append(_redundancy(group, risk, of_trackers))
     return found
 
 
-def _safety(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
+def _redundancy(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
     """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
-    fault = _copies_fault(group, risk) or of_trackers
+    fault = _replication_problem(group, risk) or of_trackers
     if fault:
         sentence = f"{group}: none ({fault.reason}). {fault.fix}"
     elif risk.lost:
@@ -263,21 +263,21 @@ def _safety(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Saf
         sentence=sentence,
         waiting_keepers=[_name(replica) for replica in risk.keepers if not replica.accepted],
         reason=fault.reason if fault else "",
-        needs_keeper=bool(fault and fault.fix == _another_keeper(group, risk)),
+        needs_keeper=bool(fault and fault.fix == _add_replica_hint(group, risk)),
     )
 
 
-def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
+def _replication_problem(group: str, risk: t.RiskAnswer) -> _Fault | None:
     """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
-    weak = risk.weakest  # The version with the fewest copies.
+    weak = risk.weakest
     counting = [replica for replica in risk.keepers if replica.counts]
     if weak and weak.is_claimed:
-        step = "Share it again if no replica downloads it." if counting else _another_keeper(group, risk)
+        step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
         return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
     if weak and not weak.holder:
         return _Fault(
             f"no device has the latest version of {weak.name}",
-            f"Share it again, or {_do_without(group, weak)}",
+            f"Share it again, or {_give_up_hint(group, weak)}",
         )
     if len({replica.machine for replica in counting}) < 2:
         if counting:
@@ -286,7 +286,7 @@ def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
             fault = "0 of 2 replicas active"
         else:
             fault = "0 of 2 replicas"
-        return _Fault(fault, _another_keeper(group, risk))
+        return _Fault(fault, _add_replica_hint(group, risk))
     if risk.copies < 2:
         return _Fault(
             "the replication factor is 1",
@@ -295,7 +295,7 @@ def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
     running = {replica.machine for replica in counting if not replica.off_since}
     if len(running) < 2:
         off = [replica for replica in counting if replica.machine not in running]
-        return _Fault(f"{len(running)} of 2 replicas online", _switch_on_or_remove(group, off))
+        return _Fault(f"{len(running)} of 2 replicas online", _start_or_remove_hint(group, off))
     if not weak or not weak.holder:
         return None
     holder = weak.holder
@@ -306,32 +306,32 @@ def _copies_fault(group: str, risk: t.RiskAnswer) -> _Fault | None:
     # that still counts.
     awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.off_since}
     if off := [replica for replica in risk.keepers if replica.accepted and replica.peer_id in awaited]:
-        return _Fault(fault, _switch_on_or_remove(group, off))
+        return _Fault(fault, _start_or_remove_hint(group, off))
     if holder.off_since:
         lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
         names = format_names(sorted(map(_name, weak.off or [holder])))
-        return _Fault(fault, f"Start {names}. {lost}, an admin can {_do_without(group, weak)}")
+        return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
     if len({replica.machine for replica in counting if not replica.full and not replica.off_since}) >= 2:
         return _Fault(
             fault,
-            f"Replication is in progress. If it stalls, run on replica replica: {command_line('replica list')}",
+            f"Replication is in progress. If it stalls, run on each replica: {command_line('replica list')}",
         )
     if full := next((replica for replica in counting if replica.full), None):
         raise_quota = command_line("replica add", group, quota="SIZE")
         return _Fault(
             fault, f"{_name(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
         )
-    return _Fault(fault, _another_keeper(group, risk))
+    return _Fault(fault, _add_replica_hint(group, risk))
 
 
-def _switch_on_or_remove(group: str, off: list[t.KeeperView]) -> str:
+def _start_or_remove_hint(group: str, off: list[t.KeeperView]) -> str:
     names = sorted(map(_name, off))
     first = names[0] if len(names) > 1 else "it"
     removal = command_line("replica remove", group, names[0])
     return f"Start {format_names(names)}. If {first} is permanently lost, an admin can remove it: {removal}"
 
 
-def _do_without(group: str, weak: t.WeakVersion) -> str:
+def _give_up_hint(group: str, weak: t.WeakVersion) -> str:
     """Return the step with which the group gives up a lost version, as the end of a sentence."""
     shared = f"{group}/{weak.name}"
     if not weak.is_current:
@@ -341,7 +341,7 @@ def _do_without(group: str, weak: t.WeakVersion) -> str:
     return f"remove the share: {command_line('rm', shared)}"
 
 
-def _another_keeper(group: str, risk: t.RiskAnswer) -> str:
+def _add_replica_hint(group: str, risk: t.RiskAnswer) -> str:
     """Return the step that gains a replica. A replica helps only on a device that has none yet."""
     taken = {replica.machine for replica in risk.keepers if replica.counts}
     for replica in risk.keepers:
