@@ -275,7 +275,7 @@ def test_the_menu_offers_to_replace(
 
     letter.write_text("second")
     share(of_ana)
-    of_ana.expect("You share other content")
+    of_ana.expect("You already share different content")
     of_ana.expect("Replace the existing content")
     of_ana.type("n")
     share(of_ana)

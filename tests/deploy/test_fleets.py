@@ -170,7 +170,7 @@ def test_a_version_goes_from_ci_to_a_node_a_server_a_pod_and_another_job(tmp_pat
         for computer in (node, server):  # at once, because the job has waited for them
             assert (computer.folder / "crew/model/weights").read_text() == "second"
             assert (computer.folder / "model.version").read_text() == "2\n"
-        assert "crew/model@2 has arrived" in node.folder.with_suffix(".log").read_text()
+        assert "synced crew/model@2" in node.folder.with_suffix(".log").read_text()
         node.do(*ready)
         node.do(*alive)
 

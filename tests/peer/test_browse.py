@@ -46,7 +46,7 @@ PATHS = st.lists(st.sampled_from(["a", "a.", "a0", "b"]), min_size=1, max_size=3
 @given(st.dictionaries(PATHS, st.sampled_from(["link", "empty", 1, 2, (1 << 63) - 1]), max_size=12), PATHS)
 def test_bisection_agrees_with_a_linear_scan(drawn: dict[str, Any], other: str) -> None:
     leaves = {
-        path: kind for path, kind in drawn.items() if not any(each.startswith(f"{path}/") for each in drawn)
+        path: kind for path, kind in drawn.items() if not any(other.startswith(f"{path}/") for other in drawn)
     }
     files = [file(path, len(path), kind) for path, kind in leaves.items() if isinstance(kind, int)]
     links = [LinkEntry(path, "x") for path, kind in leaves.items() if kind == "link"]
@@ -57,9 +57,9 @@ def test_bisection_agrees_with_a_linear_scan(drawn: dict[str, Any], other: str) 
         assert item_at(manifest, leaf.path) == leaf
     for folder in ("", *(path for path in every if leaves.get(path, "empty") == "empty")):
         below = {path for path in every if not folder or path.startswith(f"{folder}/")}
-        its = [each for each in files if each.path in below]
-        newest_ns = max((each.mtime_ns for each in its), default=None)
-        assert item_at(manifest, folder) == Folder(folder, sum(each.size_bytes for each in its), newest_ns)
+        its = [file for file in files if file.path in below]
+        newest_ns = max((file.mtime_ns for file in its), default=None)
+        assert item_at(manifest, folder) == Folder(folder, sum(file.size_bytes for file in its), newest_ns)
         assert sorted(paths(manifest, Order(folder, True, "modified", True))) == sorted(below)
         within = sorted(path for path in below if path.rpartition("/")[0] == folder)
         assert sorted(paths(manifest, Order(folder, False, "size", False))) == within
@@ -109,7 +109,7 @@ async def test_a_member_browses_a_version_and_needs_its_seeder_only_once(
     await ada.stop()
 
     found = await ben.files.browse("boats/photos@1", offset=1, limit=5)
-    assert [(each.path, each.kind, each.target) for each in found.entries] == [
+    assert [(entry.path, entry.kind, entry.target) for entry in found.entries] == [
         ("hollow", "folder", ""),
         ("to", "link", "day"),
     ]

@@ -164,9 +164,9 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
     for index in range(manifest.pieces):
         for number, start, end in manifest.files_in(*manifest.stretch(index)):
             assert index in manifest.pieces_of_file(number)
-            found += [(number, each) for each in shared.lists[number].beginning_in(start, end)]
+            found += [(number, index) for index in shared.lists[number].beginning_in(start, end)]
     assert found == [
-        (number, each) for number, chunks in enumerate(shared.lists) for each in range(len(chunks))
+        (number, index) for number, chunks in enumerate(shared.lists) for index in range(len(chunks))
     ]
 
 
@@ -381,7 +381,7 @@ def bomb(size_bytes: int, window_log: int = 20) -> bytes:
         (bomb(MIB)[:-1], "not one whole"),
         (compress(b"one") + compress(b"two"), "not one whole"),
     ],
-    ids=lambda each: each if isinstance(each, str) else len(each),
+    ids=lambda value: value if isinstance(value, str) else len(value),
 )
 def test_hostile_frames_are_rejected_in_bounded_memory(frame: bytes, reason: str) -> None:
     assert decompress(bomb(MIB), MIB) == bytes(MIB)

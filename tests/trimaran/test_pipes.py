@@ -247,7 +247,7 @@ def test_a_pipe_goes_through_a_link(tmp_path: Path) -> None:
             def has_seen_the_end() -> bool:
                 assert send.stderr
                 notes.extend(send.stderr.read() or b"")
-                return b"has all of it" in notes
+                return b"finished downloading" in notes
 
             wait_until(has_seen_the_end, 30, "the sender's note", [])
         finally:

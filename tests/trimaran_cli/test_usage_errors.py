@@ -117,7 +117,7 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
         (
             ("ls", "g", "--trackers", "https://127.0.0.1:1", "--ca", "/nowhere.pem"),
             "Cannot use /nowhere.pem as the cluster's CA: No such file or directory.",
-            "Name the cluster's CA with --ca FILE (or TRIMARAN_CA): it is the ca.pem in a tracker's data folder.",
+            "Pass the cluster's CA with --ca FILE or TRIMARAN_CA. It is ca.pem in a tracker's data folder.",
         ),
         (
             ("register", "ana", "--trackers", "https://127.0.0.1:1"),

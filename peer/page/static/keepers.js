@@ -77,7 +77,7 @@ export function GroupComputers({ group, me }) {
     ${unlisted > 0 && html`<p class="quiet">${counted(unlisted, "more follower")} ${unlisted === 1 ? "is" : "are"} not listed.</p>`}
     ${own && html`<p class="quiet path">This computer keeps ${counted(own.files, "file")} in ${own.folder}</p>`}
     ${own?.reason && html`<p class="state waiting">This keeper does not work now:${" "}
-      ${own.reason.startsWith("an admin must accept it") ? "an admin must accept it in this list." : withCommands(own.reason)}</p>`}
+      ${own.reason.startsWith("waiting for an admin's approval") ? "an admin must accept it in this list." : withCommands(own.reason)}</p>`}
     ${isKeeping && html`<${Keep} group=${group} onClose=${() => setKeeping(false)}/>`}<//>`;
 }
 

@@ -91,7 +91,7 @@ def test_status_says_that_the_router_opens_no_port_for_the_tracker(stack: ExitSt
     *_, ben = two_homes(stack, "natpmp", tmp_path)
     stack.callback(ben.run, "stop")
     ben.answer("start", "--name", "ben", "--map-port")
-    assert "forwards no port to the tracker" in ben.answer("status")["own_tracker"]
+    assert "forwards no port to it" in ben.answer("status")["own_tracker"]
 
 
 def test_two_homes_need_no_server_if_one_router_opens_ports(stack: ExitStack, tmp_path: Path) -> None:

@@ -54,11 +54,13 @@ def test_eight_people_get_a_folder_whose_sender_leaves_after_the_first_copy(way:
         else:  # the others are still downloading when the sender leaves
             for _ in range(GETTERS - 1):
                 get("--limit-download", "250K")
-            wait_until(lambda: sender.output().count("downloads it") == GETTERS - 1, 60, "all", [sender])
+            wait_until(
+                lambda: sender.output().count("started downloading") == GETTERS - 1, 60, "all", [sender]
+            )
             get()
             # On a slow computer, the others may be done and gone before this one has begun.
             wait_until(lambda: '"verified"' in getters[-1].output(), 60, "the fast copy", [sender])
-        wait_until(lambda: "has all of it" in sender.output(), 60, "the first copy", [sender])
+        wait_until(lambda: "finished downloading" in sender.output(), 60, "the first copy", [sender])
         if way == "dht":
             secrets = [
                 link.secret,

@@ -24,7 +24,7 @@ from trimaran.reports import Progress, State
 
 def trashed(folder: Path) -> list[bytes]:
     """Return the contents of the files in the trash of a folder."""
-    return sorted(each.read_bytes() for each in (folder / TRASH).rglob("*") if each.is_file())
+    return sorted(path.read_bytes() for path in (folder / TRASH).rglob("*") if path.is_file())
 
 
 @pytest.mark.parametrize("older", [False, True])
@@ -130,7 +130,7 @@ async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, tou
         corrupt(there / "hull")
     else:
         (there / "notes").write_bytes(b"mine")
-    before = {each.name: each.read_bytes() for each in there.iterdir()}
+    before = {path.name: path.read_bytes() for path in there.iterdir()}
     (source / "hull").write_bytes(os.urandom(1000))
     await ada.share(source, replace=True)
     with pytest.raises(TrimaranError) as refused:
@@ -196,16 +196,14 @@ async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, h
         new.write_bytes(b"new")
         await ada.share(new, name="boat", replace=True)
         refused = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
-        assert [each.partition(": ")[0] for each in refused.details] == [str(there), f"{there}/hull"]
+        assert [detail.partition(": ")[0] for detail in refused.details] == [str(there), f"{there}/hull"]
         assert read(there) == {"hull": b"old"}
     finally:
         process = await asyncio.create_subprocess_exec("umount", "-l", str(there))
         await process.wait()
 
 
-async def test_a_file_that_replaced_an_empty_folder_is_preserved(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_a_file_that_replaced_an_empty_folder_is_preserved(devices: Devices, tmp_path: Path) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     (source / "hold").mkdir(parents=True)
     ada, ben = await devices.add("ada"), await devices.add("ben")
@@ -329,7 +327,9 @@ async def test_edits_of_the_new_version_after_an_interrupted_replacement_are_kep
     assert mine in trashed(there)
 
 
-async def test_an_empty_folder_with_the_same_name_does_not_block_a_download(devices: Devices, tmp_path: Path) -> None:
+async def test_an_empty_folder_with_the_same_name_does_not_block_a_download(
+    devices: Devices, tmp_path: Path
+) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there/boat"
     source.mkdir(parents=True)
     there.mkdir(parents=True)
@@ -452,7 +452,7 @@ async def test_a_file_edited_as_soon_as_it_appears_counts_as_changed(
         patched.setattr(update, "rename_new", tag)
         await ben.get("boats/boat", there)
     report = await cleo.get("boats/boat", tmp_path / "cleos")
-    assert [each.user for each in report.sources] == ["ada"]
+    assert [source.user for source in report.sources] == ["ada"]
     source.write_bytes(os.urandom(1000))
     await ada.share(source, replace=True)
     assert (await ben.get("boats/boat", there, replace=True)).trashed_changes == [str(there / "boat")]

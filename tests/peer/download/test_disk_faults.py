@@ -108,9 +108,7 @@ async def test_a_deleted_file_is_downloaded_again(devices: Devices, tmp_path: Pa
         (folder / "hull.bin").unlink()
 
 
-async def test_a_share_with_only_changed_metadata_is_seeded_again(
-    devices: Devices, tmp_path: Path
-) -> None:
+async def test_a_share_with_only_changed_metadata_is_seeded_again(devices: Devices, tmp_path: Path) -> None:
     """This happens after a restore from a backup, or on a file system with unstable inode numbers."""
     source = tmp_path / "hull.bin"
     source.write_bytes(os.urandom(1 << 20))
@@ -153,7 +151,7 @@ async def test_the_umask_of_the_command_sets_the_file_modes(
     monkeypatch.setattr("trimaran.client.own_umask", lambda: 0o027)  # The daemon shares this process.
     await ben.get("boats/boat", there)
     modes = [
-        stat.S_IMODE((there / each).stat().st_mode) for each in ("boat", "boat/inner", "boat/inner/hull")
+        stat.S_IMODE((there / item).stat().st_mode) for item in ("boat", "boat/inner", "boat/inner/hull")
     ]
     assert [oct(mode) for mode in modes] == ["0o2750", "0o2750", "0o640"]
 

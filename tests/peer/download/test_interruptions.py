@@ -196,7 +196,7 @@ async def test_an_unfinished_download_in_a_shared_folder_is_not_shared(
     assert shared.size_bytes == len(b"for all")
     cleo = await devices.add("cleo")
     await cleo.get("boats/folder", tmp_path / "cleos")
-    assert [each.name for each in (tmp_path / "cleos/folder").iterdir()] == ["notes"]
+    assert [path.name for path in (tmp_path / "cleos/folder").iterdir()] == ["notes"]
     await ben.get("boats/hull.bin", there)
     assert (await ben.verify("boats/folder")).state is State.COMPLETE
 

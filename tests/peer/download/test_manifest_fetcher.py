@@ -1,5 +1,4 @@
-"""A download requests its first pieces from the peers that sent the manifest, without waiting for a swarm connection.
-"""
+"""A download requests its first pieces from the peers that sent the manifest, without waiting for a swarm connection."""
 
 from __future__ import annotations
 
@@ -26,4 +25,4 @@ async def test_the_first_pieces_do_not_wait_for_a_connection(
     async with asyncio.timeout(10):
         report = await ben.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
-    assert [each.user for each in report.sources] == ["ada"]
+    assert [source.user for source in report.sources] == ["ada"]

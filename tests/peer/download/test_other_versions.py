@@ -89,7 +89,9 @@ async def test_pieces_are_reused_from_an_unfinished_download_of_the_previous_ver
     assert [row.manifest_id for row in await ben.transfers.list()] == [report.manifest_id]
 
 
-async def test_get_switches_version_if_no_peer_has_the_superseded_one(devices: Devices, tmp_path: Path) -> None:
+async def test_get_switches_version_if_no_peer_has_the_superseded_one(
+    devices: Devices, tmp_path: Path
+) -> None:
     source, there = tmp_path / "source/boat", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(6_000_000))

@@ -49,7 +49,7 @@ async def test_selected_files_change_nothing_elsewhere(
         await ben.get("boats/pics", tmp_path / "tmp", include=("*.jpg",))
     if planted == "part":
         assert rejected.value.code == "target-unwritable" and "another user" in rejected.value.message
-    assert [(each.name, each.stat().st_mode & 0o777) for each in private.iterdir()] == [("diary", 0o600)]
+    assert [(path.name, path.stat().st_mode & 0o777) for path in private.iterdir()] == [("diary", 0o600)]
 
 
 async def test_no_old_version_goes_to_another_user(devices: Devices, tmp_path: Path) -> None:

@@ -52,13 +52,13 @@ async def read(device: Device, entry: Entry, start: int = 0, end: int | None = N
 async def settled(device: Device) -> int:
     """Return the number of bytes downloaded for reads, once no read is pending."""
     engine = device.internals.engine
-    await until(lambda: all(each.scheduler.is_complete for each in engine.drivers))
+    await until(lambda: all(driver.scheduler.is_complete for driver in engine.drivers))
     return engine.readings.received_bytes
 
 
 def cached_bytes(device: Device) -> int:
     folder = device.internals.engine.store.cache.folder
-    return sum(each.stat().st_size for each in folder.glob("*"))
+    return sum(path.stat().st_size for path in folder.glob("*"))
 
 
 # The peers use `random` while the Hypothesis thread draws examples.
@@ -83,7 +83,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
     await ada.share(source)
     await ben.get("boats/boat", tmp_path / "bens")
     entries = {name: await stat(cleo, f"boat/{name}") for name in contents}
-    loop, places = asyncio.get_running_loop(), st.integers(0, 3 * MIB // 997).map(lambda each: each * 997)
+    loop, places = asyncio.get_running_loop(), st.integers(0, 3 * MIB // 997).map(lambda step: step * 997)
 
     async def run(name: str, start: int, lengths: list[int]) -> None:
         for length in lengths:
@@ -94,7 +94,7 @@ async def test_random_reads_agree_with_the_files_while_a_seeder_dies_and_the_cac
             start += length
 
     async def at_once(runs: list[tuple[str, int, list[int]]]) -> None:
-        await asyncio.gather(*(run(*each) for each in runs))
+        await asyncio.gather(*(run(*item) for item in runs))
 
     @settings(max_examples=15, deadline=None, database=None)
     # This example runs first, and needs the seeders.
@@ -221,7 +221,7 @@ async def test_content_can_be_read_while_any_share_has_it(devices: Devices, tmp_
         await until(
             lambda: engine.agent.cache.file("boats", "d") and not engine.agent.cache.file("boats", "a")
         )
-        assert begin + b"".join([each async for each in blocks]) == data
+        assert begin + b"".join([block async for block in blocks]) == data
     await fails("withdrawn", read(ben, first))
 
     await shared(ada, tmp_path / "other", b"other", name="d", replace=True)
@@ -294,7 +294,7 @@ async def test_a_read_respects_the_download_limit_and_times_out_on_a_trickle(
 
     monkeypatch.setattr(ada.internals.engine.server.uploads, "wait_for_limit", one_byte)
     reading = asyncio.create_task(read(ben, entry, 2 * MIB - 1))
-    await until(lambda: any(r.received_bytes for each in engine.drivers for r in each.scheduler.requests))
+    await until(lambda: any(r.received_bytes for driver in engine.drivers for r in driver.scheduler.requests))
     with pytest.raises(UnfinishedError) as raised:
         await reading
     assert raised.value.code == "no-peers"
@@ -335,8 +335,8 @@ async def test_a_corrupt_seeder_is_dropped_and_the_read_fails_with_the_reason(
         ada.internals.engine.store, "read", lambda *_: []
     )  # She sends buffers that she has not filled.
     reading = asyncio.create_task(read(ben, await stat(ben)))
-    await until(lambda: any(each.banned for each in ben.internals.engine.swarms))
-    with pytest.raises(UnfinishedError, match="wrong pieces") as raised:
+    await until(lambda: any(swarm.banned for swarm in ben.internals.engine.swarms))
+    with pytest.raises(UnfinishedError, match="corrupt pieces") as raised:
         await reading
     assert raised.value.code == "no-peers"
 
@@ -349,7 +349,7 @@ async def test_a_read_has_priority_over_a_download_and_serves_local_bytes_withou
     data = await shared(ada, tmp_path / "hull.bin", os.urandom(6 * MIB))
     entry, engine = await stat(ben), ben.internals.engine
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "bens", down_bytes_per_second=150_000))
-    await until(lambda: any(each.received_bytes for each in engine.drivers))
+    await until(lambda: any(driver.received_bytes for driver in engine.drivers))
     assert await read(ben, entry) == data
     assert engine.readings.received_bytes < len(data), "what the download had was not fetched again"
     await ben.transfers.pause("boats/hull.bin")

@@ -263,7 +263,7 @@ async def test_the_trash_follows_a_rename_and_reports_what_it_does_not_restore(
         await ben.trash.restore(crew / "final/three", other_disk)
         assert names(Path(other_disk)) == {"three"}
     found = await ben.trash.restore(crew / "final")
-    assert [(Path(each.path).name, each.stays) for each in found] == [("one", True), ("two", False)]
+    assert [(Path(item.path).name, item.stays) for item in found] == [("one", True), ("two", False)]
 
 
 @pytest.mark.parametrize("to", [None, "restored"])

@@ -39,7 +39,7 @@ def crew(tmp_path: Path) -> Path:
 
 
 async def in_trash(device: Device) -> list[str]:
-    return sorted(Path(each.stored_at).read_text() for each in await device.trash.list())
+    return sorted(Path(trashed.stored_at).read_text() for trashed in await device.trash.list())
 
 
 def write_paths(directory: Path, *paths: str) -> Path:
@@ -78,7 +78,9 @@ async def test_local_edits_and_deletions_are_preserved(
     for path in (plan, other):
         path.write_text("second")
         await ana.share(path, replace=True)
-    await ben.until_sync(lambda report: [each.path for each in report.conflicts] == [str(crew / "plan.odt")])
+    await ben.until_sync(
+        lambda report: [conflict.path for conflict in report.conflicts] == [str(crew / "plan.odt")]
+    )
     await ben.until_held_back("other.odt", "deleted-locally")
     assert (crew / "plan.odt").read_text() == "mine!"
     assert (crew / "plan.conflict.odt").read_text() == "second"
@@ -296,9 +298,9 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
         await ana.share(write_paths(tmp_path / str(number), *paths), name=name, allow_secrets=["*"])
     await ben.sync.add("boats", crew)
     report = await ben.until_sync(
-        lambda report: [each.code for each in report.held_back] == ["obeyed-name"] * 5
+        lambda report: [skipped.code for skipped in report.held_back] == ["obeyed-name"] * 5
     )
-    assert all("trimaran get" in each.why for each in report.held_back)
+    assert all("trimaran get" in skipped.why for skipped in report.held_back)
     await arrives(crew / "code/main.py", "main.py")
     await ben.until_sync(lambda report: report.here == 1)
     assert names(crew) == {".trimaran", "code"}

@@ -19,7 +19,7 @@ async def until_available(device: Device, *expected: bool) -> None:
     """Wait until exactly these versions of `model` have a seeder."""
     await eventually(
         lambda: device.log("boats/model"),
-        lambda versions: tuple(each.seeders > 0 for each in versions) == expected,
+        lambda versions: tuple(version.seeders > 0 for version in versions) == expected,
     )
 
 
@@ -57,7 +57,7 @@ async def test_an_old_version_is_served_from_another_devices_trash(devices: Devi
     await until_available(ana, True, True)
     assert (await cho.get("boats/model@1", tmp_path / "chos")).version == 1
     assert read(tmp_path / "chos/model") == first
-    found = [(each.path, each.change) for each in await cho.diff("boats/model@1")]
+    found = [(difference.path, difference.change) for difference in await cho.diff("boats/model@1")]
     assert found == [("new", "added"), ("notes", "removed"), ("weights", "changed")]
     assert (await ana.restore("boats/model@1", message="back")).version == 3
     await ana.get("boats/model", tmp_path, replace=True)
@@ -204,7 +204,7 @@ async def test_content_that_cannot_be_compared_is_not_called_different(
     await ben.unshare("boats/model", force=True)
     os.utime(write(tmp_path / "stick", notes=b"same") / "notes", (1, 1))
     error = await fails("conflict", ana.share(tmp_path / "stick", name="model"))
-    assert "known whether they are the same" in error.message
+    assert "cannot be compared" in error.message
 
 
 async def test_a_pinned_version_is_not_called_outdated(devices: Devices, tmp_path: Path) -> None:

@@ -42,12 +42,12 @@ async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
         await mal.publish(name, incompressible_manifest(4500))
     if role == "sync":
         await ben.sync.add("boats", tmp_path / "crew", quota_bytes=MIB)
-        await ben.until_sync(lambda report: "no-room" in [each.code for each in report.held_back])
+        await ben.until_sync(lambda report: "no-room" in [skipped.code for skipped in report.held_back])
     else:
         await devices.promote("ben")
         await ben.replicas.add("boats", tmp_path / "crew", quota_bytes=MIB)
         await eventually(
-            ben.replicas.local, lambda found: "no-room" in [each.code for each in found[0].held_back]
+            ben.replicas.local, lambda found: "no-room" in [skipped.code for skipped in found[0].held_back]
         )
     await until(lambda: len(mal.sent_manifests) == 3)
     await ana.share(write(tmp_path, plan="honest") / "plan")

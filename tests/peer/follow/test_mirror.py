@@ -48,7 +48,9 @@ async def becomes(directory: Path, files: dict[str, str]) -> None:
 
 async def until_conflicts(device: Device, *paths: Path) -> None:
     await device.until_sync(
-        lambda report: report.here >= 1 and {each.path for each in report.conflicts} == set(map(str, paths))
+        lambda report: (
+            report.here >= 1 and {conflict.path for conflict in report.conflicts} == set(map(str, paths))
+        )
     )
 
 
@@ -66,7 +68,7 @@ async def test_local_changes_are_reverted_and_none_is_lost(devices: Devices, tmp
     (model / "door").symlink_to(outside)
     await becomes(model, MODEL | {"logs/run.log": "excluded"})
     await until_conflicts(ben)
-    trashed = sorted(str(Path(each.path).relative_to(model)) for each in await ben.trash.list(crew))
+    trashed = sorted(str(Path(trashed.path).relative_to(model)) for trashed in await ben.trash.list(crew))
     assert trashed == ["config", "config", "deep/er/new", "door"]
     assert sorted(read(crew / ".trimaran/trash").values()) == ["added", "edited", "foreign", "link"]
 
@@ -139,7 +141,7 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     async def until_standing(standing: str) -> None:
         await eventually(
             lambda: ana.rollout("boats/model"),
-            lambda report: [each.standing for each in report.followers] == [standing],
+            lambda report: [device.standing for device in report.followers] == [standing],
         )
 
     await ana.share(write(tmp_path / "model", MODEL))

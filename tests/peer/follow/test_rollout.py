@@ -73,7 +73,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     await ben.until_sync(lambda report: report.command_runs_for == "plan.odt")
     await publish(ana, plan, "second")
     await ben.until_sync(lambda report: report.coming == 1)
-    await until_rollout(ana, lambda report: report.followers[0].why == "the command still runs")
+    await until_rollout(ana, lambda report: report.followers[0].why == "the command is still running")
     assert len((await fails("timeout", wait(ana, seconds=0.001))).details) == 1
     go.touch()
     assert (await wait(ana)).done == 1
@@ -202,7 +202,9 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     assert (await waiting).done == 1
     assert [(await ana.rollout(f"boats/{name}")).fetching for name in ("junk0", "junk32")] == [1, 1]
     (held,) = (
-        each for each in (await ben.until_held_back("junk32", "no-peers")).held_back if each.name == "junk32"
+        skipped
+        for skipped in (await ben.until_held_back("junk32", "no-peers")).held_back
+        if skipped.name == "junk32"
     )
     await until_rollout(ana, lambda report: report.followers[0].why == held.why, "junk32")
 
@@ -234,7 +236,7 @@ async def run(tmp_path: Path, command: str) -> command_process.Run:
 
 async def test_a_command_that_never_ends_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_process, "COMMAND_SECONDS_MAX", 1)
-    assert "did not end within 1 second" in (await run(tmp_path, "sleep 600 & sleep 600")).failure
+    assert "timed out after 1 second" in (await run(tmp_path, "sleep 600 & sleep 600")).failure
 
 
 async def test_a_child_of_the_command_blocks_nothing_and_can_keep_writing(tmp_path: Path) -> None:
@@ -251,8 +253,8 @@ def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
     assert not Findings(2, files | {"f1": FileStanding("10000", 2, "fetching")}).adds_to(sent)
     assert Findings(2, files | {"f1": FileStanding("10000", 2, "done")}).adds_to(sent)
     failed = {name: file._replace(standing="failed", why="x" * 999) for name, file in files.items()}
-    for each in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
-        report = Findings(2, each).report()
+    for failures in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
+        report = Findings(2, failures).report()
         assert sum(len(note.name + note.why) for note in report.notes) <= limits.FOLLOWER_NOTES_BYTES_MAX
         assert [span.standing for span in report.spans] == ["failed"]
 
@@ -267,7 +269,9 @@ def test_a_download_that_keeps_stalling_costs_few_reports() -> None:
 
 @pytest.mark.parametrize("other", ["fetching", "failed", "unwanted"])
 @pytest.mark.parametrize("done_every", [2, 200, 10_000])
-def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(other: Any, done_every: int) -> None:
+def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
+    other: Any, done_every: int
+) -> None:
     """Eve's files lie on both sides of ana's, which is among the oldest."""
     files = {
         f"f{n}": FileStanding(f"{n:05}", 1, other if n % done_every else "done", "x" * 999, n, "eve")

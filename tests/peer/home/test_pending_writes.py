@@ -105,7 +105,7 @@ async def _is_member(devices: Devices) -> None:
         (("register", "yan"), _nothing),
         (("passwd", "--yes"), _nothing),
     ],
-    ids=lambda each: "-".join(each[:2]) if isinstance(each, tuple) else "",
+    ids=lambda value: "-".join(value[:2]) if isinstance(value, tuple) else "",
 )
 async def test_a_repeated_command_gets_the_original_response(
     devices: Devices, tmp_path: Path, argv: tuple[str, ...], before: Callable[[Devices], Awaitable[None]]

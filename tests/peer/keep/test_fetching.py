@@ -49,10 +49,11 @@ async def test_a_forged_entry_with_the_manifest_of_a_file_does_not_block_that_fi
         await mal.publish("alias", Manifest.decode(encoded, real.manifest_id), size_bytes=0)
         await crew.add_replica("ben", quota_bytes=1 << 20)  # For now, only the alias fits.
         await eventually(
-            lambda: crew.report("ben"), lambda report: "alias" in [each.name for each in report.held_back]
+            lambda: crew.report("ben"),
+            lambda report: "alias" in [skipped.name for skipped in report.held_back],
         )
         await crew.reconcile("ben")
-        codes = {each.name: each.code for each in (await crew.report("ben")).held_back}
+        codes = {skipped.name: skipped.code for skipped in (await crew.report("ben")).held_back}
     assert codes == {"alias": "bad-manifest", "thesis": "no-room"}
 
 
@@ -103,7 +104,7 @@ async def test_a_slow_file_with_the_same_content_blocks_no_other(crew: Crew) -> 
     for user in ("eve", "cho"):
         await crew[user].limit(upload=4096)
     await crew.share(shutil.copytree(alias, crew.directory / "thesis"), wait=False)
-    assert len({each.manifest_id for each in await crew["ana"].ls("boats")}) == 1
+    assert len({file.manifest_id for file in await crew["ana"].ls("boats")}) == 1
     await crew["ben"].restart(
         timings=replace(SHORT_TURNS, peer_lookup_seconds=0.01)
     )  # No lookup is left for later.

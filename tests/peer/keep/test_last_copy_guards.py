@@ -49,7 +49,9 @@ def test_a_replica_releases_only_what_others_hold(
 
 
 @pytest.mark.parametrize("change", [{"is_forgotten": True}, {"era": 1}, {"revision": 11}, {"number": 3}])
-def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(change: dict[str, Any]) -> None:
+def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(
+    change: dict[str, Any],
+) -> None:
     answer = t.DutiesAnswer(duties=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10)
     withdrawn = KeptVersion(number=1, era=0, revision=10)
     assert not is_forgotten(withdrawn, version(2), answer)

@@ -15,7 +15,7 @@ from testkit.waiting import eventually, until
 from trimaran.errors import Exit
 from trimaran.reports import Progress, Safety, State
 
-YES = "boats can lose any one computer."
+YES = "boats: tolerates the loss of one device"
 
 
 async def says(crew: Crew, *parts: str) -> Safety:
@@ -24,7 +24,7 @@ async def says(crew: Crew, *parts: str) -> Safety:
         lambda: crew["ana"].replicas.redundancy("boats"),
         lambda found: all(part in found.sentence for part in parts),
     )
-    assert report.can_lose_computer == report.sentence.startswith("boats can lose")
+    assert report.can_lose_computer == report.sentence.startswith("boats: tolerates")
     return report
 
 
@@ -38,10 +38,10 @@ async def until_seeders(crew: Crew, version: int, count: int) -> None:
 async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
-    await says(crew, "it needs two keepers", "trimaran replica add boats")
+    await says(crew, "0 of 2 replicas", "trimaran replica add boats")
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
-    await says(crew, "only ben/ben keeps it", "trimaran replica add boats")
+    await says(crew, "1 of 2 replicas, on ben/ben", "trimaran replica add boats")
     for user, machine in (("dan", "ben"), ("cho", "cho")):  # Approving Dan's replica would not help.
         await crew.start(user, machine)
         await crew[user].replicas.add("boats", crew.replica(user))
@@ -64,26 +64,26 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     await crew.add_replica("ben")
     await crew.add_replica("cho")
     await crew.until_replicated("model", 0, 0, 2)
-    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran rm boats/model@2")
+    await says(crew, "version 2 of model", "Start eve/eve", "trimaran rm boats/model@2")
     await crew.start("eve")
     await says(crew, YES)
 
     for user in ("ben", "cho"):
         await crew[user].stop()
     await crew.share(write(model, weights=b"4444"), wait=False)
-    await says(crew, "Switch ben/ben, cho/cho on")
+    await says(crew, "Start ben/ben, cho/cho")
     await ana.unshare("boats/model", force=True)
     shutil.rmtree(model)
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "no computer has model", "trimaran restore boats/model@3")
+    await says(crew, "no device has the latest version of model", "trimaran restore boats/model@3")
     await until_seeders(crew, version=3, count=2)
     await crew["ana"].restore("boats/model@3")
-    await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
+    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
 
     await crew["ben"].stop()
     crew.backdate_shutdown("ben", 2 * DAY_MS)
-    await says(crew, "only cho/cho keeps it", "Switch ben/ben on", "trimaran replica add boats")
+    await says(crew, "1 of 2 replicas, on cho/cho", "Start ben/ben", "trimaran replica add boats")
 
 
 async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_problem(crew: Crew) -> None:
@@ -93,18 +93,18 @@ async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_proble
     await crew.share(model)
     await says(crew, YES)
     await crew["ben"].stop()
-    await says(crew, "Switch ben/ben on", "trimaran replica remove boats ben/ben")
+    await says(crew, "Start ben/ben", "trimaran replica remove boats ben/ben")
     await crew.add_replica("dan")
     # The spare replica gets this version, but not the first one.
     await crew.share(write(model, weights=b"22"))
-    await says(crew, "version 1 of model", "Switch ben/ben on", "trimaran replica remove boats ben/ben")
+    await says(crew, "version 1 of model", "Start ben/ben", "trimaran replica remove boats ben/ben")
 
     await crew["cho"].stop()
     for user in ("ben", "cho"):
         await says(crew, f"trimaran replica remove boats {user}/{user}")
         await crew["ana"].replicas.remove("boats", user)
     await crew.add_replica("ana")
-    await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
+    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
 
 
 async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> None:
@@ -119,9 +119,9 @@ async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> N
     await crew["eve"].stop()
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "Switch eve/eve on", "trimaran restore boats/model@1")
+    await says(crew, "Start eve/eve", "trimaran restore boats/model@1")
     await crew["ana"].restore("boats/model@1")
-    await says(crew, "Switch eve/eve on", "trimaran rm boats/model@2")
+    await says(crew, "Start eve/eve", "trimaran rm boats/model@2")
     await crew["ana"].rm("boats/model@2")
     await says(crew, YES)
 
@@ -181,12 +181,12 @@ async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
     told: list[Progress] = []
     model = write(crew.directory / "model", weights=b"2")
     waiting = asyncio.create_task(crew["ana"].share(model, "boats", wait=True, on_progress=told.append))
-    await until(lambda: any(each.state is State.WAITING and "tracker" in each.message for each in told))
+    await until(lambda: any(event.state is State.WAITING and "tracker" in event.message for event in told))
     await reachable(crew.trackers)
     report = await asyncio.wait_for(waiting, 60)
     assert (report.is_waiting, report.version, report.keepers) == (False, 1, 1)
     assert (crew.replica("ben") / "model/weights").read_bytes() == b"2"
     await until((crew.replica("ben") / "given-up").exists)
     assert "secret" not in [
-        each.name for each in await crew["ana"].ls("boats")
+        file.name for file in await crew["ana"].ls("boats")
     ]  # They are published in order.

@@ -29,7 +29,7 @@ async def until_trashed(crew: Crew, *reasons: str) -> None:
         return len(await crew["ben"].trash.list()) == len(reasons)
 
     await until(is_trashed)
-    assert sorted(each.reason for each in await crew["ben"].trash.list()) == sorted(reasons)
+    assert sorted(trashed.reason for trashed in await crew["ben"].trash.list()) == sorted(reasons)
 
 
 async def test_a_replica_is_full_rather_than_delete_a_withdrawn_version(crew: Crew) -> None:
@@ -71,11 +71,13 @@ async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
     await until_trashed(crew, "dropped", "dropped", "replaced")
     trash = crew["ben"].internals.engine.trash
     early = [crew.replica("ben") / TRASH / row.stored for row in trash.expendable(trash.rows())]
-    assert [each.read_bytes() for each in early] == [b"2"]
+    assert [path.read_bytes() for path in early] == [b"2"]
 
 
 @pytest.mark.parametrize("role", ["replica", "sync"])
-async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(crew: Crew, role: str) -> None:
+async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
+    crew: Crew, role: str
+) -> None:
     ben, directory = await crew.start("ben"), crew.replica("ben")
     if role == "replica":
         await crew.add_replica("ben")

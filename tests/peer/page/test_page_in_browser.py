@@ -268,7 +268,7 @@ async def test_picked_and_dropped_files_are_shared_and_a_second_one_becomes_a_ne
     await page.get_by_role("dialog").get_by_text("the last copy of a.txt").wait_for()
     await button(page, "Stop sharing").click()
     await button(page, "Get a.txt").click()
-    await page.get_by_text("cancel the download, and share it again").wait_for()
+    await page.get_by_text("cancel the download and share it again").wait_for()
 
 
 @pytest.mark.slow
@@ -534,7 +534,7 @@ async def test_a_group_is_followed_by_a_click(
     await until((folder / "route.gpx").exists)
     await ana.share(made(tmp_path, "notes.txt", 100), "boats")
     await page.get_by_text("1 held back").click()
-    await page.get_by_role("dialog").get_by_text("the folder has another file with this name").wait_for()
+    await page.get_by_role("dialog").get_by_text("another file has this name").wait_for()
     await assert_accessible(page)
     await page.get_by_role("button", name="Stop following").click()
     await button(page, "Follow").wait_for()

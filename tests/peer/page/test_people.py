@@ -82,7 +82,7 @@ async def test_an_owner_needs_no_terminal(browser: Browser, tmp_path: Path) -> N
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("crew cannot lose a computer: it needs two keepers").wait_for()
+        await page.get_by_text("crew cannot lose a computer: 0 of 2 replicas").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
@@ -158,7 +158,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await button(anas, "disk").click()
     await button(anas, "Keep in disk").click()
     await button(anas, "Start keeping").click()
-    await safety.get_by_text("only ana/ana keeps it").wait_for()
+    await safety.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
     assert (home_folder / "disk" / "boats-kept").is_dir()
 
     bens = await people_of(browser, await ben.ui())
@@ -188,10 +188,10 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     async def one_computer(_host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ["nas" for _ in nodes]
 
-    await look_again("boats can lose any one computer.")
+    await look_again("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
         patch.setattr(copies, "_computers_of", one_computer)
-        await look_again("run on one computer")
+        await look_again("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
     assert "Make a guest link" not in await menu_of(anas, "model")
@@ -214,7 +214,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
 
     await choose(anas, "ben", "Make reader")
     await agree(anas, "Change the role", "This ends the keeper ben/ben.")
-    await safety.get_by_text("only ana/ana keeps it").wait_for()
+    await safety.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
     await bens.get_by_role("group", name="Safety").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Guest links").count() == 0
     await bens.close()
@@ -246,7 +246,7 @@ async def test_each_role_sees_what_it_may_do_and_safety_follows_the_keepers(
     await agree(anas, "Change the role")
     await button(anas, "Stop keeping here").click()
     await agree(anas, "Stop keeping")
-    await safety.get_by_text("and has none").wait_for()
+    await safety.get_by_text("0 of 2 replicas").wait_for()
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
     await agree(anas, "Delete the group")

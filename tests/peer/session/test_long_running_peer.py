@@ -70,13 +70,13 @@ async def test_unneeded_manifests_are_deleted(devices: Devices, tmp_path: Path) 
         versions.append((await ada.share(source, "boats", replace=True)).manifest_id)
     manifests = tmp_path / "ada" / "manifests"
     # Age the manifests by a day, so that they can be deleted.
-    assert {each.name for each in manifests.iterdir()} == set(versions)
-    for each in manifests.iterdir():
-        os.utime(each, (0, 0))
+    assert {path.name for path in manifests.iterdir()} == set(versions)
+    for path in manifests.iterdir():
+        os.utime(path, (0, 0))
     await ada.stop()
     await ada.start()
     await ada.share(source, "boats", name="again.txt")
-    await until(lambda: [each.name for each in manifests.iterdir()] == versions[-1:])
+    await until(lambda: [path.name for path in manifests.iterdir()] == versions[-1:])
     assert [row.state.value for row in await ada.transfers.list()] == ["complete", "complete"]
 
 
@@ -96,8 +96,8 @@ async def test_the_manifest_of_an_unfinished_download_is_not_deleted(
     await ben.stop()
     manifests = tmp_path / "ben" / "manifests"
     (manifests / "unneeded").write_bytes(b"")
-    for each in manifests.iterdir():
-        os.utime(each, (0, 0))
+    for path in manifests.iterdir():
+        os.utime(path, (0, 0))
     await ben.start()
     await until(lambda: not (manifests / "unneeded").exists())
     assert (manifests / needed).exists()
@@ -115,7 +115,7 @@ def test_a_new_manifest_is_not_deleted(tmp_path: Path) -> None:
     for name in ("needed", "old"):
         os.utime(home.manifest_file(name), (0, 0))
     home.delete_unused_manifests({"needed"})
-    assert {each.name for each in home.manifests.iterdir()} == {"needed", "fresh"}
+    assert {path.name for path in home.manifests.iterdir()} == {"needed", "fresh"}
 
 
 async def test_a_share_is_seeded_again_when_its_disk_is_back(devices: Devices, tmp_path: Path) -> None:

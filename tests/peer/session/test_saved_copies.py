@@ -89,9 +89,7 @@ async def test_the_target_of_a_download_is_not_overwritten(devices: Devices, fol
     assert texts(folder) == {"db (2).sql": "new"}
 
 
-async def test_the_last_queued_input_is_shared(
-    devices: Devices, folder: Path
-) -> None:
+async def test_the_last_queued_input_is_shared(devices: Devices, folder: Path) -> None:
     ada = await devices.add("ada")
     await dump(ada, "monday")
     await ada.until_cached("db.sql")

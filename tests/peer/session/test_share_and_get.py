@@ -34,7 +34,7 @@ async def test_a_file_is_downloaded_from_one_seeder(devices: Devices, tmp_path: 
     assert report.verified
     assert report.received_bytes == 5_000_001
     assert report.reused_bytes == 0
-    assert [(each.bytes, each.user) for each in report.sources] == [(5_000_001, "ada")]
+    assert [(source.bytes, source.user) for source in report.sources] == [(5_000_001, "ada")]
     assert list((tmp_path / "there").iterdir()) == [tmp_path / "there/hull.bin"]
     assert [(row.state, row.done_bytes) for row in await ben.transfers.list()] == [
         (State.COMPLETE, 5_000_001)
@@ -115,7 +115,7 @@ async def test_two_seeders_both_contribute(devices: Devices, tmp_path: Path) -> 
     report = await cleo.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
     assert len(report.sources) == 2
-    assert all(each.bytes >= 0.3 * 30_000_000 for each in report.sources), report.sources
+    assert all(source.bytes >= 0.3 * 30_000_000 for source in report.sources), report.sources
 
 
 async def test_downloaders_send_pieces_to_each_other(devices: Devices, tmp_path: Path) -> None:
@@ -124,12 +124,14 @@ async def test_downloaders_send_pieces_to_each_other(devices: Devices, tmp_path:
     others = [await devices.add(user) for user in ("ben", "cleo", "dora")]
     await ada.share(source, "boats")
     reports = await asyncio.gather(
-        *(each.get("boats/hull.bin", tmp_path / f"there{number}") for number, each in enumerate(others))
+        *(device.get("boats/hull.bin", tmp_path / f"there{number}") for number, device in enumerate(others))
     )
     for number in range(3):
         assert (tmp_path / f"there{number}/hull.bin").read_bytes() == source.read_bytes()
     seeder = ada.peer_id
-    from_seeder = sum(each.bytes for report in reports for each in report.sources if each.peer_id == seeder)
+    from_seeder = sum(
+        source.bytes for report in reports for source in report.sources if source.peer_id == seeder
+    )
     assert from_seeder < 0.6 * 3 * (16 << 20)
 
 

@@ -45,7 +45,7 @@ class RawLine:
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode()
             status, *lines = head.split("\r\n")[:-2]
             fields = {
-                name.lower(): value.strip() for name, _, value in (each.partition(":") for each in lines)
+                name.lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)
             }
             fields.pop("date", None)
             body = await self.reader.readexactly(int(fields.get("content-length", "0")))

@@ -134,8 +134,8 @@ async def test_fake_seeders_and_a_stalled_seeder_block_no_download(
     version = "boats", "hull.bin", (await ada.share(source, "boats")).manifest_id
     await ben.get("boats/hull.bin", tmp_path / "bens")
     state = devices.trackers[0].machine.state
-    await until(lambda: sum(each.complete for each in queries.swarm_peers(state, *version)) == 2)
-    real = {each.user: each for each in queries.swarm_peers(state, *version)}
+    await until(lambda: sum(peer.complete for peer in queries.swarm_peers(state, *version)) == 2)
+    real = {peer.user: peer for peer in queries.swarm_peers(state, *version)}
     invented = [
         msgspec.structs.replace(real["ben"], peer_id=peer_id(str(number)), addresses=("http://127.0.0.1:9",))
         for number in range(SWARM_SAMPLE_PEERS - 1)
@@ -145,7 +145,7 @@ async def test_fake_seeders_and_a_stalled_seeder_block_no_download(
         return [real["ada" if is_stuck else "ben"], *invented]
 
     async def be_busy(*_: object, **__: object) -> None:
-        raise server._Refusal(429, "busy", "busy", 0.2)
+        raise server._HttpError(429, "busy", "busy", 0.2)
 
     client = cleo.internals.engine.peer_client
     request = client.request

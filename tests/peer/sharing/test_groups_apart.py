@@ -102,7 +102,7 @@ async def getting(ana: Device, folder: Path, **options: Any) -> AsyncIterator[No
     task = asyncio.create_task(ana.get("boats/pay", folder, on_progress=seen.append, **options))
     try:
         await until(
-            lambda: task.done() or any(each.state is State.WAITING or each.peers for each in seen), 30
+            lambda: task.done() or any(event.state is State.WAITING or event.peers for event in seen), 30
         )
         yield
     finally:

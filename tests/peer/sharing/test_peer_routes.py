@@ -563,6 +563,6 @@ async def test_connections_that_failed_leave_no_tls_buffers_behind(here: Here) -
                 writer.write(data)
                 await asyncio.sleep(0.01)
                 writer.transport.abort()
-        await until(lambda: not any(isinstance(each, SSLProtocol) for each in gc.get_objects()), 3)
+        await until(lambda: not any(isinstance(live, SSLProtocol) for live in gc.get_objects()), 3)
     finally:
         gc.enable()

@@ -13,7 +13,9 @@ from testkit.peers.devices import Device, Devices
 from trimaran.errors import Exit, TrimaranError
 
 
-async def test_the_same_file_with_another_mode_is_not_different_content(devices: Devices, tmp_path: Path) -> None:
+async def test_the_same_file_with_another_mode_is_not_different_content(
+    devices: Devices, tmp_path: Path
+) -> None:
     """On a FAT drive, all files look executable."""
     source = tmp_path / "film.mkv"
     source.write_bytes(os.urandom(300_000))
@@ -54,7 +56,7 @@ async def test_a_changed_own_file_is_called_a_new_version(
     ada = await (with_key(devices) if has_key else devices.add("ada"))
     assert (await ada.share(source, "boats")).files == 1
     (source / "b").write_bytes(b"b")
-    with pytest.raises(TrimaranError, match="You share other content") as refused:
+    with pytest.raises(TrimaranError, match="You already share different content") as refused:
         await ada.share(source, "boats")
     assert refused.value.exit_code is Exit.CONFLICT
     assert "--replace" in refused.value.hint

@@ -196,8 +196,7 @@ async def test_an_expired_token_is_rejected(devices: Devices, tmp_path: Path) ->
 async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files(
     devices: Devices, tmp_path: Path, running: bool
 ) -> None:
-    """Mal takes the name of Ada's deleted group, publishes her file's manifest id there, and accepts her as a member.
-    """
+    """Mal takes the name of Ada's deleted group, publishes her file's manifest id there, and accepts her as a member."""
     source = tmp_path / "salaries.xlsx"
     source.write_bytes(os.urandom(1 << 20))
     ada = await devices.add("ada")

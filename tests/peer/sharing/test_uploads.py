@@ -31,9 +31,7 @@ async def test_a_revocation_aborts_the_upload(seeder: Seeder, more: str) -> None
 
 
 @pytest.mark.parametrize("more", ["", LONG])
-async def test_a_revocation_also_discards_the_bytes_in_the_kernel_buffer(
-    seeder: Seeder, more: str
-) -> None:
+async def test_a_revocation_also_discards_the_bytes_in_the_kernel_buffer(seeder: Seeder, more: str) -> None:
     line = await Line.open(seeder, room_bytes=8192)
     assert line.theirs.transport is not None
     theirs = line.theirs.transport.get_extra_info("socket")

@@ -1,5 +1,4 @@
-"""Addresses from peers and trackers cannot be used for request forgery: the client sends only peer protocol requests.
-"""
+"""Addresses from peers and trackers cannot be used for request forgery: the client sends only peer protocol requests."""
 
 from __future__ import annotations
 
@@ -77,8 +76,8 @@ async def servers() -> AsyncIterator[list[Server]]:
         listening.append(await asyncio.start_server(server.talk, "127.0.0.1", 0))
         server.url = f"http://127.0.0.1:{listening[-1].sockets[0].getsockname()[1]}"
     yield made
-    for each in listening:
-        each.close()
+    for listener in listening:
+        listener.close()
 
 
 async def test_an_encrypted_client_sends_nothing_to_an_address_without_encryption(
@@ -107,7 +106,7 @@ async def test_a_forged_url_is_never_requested(
     (swarm,) = engine.swarms
     invented = (f"{victim.url}/admin/reset?confirm=yes&x=", redirecting.url)
     engine.connections.open(swarm, "boats", Endpoint("a" * 52, invented))
-    await until(lambda: any(each.startswith(b"GET /v2/swarms/") for each in redirecting.requests), 5)
+    await until(lambda: any(request.startswith(b"GET /v2/swarms/") for request in redirecting.requests), 5)
     await until(lambda: swarm.connect_failures, 5)
     assert victim.requests == []
     await (await devices.add("ben")).get("boats/hull.bin", tmp_path / "there")

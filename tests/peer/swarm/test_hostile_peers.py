@@ -91,7 +91,7 @@ async def test_a_download_completes_from_an_honest_seeder_beside_a_hostile_one(
     async with asyncio.timeout(40):
         report = await cleo.get("boats/hull.bin", tmp_path / "there")
     assert (tmp_path / "there/hull.bin").read_bytes() == source.read_bytes()
-    assert [each.user for each in report.sources] == ["ben"]
+    assert [source.user for source in report.sources] == ["ben"]
 
 
 @pytest.mark.parametrize("behaviour", [sends_wrong_bytes, sends_no_piece])
@@ -137,8 +137,8 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
             await fails("bad-manifest", ben.get("boats/bad", tmp_path / "there"))
         ).exit_code is Exit.INTEGRITY
     assert not (tmp_path / "there").exists()
-    outside = [each for each in before if "ben" not in each.parts]
-    assert [each for each in sorted(tmp_path.rglob("*"), key=str) if "ben" not in each.parts] == outside
+    outside = [path for path in before if "ben" not in path.parts]
+    assert [path for path in sorted(tmp_path.rglob("*"), key=str) if "ben" not in path.parts] == outside
 
 
 async def test_a_manifest_that_contradicts_the_entry_of_the_group_is_rejected(

@@ -74,8 +74,8 @@ async def test_a_connection_to_an_address_that_the_peer_has_left_is_not_used(
 ) -> None:
     server, client, endpoint = peer
     moved = Endpoint("p", (endpoint.addresses[0].replace("127.0.0.1", "localhost"),))
-    for each in (endpoint, moved):
-        await client.request(each, request_into(bytearray(len(BODY))))
+    for target in (endpoint, moved):
+        await client.request(target, request_into(bytearray(len(BODY))))
     assert server.opened == 2
 
 
@@ -87,7 +87,9 @@ async def test_a_rate_limit_also_applies_to_small_responses(peer: tuple[Peer, Pe
     assert time.monotonic() - began > 0.75
 
 
-async def test_under_a_rate_limit_a_response_arrives_steadily(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+async def test_under_a_rate_limit_a_response_arrives_steadily(
+    peer: tuple[Peer, PeerClient, Endpoint],
+) -> None:
     """One large read would be followed by a long pause, in which the peer seems to have stopped sending."""
     _, client, endpoint = peer
     limit = RateLimiter(200_000)
@@ -123,7 +125,9 @@ async def test_unrequested_bytes_close_the_connection(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the length of Linux's queue")
-async def test_an_unresponsive_address_does_not_delay_the_next_one(peer: tuple[Peer, PeerClient, Endpoint]) -> None:
+async def test_an_unresponsive_address_does_not_delay_the_next_one(
+    peer: tuple[Peer, PeerClient, Endpoint],
+) -> None:
     _, client, endpoint = peer
     # With a full queue, the kernel drops further attempts to connect, as a router does.
     with (

@@ -102,7 +102,7 @@ async def test_peer_exchange_introduces_connected_peers_and_newcomers(
         monkeypatch.setattr(
             who.internals.engine,
             "on_pex",
-            lambda swarm, connection, told, to=name: heard[to].update(each.peer_id for each in told),
+            lambda swarm, connection, told, to=name: heard[to].update(peer.peer_id for peer in told),
         )
     bens, cleos = ben.peer_id, cleo.peer_id
     await ben.get("boats/hull.bin", tmp_path / "bens")

@@ -81,7 +81,7 @@ async def test_an_interrupted_download_resumes(seeder: Aria2, tmp_path: Path) ->
     with subprocess.Popen([*command, "--limit-download", "5M"], cwd=tmp_path, env=environment) as first:
 
         def has_begun() -> bool:
-            return any(each.stat().st_blocks > 8000 for each in tmp_path.glob(f".trimaran-*.part/{FILM}"))
+            return any(path.stat().st_blocks > 8000 for path in tmp_path.glob(f".trimaran-*.part/{FILM}"))
 
         await until(has_begun, 30, "some pieces have arrived")
         first.send_signal(signal.SIGINT)

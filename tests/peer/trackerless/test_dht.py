@@ -36,7 +36,7 @@ class Nonsense(asyncio.DatagramProtocol):
             b"i1e",
             b"le",
             b"9" * 30 + b":",
-            *(bencode({b"t": bdecode(data)[b"t"], b"r": each}) for each in answers),
+            *(bencode({b"t": bdecode(data)[b"t"], b"r": response}) for response in answers),
         ]:
             self.transport.sendto(packet, addr)
 

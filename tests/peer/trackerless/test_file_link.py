@@ -32,7 +32,7 @@ def test_a_link_with_a_missing_or_changed_part_is_rejected(data: st.DataObject) 
     at = data.draw(st.integers(len("trimaran:"), len(text) - 1))
     damaged = [text[:at], text[:at] + text[at + 1 :]]
     damaged.append(text[:at] + ("a" if text[at] != "a" else "b") + text[at + 1 :])
-    for each in damaged:
+    for path in damaged:
         with pytest.raises(LinkError) as error:
-            parse_file_link(each)
-        assert "Copy all of it" in error.value.hint
+            parse_file_link(path)
+        assert "Copy the whole link" in error.value.hint

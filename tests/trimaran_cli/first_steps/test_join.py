@@ -71,7 +71,7 @@ async def test_whoever_may_accept_is_told_that_somebody_asks(
             4,
             "That invite has expired, was revoked or was already used.",
         ),
-        (lambda link: str(link._replace(pin=new_secret())), 4, "Another cluster answers at"),
+        (lambda link: str(link._replace(pin=new_secret())), 4, "belongs to a different cluster"),
         (lambda link: str(link._replace(tracker="https://127.0.0.1:9")), 6, "does not answer"),
     ],
     ids=["cut", "invented", "another cluster", "unreachable"],
@@ -90,7 +90,7 @@ def test_a_link_is_not_sent_to_other_trackers_that_an_option_names(link_to_crew:
     code, message = Person(tmp_path / "home").refusal(
         "join", link_to_crew, "--trackers", "https://127.0.0.1:9"
     )
-    assert (code, "belongs to another cluster" in message) == (5, True)
+    assert (code, "belongs to a different cluster" in message) == (5, True)
 
 
 @pytest.mark.slow

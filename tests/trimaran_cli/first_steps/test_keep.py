@@ -48,14 +48,14 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
     follow_hint(ben, safety(ana))  # keep
     follow_hint(ana, safety(ana))  # accept
-    assert "it needs two keepers, and only ben/bens keeps it" in safety(ana)
+    assert "1 of 2 replicas, on ben/bens" in safety(ana)
     joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
     assert "signed in as ben" in joined.stdout and "keep crew" not in joined.stderr
     # Cho's computer is a fresh server. One link and one yes are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
-    assert "signed in as ana" in said and "crew is kept in" in said and "must accept" not in said
+    assert "signed in as ana" in said and "crew is kept in" in said and "approval" not in said
     assert "You can switch this computer off." in ana.run("share", str(film), "--wait").stdout
-    wait_until(lambda: safety(ana) == "crew can lose any one computer.", 60, "three trackers")
+    wait_until(lambda: safety(ana) == "crew: tolerates the loss of one device", 60, "three trackers")
 
     ana.answer("stop")
     shutil.rmtree(ana.home)
@@ -67,15 +67,15 @@ def test_three_computers_can_lose_any_one(person: Callable[[str], Person], tmp_p
     )
 
     # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
-    wait_until(lambda: "the tracker anas-1 at" in safety(ben), 60, "the lost tracker is named")
+    wait_until(lambda: "tracker anas-1 at" in safety(ben), 60, "the lost tracker is named")
     removal = safety(ben).split("`")[1]
     assert "anas-1 is no longer a node" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
-    wait_until(lambda: "2 trackers, and needs three" in safety(ben), 60, "two trackers")
+    wait_until(lambda: "2 of 3 trackers" in safety(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]
     assert dan.answer("status")["user"] == "dan"
-    together = re.compile(r"the trackers chos-\w+, chos-\w+ run on one computer")
+    together = re.compile(r"trackers chos-\w+, chos-\w+ run on the same device")
     wait_until(lambda: together.search(safety(ben)), 60, "two trackers on one computer")
 
     cho.answer("rm", "crew/film.mkv")

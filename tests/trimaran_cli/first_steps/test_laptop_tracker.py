@@ -132,7 +132,7 @@ def test_members_find_the_laptop_again(people: list[Person], tmp_path: Path) -> 
         os.kill(pid, signal.SIGSTOP)
     try:
         clock.step(NIGHT_SECONDS)
-        assert "on a member's computer" in ben.answer("status")["trackers_health"]
+        assert "on a member's device" in ben.answer("status")["trackers_health"]
     finally:
         for pid in sleepers:
             os.kill(pid, signal.SIGCONT)

@@ -28,7 +28,7 @@ ELSEWHERE = "https://127.0.0.66:9"
 @pytest.fixture(scope="module")
 def ben(ana: Person, person: Callable[[str], Person]) -> Person:
     ana.answer("group", "create", "crew")
-    assert "No other member has reached" in ana.run("status").stdout
+    assert "No other member has contacted" in ana.run("status").stdout
     ben = person("ben")
     ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
     return ben
@@ -107,7 +107,7 @@ async def test_on_another_computer_the_tracker_waits_for_a_member(ana: Person, b
     ana.answer("stop")
     copy = Person(ana.home, variables={"TRIMARAN_MACHINE": "another"})
     copy.answer("start")
-    assert "calls no members" in copy.answer("status")["own_tracker"]
+    assert "does not contact members" in copy.answer("status")["own_tracker"]
     ben.answer("start")
     await until(lambda: not DataFolder(ana.home / "tracker").new_computer_marker.exists())
-    assert copy.answer("status")["own_tracker"].startswith("Members last reached")
+    assert copy.answer("status")["own_tracker"].startswith("Members last contacted")

@@ -187,8 +187,8 @@ def test_a_home_that_runs_twice_gets_a_second_key_and_a_moved_one_does_not(
 
     wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
     assert moved.answer("status")["peer_id"] == peer_id
-    assert "is a copy of that on first." in twin.run("status").stdout
-    assert "was copied to first-2" in moved.run("status").stdout
+    assert "was cloned from first," in twin.run("status").stdout
+    assert "was cloned to first-2" in moved.run("status").stdout
     assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
@@ -209,5 +209,5 @@ def test_the_tracker_of_a_copied_home_never_starts(ana: Person, computer: Comput
     assert not twin.answer("start", "--listen", any_port())["has_tracker"]
     assert (twin.home / "tracker-copy/tracker.log").read_bytes() == logged
     wait_until(lambda: twin.answer("status")["computer"] == "twin", 60, "the copy has its own key")
-    assert "its copy here stays off" in twin.run("status").stdout
+    assert "the copy here is disabled" in twin.run("status").stdout
     assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}

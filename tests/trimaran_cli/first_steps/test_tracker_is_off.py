@@ -71,7 +71,7 @@ def test_members_go_on_for_three_days(person: Callable[[str], Person], tmp_path:
 
         clock.step(72 * HOUR + 600)
         code, message = ben.refusal("get", "crew/song", "-o", str(tmp_path / "bens"))
-        assert (code, "the offline time of crew is over" in message) == (6, True), message
+        assert (code, "the token for crew has expired" in message) == (6, True), message
 
         cho.answer("stop")
         ana.answer("start")
