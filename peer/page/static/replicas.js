@@ -134,7 +134,7 @@ export function GroupDevices({ group, me }) {
     ${
       localReplica?.reason &&
       html`<p class="state waiting">This replica is not active:${" "}
-      ${localReplica.reason.startsWith("an admin must accept it") ? "an admin must approve it in this list." : highlightCommands(localReplica.reason)}</p>`
+      ${localReplica.reason.startsWith("waiting for an admin's approval") ? "an admin must approve it in this list." : highlightCommands(localReplica.reason)}</p>`
     }
     ${isAdding && html`<${AddReplicaDialog} group=${group} onClose=${() => setAdding(false)}/>`}<//>`;
 }

@@ -180,7 +180,7 @@ async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_de
     assert (names(copy), (copy / "one").read_text()) == ({"one", "two"}, "ben's")
 
 
-# --- a synced directory reaches the newest version, or says why not -----------------------------
+# --- a synced directory reaches the newest version, or reports why not ----------------------------
 
 
 async def test_a_file_that_is_excluded_later_blocks_nothing(
@@ -263,7 +263,7 @@ async def test_the_trash_follows_a_rename_and_reports_what_it_does_not_restore(
         await ben.trash.restore(crew / "final/three", other_disk)
         assert names(Path(other_disk)) == {"three"}
     found = await ben.trash.restore(crew / "final")
-    assert [(Path(each.path).name, each.stays) for each in found] == [("one", True), ("two", False)]
+    assert [(Path(item.path).name, item.stays) for item in found] == [("one", True), ("two", False)]
 
 
 @pytest.mark.parametrize("to", [None, "restored"])

@@ -1,4 +1,4 @@
-"""What `status` says of a group, and what `share --wait` promises. The trackers' part is in `test_keep.py`."""
+"""The redundancy report of `status`, and the guarantees of `share --wait`."""
 
 from __future__ import annotations
 
@@ -15,34 +15,34 @@ from testkit.waiting import eventually, until
 from trimaran.errors import Exit
 from trimaran.reports import Progress, Safety, State
 
-YES = "boats can lose any one computer."
+YES = "boats: tolerates the loss of one device"
 
 
 async def says(crew: Crew, *parts: str) -> Safety:
-    """Wait until the advice contains these parts. Its wording and its commands are the subject of these tests."""
+    """Wait until the report contains these parts. These tests pin its wording and its commands."""
     report = await eventually(
         lambda: crew["ana"].replicas.redundancy("boats"),
         lambda found: all(part in found.sentence for part in parts),
     )
-    assert report.can_lose_computer == report.sentence.startswith("boats can lose")
+    assert report.can_lose_computer == report.sentence.startswith("boats: tolerates")
     return report
 
 
 async def until_seeders(crew: Crew, version: int, count: int) -> None:
-    """Wait until the trackers know so many seeders of a version of `model`."""
+    """Wait until the trackers list this many seeders of a version of `model`."""
     await eventually(
         lambda: crew["ana"].log("boats/model"), lambda versions: versions[version - 1].seeders == count
     )
 
 
-async def test_status_asks_for_two_replicas_and_names_those_that_wait(crew: Crew) -> None:
+async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
-    await says(crew, "it needs two keepers", "trimaran replica add boats")
+    await says(crew, "0 of 2 replicas", "trimaran replica add boats")
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
-    await says(crew, "only ben/ben keeps it", "trimaran replica add boats")
-    for user, machine in (("dan", "ben"), ("cho", "cho")):  # dan would not help
+    await says(crew, "1 of 2 replicas, on ben/ben", "trimaran replica add boats")
+    for user, machine in (("dan", "ben"), ("cho", "cho")):  # Approving Dan's replica would not help.
         await crew.start(user, machine)
         await crew[user].replicas.add("boats", crew.replica(user))
     await crew.set_replication_factor(1)
@@ -55,7 +55,7 @@ async def test_status_asks_for_two_replicas_and_names_those_that_wait(crew: Crew
 
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:
     ana, model = crew["ana"], crew.directory / "model"
-    for content in (b"1", b"22"):  # the first is lost before there is a keeper
+    for content in (b"1", b"22"):  # The first version is lost before there is a replica.
         await crew.share(write(model, weights=content), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
     await until_seeders(crew, version=2, count=2)
@@ -64,46 +64,47 @@ async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> Non
     await crew.add_replica("ben")
     await crew.add_replica("cho")
     await crew.until_replicated("model", 0, 0, 2)
-    await says(crew, "version 2 of model", "Switch eve/eve on", "trimaran rm boats/model@2")
+    await says(crew, "version 2 of model", "Start eve/eve", "trimaran rm boats/model@2")
     await crew.start("eve")
     await says(crew, YES)
 
     for user in ("ben", "cho"):
         await crew[user].stop()
     await crew.share(write(model, weights=b"4444"), wait=False)
-    await says(crew, "Switch ben/ben, cho/cho on")
+    await says(crew, "Start ben/ben, cho/cho")
     await ana.unshare("boats/model", force=True)
     shutil.rmtree(model)
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "no computer has model", "trimaran restore boats/model@3")
+    await says(crew, "no device has the latest version of model", "trimaran restore boats/model@3")
     await until_seeders(crew, version=3, count=2)
     await crew["ana"].restore("boats/model@3")
-    await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
+    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
 
     await crew["ben"].stop()
     crew.backdate_shutdown("ben", 2 * DAY_MS)
-    await says(crew, "only cho/cho keeps it", "Switch ben/ben on", "trimaran replica add boats")
+    await says(crew, "1 of 2 replicas, on cho/cho", "Start ben/ben", "trimaran replica add boats")
 
 
-async def test_yes_rests_only_on_replicas_that_run_and_an_admin_can_end_each_no(crew: Crew) -> None:
+async def test_redundancy_needs_online_replicas_and_an_admin_can_fix_each_problem(crew: Crew) -> None:
     model = write(crew.directory / "model", weights=b"1")
     await crew.add_replica("ben")
     await crew.add_replica("cho")
     await crew.share(model)
     await says(crew, YES)
     await crew["ben"].stop()
-    await says(crew, "Switch ben/ben on", "trimaran replica remove boats ben/ben")
+    await says(crew, "Start ben/ben", "trimaran replica remove boats ben/ben")
     await crew.add_replica("dan")
-    await crew.share(write(model, weights=b"22"))  # the spare takes it, and not the first version
-    await says(crew, "version 1 of model", "Switch ben/ben on", "trimaran replica remove boats ben/ben")
+    # The spare replica gets this version, but not the first one.
+    await crew.share(write(model, weights=b"22"))
+    await says(crew, "version 1 of model", "Start ben/ben", "trimaran replica remove boats ben/ben")
 
     await crew["cho"].stop()
     for user in ("ben", "cho"):
         await says(crew, f"trimaran replica remove boats {user}/{user}")
         await crew["ana"].replicas.remove("boats", user)
     await crew.add_replica("ana")
-    await says(crew, "boats can lose any one computer, but 1 earlier version is lost already.")
+    await says(crew, "boats: tolerates the loss of one device (1 earlier version already lost)")
 
 
 async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> None:
@@ -118,20 +119,20 @@ async def test_an_admin_can_give_up_what_only_a_lost_device_has(crew: Crew) -> N
     await crew["eve"].stop()
     for user in ("ben", "cho"):
         await crew.start(user)
-    await says(crew, "Switch eve/eve on", "trimaran restore boats/model@1")
+    await says(crew, "Start eve/eve", "trimaran restore boats/model@1")
     await crew["ana"].restore("boats/model@1")
-    await says(crew, "Switch eve/eve on", "trimaran rm boats/model@2")
+    await says(crew, "Start eve/eve", "trimaran rm boats/model@2")
     await crew["ana"].rm("boats/model@2")
     await says(crew, YES)
 
 
 @pytest.mark.parametrize("own", ["ana", "ben"])
-async def test_the_one_copy_that_a_group_wants_is_on_another_device(crew: Crew, own: str) -> None:
+async def test_with_replication_factor_one_the_copy_is_on_another_device(crew: Crew, own: str) -> None:
     await crew.set_replication_factor(1)
     await crew.add_replica(own, machine="ana")
     await crew.add_replica("cho")
     model = write(crew.directory / "model", weights=b"1")
-    async with crew.suspended("cho"):  # the own one is first
+    async with crew.suspended("cho"):  # The local replica is the first to get it.
         await crew.share(model, wait=False)
         await crew.until_replicated("model", 1)
         await fails("timeout", crew.share(model, timeout_seconds=0.1))
@@ -163,7 +164,7 @@ async def test_the_wait_fails_when_the_only_two_replicas_report_the_same_device(
     assert [(crew.replica(user) / "model/weights").read_bytes() for user in ("ben", "cho")] == [b"1", b"1"]
 
 
-async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew) -> None:
+async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
     await crew["ana"].restart(timings=fast(tracker_probe_seconds=0.3))
     await crew.add_replica("ben")
     await crew.share(write(crew.directory / "first", weights=b"0"))
@@ -180,12 +181,12 @@ async def test_the_wait_outlasts_trackers_that_are_away(crew: Crew) -> None:
     told: list[Progress] = []
     model = write(crew.directory / "model", weights=b"2")
     waiting = asyncio.create_task(crew["ana"].share(model, "boats", wait=True, on_progress=told.append))
-    await until(lambda: any(each.state is State.WAITING and "tracker" in each.message for each in told))
+    await until(lambda: any(event.state is State.WAITING and "tracker" in event.message for event in told))
     await reachable(crew.trackers)
     report = await asyncio.wait_for(waiting, 60)
     assert (report.is_waiting, report.version, report.keepers) == (False, 1, 1)
     assert (crew.replica("ben") / "model/weights").read_bytes() == b"2"
     await until((crew.replica("ben") / "given-up").exists)
     assert "secret" not in [
-        each.name for each in await crew["ana"].ls("boats")
+        file.name for file in await crew["ana"].ls("boats")
     ]  # They are published in order.

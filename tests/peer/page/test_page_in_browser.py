@@ -272,7 +272,7 @@ async def test_uploads_are_shared_and_an_existing_name_gets_a_new_version(
     await page.get_by_role("dialog").get_by_text("the last copy of a.txt").wait_for()
     await button(page, "Stop sharing").click()
     await button(page, "Download a.txt").click()
-    await page.get_by_text("cancel the download, and share it again").wait_for()
+    await page.get_by_text("cancel the download and share it again").wait_for()
 
 
 @pytest.mark.slow
@@ -542,7 +542,7 @@ async def test_start_and_stop_syncing_a_group(
     await until((folder / "route.gpx").exists)
     await ana.share(make_file(tmp_path, "notes.txt", 100), "boats")
     await page.get_by_text("1 skipped").click()
-    await page.get_by_role("dialog").get_by_text("the folder has another file with this name").wait_for()
+    await page.get_by_role("dialog").get_by_text("another file has this name").wait_for()
     await assert_accessible(page)
     await page.get_by_role("button", name="Stop syncing").click()
     await button(page, "Sync").wait_for()

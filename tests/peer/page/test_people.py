@@ -82,7 +82,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("No redundancy: it needs two keepers").wait_for()
+        await page.get_by_text("No redundancy: 0 of 2 replicas").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
@@ -158,7 +158,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(anas, "disk").click()
     await button(anas, "Store in disk").click()
     await button(anas, "Add replica").click()
-    await redundancy.get_by_text("only ana/ana keeps it").wait_for()
+    await redundancy.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
     assert (home_folder / "disk" / "boats-kept").is_dir()
 
     bens = await people_of(browser, await ben.ui())
@@ -190,10 +190,10 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     async def same_device(_host: Host, nodes: list[t.NodeView]) -> list[str]:
         return ["nas" for _ in nodes]
 
-    await refresh_and_expect("boats can lose any one computer.")
+    await refresh_and_expect("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
         patch.setattr(copies, "_computers_of", same_device)
-        await refresh_and_expect("run on one computer")
+        await refresh_and_expect("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
     assert "Create a public link" not in await menu_of(anas, "model")
@@ -216,7 +216,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     await choose(anas, "ben", "Make reader")
     await confirm(anas, "Change the role", "This revokes the replica ben/ben.")
-    await redundancy.get_by_text("only ana/ana keeps it").wait_for()
+    await redundancy.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
     await bens.get_by_role("group", name="Redundancy").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
@@ -249,7 +249,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Change the role")
     await button(anas, "Remove this replica").click()
     await confirm(anas, "Remove replica")
-    await redundancy.get_by_text("and has none").wait_for()
+    await redundancy.get_by_text("0 of 2 replicas").wait_for()
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
     await confirm(anas, "Delete the group")

@@ -1,4 +1,4 @@
-"""The text of a file link: what comes back from it, and what is refused."""
+"""Encoding and parsing of send links."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LINK = FileLink(
 )
 
 
-def test_a_link_survives_what_chats_do_to_it() -> None:
+def test_a_link_survives_being_mangled_by_chat_programs() -> None:
     text = str(LINK)
     assert not set(text) & set(" &?*[]()<>|;$`'\"\\#!"), "a shell would change it"
     for received in (text, f" <{text}>\n", f"„{text}“", f"{text[:40]}\n{text[40:]}."):
@@ -27,12 +27,12 @@ def test_a_link_survives_what_chats_do_to_it() -> None:
 
 
 @given(st.data())
-def test_a_link_with_a_missing_or_changed_part_is_refused(data: st.DataObject) -> None:
+def test_a_link_with_a_missing_or_changed_part_is_rejected(data: st.DataObject) -> None:
     text = str(LINK)
     at = data.draw(st.integers(len("trimaran:"), len(text) - 1))
     damaged = [text[:at], text[:at] + text[at + 1 :]]
     damaged.append(text[:at] + ("a" if text[at] != "a" else "b") + text[at + 1 :])
-    for each in damaged:
+    for path in damaged:
         with pytest.raises(LinkError) as error:
-            parse_file_link(each)
-        assert "Copy all of it" in error.value.hint
+            parse_file_link(path)
+        assert "Copy the whole link" in error.value.hint

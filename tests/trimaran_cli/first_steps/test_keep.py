@@ -46,16 +46,16 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
 
     link = ana.answer("invite", "create", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
-    follow_hint(ben, redundancy(ana))  # This adds a replica.
-    follow_hint(ana, redundancy(ana))  # This approves the replica.
-    assert "it needs two keepers, and only ben/bens keeps it" in redundancy(ana)
+    follow_hint(ben, redundancy(ana))  # keep
+    follow_hint(ana, redundancy(ana))  # accept
+    assert "1 of 2 replicas, on ben/bens" in redundancy(ana)
     joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
-    assert "logged in as ben" in joined.stdout and "keep crew" not in joined.stderr
+    assert "logged in as ben" in joined.stdout and "replica add crew" not in joined.stderr
     # Cho's device is a fresh server. One invite and one confirmation are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
-    assert "logged in as ana" in said and "crew is kept in" in said and "must accept" not in said
+    assert "logged in as ana" in said and "crew-kept: " in said and "approval" not in said
     assert "You can switch this device off." in ana.run("share", str(film), "--wait").stdout
-    wait_until(lambda: redundancy(ana) == "crew can lose any one computer.", 60, "three trackers")
+    wait_until(lambda: redundancy(ana) == "crew: tolerates the loss of one device", 60, "three trackers")
 
     ana.answer("stop")
     shutil.rmtree(ana.home)
@@ -66,16 +66,16 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
 
-    # Ben's tracker joined by invite, and has no operator yet. Dan's home is on Cho's machine.
-    wait_until(lambda: "the tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
+    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
+    wait_until(lambda: "tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
     removal = redundancy(ben).split("`")[1]
-    assert "anas-1 is no longer a node" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
-    wait_until(lambda: "2 trackers, and needs three" in redundancy(ben), 60, "two trackers")
+    assert "Removed anas-1" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
+    wait_until(lambda: "2 of 3 trackers" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"
     ]
     assert dan.answer("status")["user"] == "dan"
-    together = re.compile(r"the trackers chos-\w+, chos-\w+ run on one computer")
+    together = re.compile(r"trackers chos-\w+, chos-\w+ run on the same device")
     wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one computer")
 
     cho.answer("rm", "crew/film.mkv")

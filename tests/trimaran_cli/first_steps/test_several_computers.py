@@ -185,9 +185,15 @@ def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
 
     wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
     assert moved.answer("status")["peer_id"] == peer_id
+<<<<<<< HEAD
     assert "is a copy of that on first." in twin.run("status").stdout
     assert "was copied to first-2" in moved.run("status").stdout
     assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
+=======
+    assert "was cloned from first," in twin.run("status").stdout
+    assert "was cloned to first-2" in moved.run("status").stdout
+    assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
+>>>>>>> lang-daemon
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 
@@ -207,5 +213,5 @@ def test_the_tracker_of_a_copied_home_never_starts(ana: Person, computer: Comput
     assert not twin.answer("start", "--listen", any_port())["has_tracker"]
     assert (twin.home / "tracker-copy/tracker.log").read_bytes() == logged
     wait_until(lambda: twin.answer("status")["computer"] == "twin", 60, "the copy has its own key")
-    assert "its copy here stays off" in twin.run("status").stdout
+    assert "the copy here is disabled" in twin.run("status").stdout
     assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}
