@@ -1,4 +1,7 @@
-"""Writes the last section of `python.md` from the methods of `trimaran.Client`. A test fails while it is out of date."""
+"""Generate the API section of the Python reference from the docstrings of `Client` and its namespaces.
+
+Run this script after changing a public method. A test fails while the page is out of date.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +15,32 @@ from trimaran.settings import HomeOptions
 from trimaran.verbs.verb import Subject
 
 PAGE = Path(__file__).with_name("python.md")
-HEADING = "## All verbs\n"
+HEADING = "## API reference\n"
 
 
 def made() -> str:
+    """Return the page with its handwritten part unchanged and the API section regenerated."""
     client = Client(Clusters(Connection(HomeOptions(home="home"))))
-    subjects = {f"client.{name}": each for name, each in vars(client).items() if isinstance(each, Subject)}
-    lines = ["", "`generate_python.py` makes this list. Brackets name who may call a verb."]
-    for prefix, subject in ({"client": client} | subjects).items():
+    namespaces = {
+        f"client.{name}": value for name, value in vars(client).items() if isinstance(value, Subject)
+    }
+    lines = ["", "This section is generated from the docstrings."]
+    for prefix, namespace in ({"client": client} | namespaces).items():
         lines += ["", f"### {prefix}"]
-        for name in vars(type(subject)):
+        for name in vars(type(namespace)):
             if not name.startswith("_"):
-                method = getattr(subject, name)
+                method = getattr(namespace, name)
                 lines += ["", f"**`{prefix}.{name}{_signature(method)}`**", "", inspect.getdoc(method) or ""]
     return PAGE.read_text(encoding="utf-8").partition(HEADING)[0] + HEADING + "\n".join(lines) + "\n"
 
 
 def _signature(method: object) -> str:
-    """Names and defaults. An editor shows the types."""
+    """Format a signature with parameter names, defaults and the return type, but no parameter types."""
     signature = inspect.signature(method)  # type: ignore[arg-type]
     bare = signature.replace(
-        parameters=[each.replace(annotation=each.empty) for each in signature.parameters.values()],
+        parameters=[
+            parameter.replace(annotation=parameter.empty) for parameter in signature.parameters.values()
+        ],
         return_annotation=signature.empty,
     )
     text = str(bare).replace("Meeting(lan=False, dht=False, dht_nodes=())", "Meeting()")

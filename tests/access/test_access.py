@@ -99,7 +99,7 @@ async def test_an_act_ends_what_the_table_says_and_nothing_else(world: World, ac
 
 
 def test_the_documents_print_the_table() -> None:
-    page = (Path(__file__).parents[2] / "docs/concepts/rights.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs/concepts/permissions.md").read_text(encoding="utf-8")
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
     assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTS, *STATES[1:]}

@@ -87,7 +87,7 @@ def pod_of(manifest: str) -> Any:
 
 def jobs_of_the_page() -> list[dict[str, tuple[str, str]]]:
     """For each CI, and each of its jobs: the name of the secret in TRIMARAN_KEY, and the script."""
-    page = (ROOT / "docs/operating/ci.md").read_text()
+    page = (ROOT / "docs/guides/ci.md").read_text()
     github, gitlab = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
     steps = {name: job["steps"][-1] for name, job in github["jobs"].items()}
     return [

@@ -108,7 +108,7 @@ def test_each_alert_rings_when_it_should() -> None:
 def test_each_alert_is_tested_and_explained() -> None:
     alerts = re.findall(r"- alert: (\w+)", ALERTS.read_text())
     tested = (ROOT / "tests" / "deploy" / "alerts.test.yml").read_text()
-    explained = (ROOT / "docs" / "operating" / "monitoring.md").read_text()
+    explained = (ROOT / "docs" / "guides" / "monitoring.md").read_text()
     assert re.findall(r"^\| `(\w+)` \|", explained, re.MULTILINE) == alerts
     assert {name for name in alerts if f"alertname: {name}\n" in tested} == set(alerts)
 

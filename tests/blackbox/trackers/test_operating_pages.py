@@ -1,4 +1,4 @@
-"""An operator types the commands of docs/operating/ as they are printed, through the life of a cluster.
+"""An operator types the commands of docs/guides/ as they are printed, through the life of a cluster.
 
 Each host is a folder and two ports here, and `systemctl` starts a process.
 """
@@ -18,7 +18,7 @@ from testkit.ports import free_base_port
 
 pytestmark = pytest.mark.slow
 
-PAGES = Path(__file__).parents[3] / "docs" / "operating"
+PAGES = Path(__file__).parents[3] / "docs" / "guides"
 
 
 class Operator:
@@ -82,7 +82,7 @@ class Operator:
 def test_the_life_of_a_cluster(tmp_path: Path) -> None:
     operator = Operator(tmp_path)
     try:
-        operator.follow("trackers.md", "Three nodes")
+        operator.follow("cluster.md", "Create a cluster on servers")
         ana, ben = (Person({}, tmp_path / name, name) for name in ("ana", "ben"))
         for person in (ana, ben):
             person.ok(
@@ -98,18 +98,18 @@ def test_the_life_of_a_cluster(tmp_path: Path) -> None:
         ben.ok("member", "accept", "crew", "ana")
 
         operator.lose("host1")
-        operator.follow("trackers.md", "Replacing a node")
-        operator.follow("certificates.md", "Replacing the CA", "host2")
+        operator.follow("cluster.md", "Replace a node")
+        operator.follow("certificates.md", "Rotate the CA", "host2")
         for host in list(operator.nodes):
-            operator.follow("trackers.md", "Restarts and upgrades", host)
-        operator.follow("trackers.md", "Quotas", "host2")
-        operator.follow("recovery.md", "Save a snapshot every night")
+            operator.follow("cluster.md", "Restart or upgrade", host)
+        operator.follow("cluster.md", "Set quotas", "host2")
+        operator.follow("backup.md", "Take snapshots")
 
         operator.lose(*operator.nodes)
-        operator.follow("recovery.md", "All nodes are lost", "host1")
+        operator.follow("backup.md", "Restore from a snapshot", "host1")
         operator.stop("host1")
-        operator.follow("recovery.md", "One node is left")
-        operator.follow("trackers.md", "Users")
+        operator.follow("backup.md", "Restore from a surviving node")
+        operator.follow("cluster.md", "Manage users")
 
         exported = json.loads((tmp_path / "ben.json").read_text())
         assert exported["user"]["groups"] == {"crew": "owner"}

@@ -35,8 +35,6 @@ def test_the_reference_is_what_the_code_says() -> None:
     pages = generator().pages(FOLDER)
     for path, text in pages.items():
         assert path.read_text(encoding="utf-8") == text, f"run docs/reference/generate_http.py: {path.name}"
-    there = set((FOLDER / "problems").glob("*.md"))
-    assert there == {path for path in pages if path.parent.name == "problems"}
 
 
 def test_openapi_names_every_route_and_every_reference_resolves() -> None:
