@@ -102,13 +102,8 @@ async def test_an_action_revokes_exactly_what_the_matrix_says(world: World, act:
     await expect(probes, ended, "after the action was undone", at_once=True)
 
 
-<<<<<<< HEAD
 def test_the_documentation_includes_the_matrix() -> None:
-    page = (Path(__file__).parents[2] / "docs/concepts/rights.md").read_text(encoding="utf-8")
-=======
-def test_the_documents_print_the_table() -> None:
     page = (Path(__file__).parents[2] / "docs/concepts/permissions.md").read_text(encoding="utf-8")
->>>>>>> lang-docs
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
     assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTS, *STATES[1:]}

@@ -1,8 +1,4 @@
-<<<<<<< HEAD
 """Runs the commands of the operator's manual verbatim, through the whole lifecycle of a cluster.
-=======
-"""An operator types the commands of docs/guides/ as they are printed, through the life of a cluster.
->>>>>>> lang-docs
 
 Each host is simulated by a directory and two ports, and `systemctl` by starting a process.
 """

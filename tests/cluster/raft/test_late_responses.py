@@ -2,7 +2,7 @@
 
 from lone_node import LoneNode
 
-from cluster.raft.messages import ControlAnswer, ControlRequest, ReadIndex, ReadIndexAck
+from cluster.raft.messages import ControlRequest, ControlResponse, ReadIndex, ReadIndexAck
 
 
 def test_a_read_is_not_confirmed_by_an_index_from_before_a_restart() -> None:
@@ -30,5 +30,5 @@ def test_an_operator_does_not_get_the_outcome_of_a_request_from_before_a_restart
             "remove", b"n3", node.runtime.now() + 5, lambda _, message: outcomes.append(message)
         )
     for request, message in zip(node.of(ControlRequest), ("earlier", "current"), strict=True):
-        node.receive("n2", ControlAnswer(request.request, "refused", message))
+        node.receive("n2", ControlResponse(request.request, "refused", message))
     assert outcomes == ["current"]

@@ -44,7 +44,7 @@ def test_newly_elected_leader_responds_busy() -> None:
     outcomes: list[str] = []
     follower.core.control("remove", b"n3", follower.runtime.now() + 5, lambda end, _: outcomes.append(end))
     (request,) = follower.of(ControlRequest)
-    follower.receive("n2", ControlAnswer(request.request, response.outcome, response.message))
+    follower.receive("n2", ControlResponse(request.request, response.outcome, response.message))
     assert outcomes == ["busy"]
 
 

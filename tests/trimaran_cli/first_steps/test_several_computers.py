@@ -185,15 +185,9 @@ def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
 
     wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
     assert moved.answer("status")["peer_id"] == peer_id
-<<<<<<< HEAD
-    assert "is a copy of that on first." in twin.run("status").stdout
-    assert "was copied to first-2" in moved.run("status").stdout
-    assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
-=======
     assert "was cloned from first," in twin.run("status").stdout
     assert "was cloned to first-2" in moved.run("status").stdout
-    assert kept(twin, "account.json", "password") != kept(moved, "account.json", "password")
->>>>>>> lang-daemon
+    assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
     for name in "ab":
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 
