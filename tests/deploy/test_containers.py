@@ -1,4 +1,7 @@
-"""The commands and variables of the compose file and the StatefulSet, run as plain processes, make a cluster of three."""
+"""The Compose file and the StatefulSet each form a three-node cluster.
+
+Their commands run as plain processes with the same environment variables, so no container runtime is needed.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +22,23 @@ from testkit.processes import ROOT, Process, wait_until
 PATH = f"{ROOT}/deploy/container:{Path(sys.executable).parent}:{os.environ['PATH']}"
 
 
-def compose() -> list[dict[str, str]]:
+def compose_environments() -> list[dict[str, str]]:
     services = yaml.safe_load((ROOT / "deploy/container/compose.yaml").read_text())["services"]
     return [service["environment"] for service in services.values()]
 
 
-def stateful_set() -> list[dict[str, str]]:
+def stateful_set_environments() -> list[dict[str, str]]:
     *_, nodes = yaml.safe_load_all((ROOT / "deploy/kubernetes/trackers.yaml").read_text())
     (init,) = nodes["spec"]["template"]["spec"]["initContainers"]
     pods = [f"{nodes['metadata']['name']}-{number}" for number in range(nodes["spec"]["replicas"])]
-    return [{each["name"]: each.get("value", pod) for each in init["env"]} for pod in pods]
+    return [{variable["name"]: variable.get("value", pod) for variable in init["env"]} for pod in pods]
 
 
-@pytest.mark.parametrize("nodes", [compose(), stateful_set()], ids=["compose", "kubernetes"])
+@pytest.mark.parametrize(
+    "nodes", [compose_environments(), stateful_set_environments()], ids=["compose", "kubernetes"]
+)
 @pytest.mark.slow
-def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path) -> None:
+def test_three_nodes_form_a_cluster(nodes: list[dict[str, str]], tmp_path: Path) -> None:
     folders = {"/first/node": f"{tmp_path}/0", "/operator": f"{tmp_path}/operator"}
     environments = [
         {
@@ -48,7 +53,7 @@ def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path
         for number, node in enumerate(nodes)
     ]
     assert subprocess.run(["init-node"], env=environments[1]).returncode == 1, (
-        "it begins no cluster of its own"
+        "only the first node may create a cluster"
     )
     operator = Person(tmp_path / "home0")
     with ExitStack() as stack:
@@ -63,4 +68,4 @@ def test_three_nodes_find_each_other(nodes: list[dict[str, str]], tmp_path: Path
             if not number:
                 operator.answer("cluster", "operator", "add", "--data-dir", "0", "-o", "operator")
         wait_until(lambda: operator.answer("cluster", "status")["one_more_may_fail"], 30, "three nodes")
-        assert node.stop() == 0, "the node itself gets the signal"
+        assert node.stop() == 0, "SIGTERM must reach the node, not a wrapper shell"

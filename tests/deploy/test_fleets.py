@@ -1,4 +1,7 @@
-"""The commands and variables of the follower's manifests, of its unit, and of the page for CI, run as plain processes."""
+"""The fleet examples work: the Kubernetes manifests, the systemd drop-in, and the jobs in the CI guide.
+
+Their commands run as plain processes with the same environment variables.
+"""
 
 from __future__ import annotations
 
@@ -21,38 +24,47 @@ from testkit.trackers.processes import Trackers
 
 PATH = f"{ROOT}/deploy/container:{Path(sys.executable).parent}:{os.environ['PATH']}"
 FIELDS = {"spec.nodeName": "node-1", "metadata.name": "pod-1", "status.hostIP": "127.0.0.1"}
+FLEET_COMMANDS = (
+    "key create crew --name servers",
+    "sync add crew /srv/crew --mode mirror --exec /usr/local/bin/reload",
+    "get crew/model@7",
+    "rollout crew/model --wait",
+)
 
 
-class Computer:
-    """A folder that stands for the computer's own, and a port that stands for 7200."""
+class FleetHost:
+    """A simulated host. A temporary folder replaces its system directories, and a free port replaces 7200."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir()
         self.folder, self._port = folder, str(free_ports(1)[0])
         self.variables = {"PATH": PATH, "HOME": str(folder), "PYTHONPATH": str(ROOT)}
 
-    def own(self, text: str) -> str:
-        places = {"7200": self._port, "/opt/trimaran/bin/": ""}
+    def localize(self, text: str) -> str:
+        """Replace the paths and the port of a real deployment with those of this host."""
+        replacements = {"7200": self._port, "/opt/trimaran/bin/": ""}
         pattern = r"7200|/opt/trimaran/bin/|/data\b|/srv/trimaran|/var/lib/trimaran-peer"
-        return re.sub(pattern, lambda found: places.get(found[0], str(self.folder)), text)
+        return re.sub(pattern, lambda found: replacements.get(found[0], str(self.folder)), text)
 
-    def take_container(self, container: dict[str, Any], key: str) -> list[str]:
+    def configure_from_container(self, container: dict[str, Any], key: str) -> list[str]:
         """Set the variables of a container as Kubernetes does, and return its command."""
-        for each in container["env"]:
-            if "value" in each:
+        for variable in container["env"]:
+            if "value" in variable:
                 value = re.sub(
-                    r"\$\((\w+)\)", lambda found: self.variables[found[1]], self.own(each["value"])
+                    r"\$\((\w+)\)", lambda found: self.variables[found[1]], self.localize(variable["value"])
                 )
             else:
-                source = each["valueFrom"]
+                source = variable["valueFrom"]
                 value = key if "secretKeyRef" in source else FIELDS[source["fieldRef"]["fieldPath"]]
-            self.variables[each["name"]] = value
-        return ["trimaran", *map(self.own, container["args"])]
+            self.variables[variable["name"]] = value
+        return ["trimaran", *map(self.localize, container["args"])]
 
-    def take_unit(self, key: str) -> list[str]:
+    def configure_from_unit(self, key: str) -> list[str]:
         """Set the variables of the unit with its drop-in as systemd does, and return its command."""
         files = (ROOT / "deploy/systemd" / name for name in ("trimaran-peer.service", "follow.conf"))
-        text = self.own("".join(file.read_text() for file in files)).replace("\\\n", "").replace("$$", "$")
+        text = (
+            self.localize("".join(file.read_text() for file in files)).replace("\\\n", "").replace("$$", "$")
+        )
         (credential,) = re.findall(r"^LoadCredential=(\w+):", text, re.MULTILINE)
         (self.folder / credential).write_text(f"{key}\n")
         self.variables |= re.findall(
@@ -75,18 +87,18 @@ class Computer:
             check=False,
         )
 
-    def do(self, *command: str) -> None:
+    def check_run(self, *command: str) -> None:
         done = self.run(*command)
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def pod_of(manifest: str) -> Any:
+def pod_spec(manifest: str) -> Any:
     *_, workload = yaml.safe_load_all((ROOT / "deploy/kubernetes" / manifest).read_text())
     return workload["spec"]["template"]["spec"]
 
 
-def jobs_of_the_page() -> list[dict[str, tuple[str, str]]]:
-    """For each CI, and each of its jobs: the name of the secret in TRIMARAN_KEY, and the script."""
+def ci_guide_jobs() -> list[dict[str, tuple[str, str]]]:
+    """Return the jobs for GitHub and for GitLab, as name -> (name of the secret in TRIMARAN_KEY, script)."""
     page = (ROOT / "docs/operating/ci.md").read_text()
     github, gitlab = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
     steps = {name: job["steps"][-1] for name, job in github["jobs"].items()}
@@ -103,30 +115,25 @@ def jobs_of_the_page() -> list[dict[str, tuple[str, str]]]:
     ]
 
 
-def commands_of_the_readme() -> list[list[str]]:
-    block = (ROOT / "README.md").read_text().split("\n## A fleet\n")[1].split("```")[1]
-    return [shlex.split(line, comments=True) for line in re.findall(r"trimaran (.*)", block)]
-
-
-def test_both_kinds_of_ci_run_the_same_commands() -> None:
-    github, gitlab = jobs_of_the_page()
+def test_github_and_gitlab_jobs_run_the_same_commands() -> None:
+    github, gitlab = ci_guide_jobs()
     assert repr(github).replace("GITHUB_SHA", "CI_COMMIT_SHA") == repr(gitlab)
 
 
 @pytest.mark.slow
-def test_a_version_goes_from_ci_to_a_node_a_server_a_pod_and_another_job(tmp_path: Path) -> None:
+def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Path) -> None:
     trackers = Trackers(tmp_path / "trackers", 1)
     cluster = {"TRIMARAN_TRACKERS": trackers.urls[0], "TRIMARAN_CA": str(trackers.ca)}
     ana = Person(tmp_path / "ana", variables=cluster | {"TRIMARAN_PASSWORD": "a long password"})
-    node, server, pod = (Computer(tmp_path / name) for name in ("node", "server", "pod"))
-    (follower,) = pod_of("follower.yaml")["containers"]
+    node, server, pod = (FleetHost(tmp_path / name) for name in ("node", "server", "pod"))
+    (follower,) = pod_spec("follower.yaml")["containers"]
     ready, alive = (follower[probe]["exec"]["command"] for probe in ("readinessProbe", "livenessProbe"))
 
-    def run_job(name: str, runner: Computer) -> None:
-        secret, script = jobs_of_the_page()[0][name]
+    def run_job(name: str, runner: FleetHost) -> None:
+        secret, script = ci_guide_jobs()[0][name]
         runner.variables |= {"TRIMARAN_KEY": keys[secret], "GITHUB_SHA": "0123abc"}
         stack.callback(runner.run, "trimaran", "stop")
-        runner.do("sh", "-ec", script)
+        runner.check_run("sh", "-ec", script)
 
     with ExitStack() as stack:
         stack.callback(trackers.kill)
@@ -143,60 +150,61 @@ def test_a_version_goes_from_ci_to_a_node_a_server_a_pod_and_another_job(tmp_pat
             "CREW_READ_KEY": ana.answer("key", "create", "crew", "--name", "ci")["key"],
             "CREW_WRITE_KEY": ana.answer("key", "create", "crew", "--name", "release", "--write")["key"],
         }
-        create, follow, get, wait = commands_of_the_readme()
+        create, sync, get, wait = map(shlex.split, FLEET_COMMANDS)
         key = ana.answer(*create)["key"]
-        followers = []
-        for computer, command in (
-            (node, node.take_container(follower, key)),
-            (server, server.take_unit(key)),
+        daemons = []
+        for host, command in (
+            (node, node.configure_from_container(follower, key)),
+            (server, server.configure_from_unit(key)),
         ):
-            followers.append(computer.start([*command, "--json"]))
-            stack.callback(followers[-1].kill)
-        assert all(first_answer(each)["mode"] == "mirror" for each in followers)
+            daemons.append(host.start([*command, "--json"]))
+            stack.callback(daemons[-1].kill)
+        assert all(first_answer(daemon)["mode"] == "mirror" for daemon in daemons)
 
         def rollout() -> Any:
             return ana.answer("rollout", "crew/model")
 
-        wait_until(lambda: rollout()["done"] == 2, 60, "both follow", followers)
+        wait_until(lambda: rollout()["done"] == 2, 60, "both hosts to sync", daemons)
         assert "node-1" in str(rollout()["followers"])
 
-        publisher = Computer(tmp_path / "publisher")
-        publisher.variables["TRIMARAN_LISTEN"] = (
-            "127.0.0.1:0"  # else another peer may take its port between two jobs
-        )
+        publisher = FleetHost(tmp_path / "publisher")
+        # With a fixed port, another peer could take that port between two jobs.
+        publisher.variables["TRIMARAN_LISTEN"] = "127.0.0.1:0"
         (publisher.folder / "model").mkdir()
         (publisher.folder / "model/weights").write_text("second")
         run_job("publish", publisher)
-        for computer in (node, server):  # at once, because the job has waited for them
-            assert (computer.folder / "crew/model/weights").read_text() == "second"
-            assert (computer.folder / "model.version").read_text() == "2\n"
+        for host in (node, server):  # No need to wait, because the job waited for the rollout.
+            assert (host.folder / "crew/model/weights").read_text() == "second"
+            assert (host.folder / "model.version").read_text() == "2\n"
         assert "crew/model@2 has arrived" in node.folder.with_suffix(".log").read_text()
-        node.do(*ready)
-        node.do(*alive)
+        node.check_run(*ready)
+        node.check_run(*alive)
 
-        run_job("test", tester := Computer(tmp_path / "tester"))
+        run_job("test", tester := FleetHost(tmp_path / "tester"))
         assert (tester.folder / "files/model/weights").read_text() == "second"
-        (init,) = pod_of("get-version.yaml")["initContainers"]
-        pod.do(*(word.replace("@7", "@1") for word in pod.take_container(init, key)))
+        (init,) = pod_spec("get-version.yaml")["initContainers"]
+        pod.check_run(*(word.replace("@7", "@1") for word in pod.configure_from_container(init, key)))
         assert (pod.folder / "files/model/weights").read_text() == "first"
 
-        reader = Computer(tmp_path / "reader")
+        reader = FleetHost(tmp_path / "reader")
         reader.variables["TRIMARAN_KEY"] = keys["CREW_READ_KEY"]
-        reader.variables["TRIMARAN_LISTEN"] = "127.0.0.1:0"  # other tests may take the usual port
+        reader.variables["TRIMARAN_LISTEN"] = "127.0.0.1:0"  # Other tests may use the default port.
         stack.callback(reader.run, "trimaran", "stop")
-        reader.do("trimaran", *(word.replace("/srv", str(reader.folder)) for word in follow[:-1]), "true")
-        reader.do("trimaran", *(word.replace("@7", "@2") for word in get))
-        wait_until(lambda: rollout()["done"] == 3, 60, "the third follows", followers)
-        reader.do("trimaran", *wait)  # TRIMARAN_KEY is not taken for the option --key
+        reader.check_run(
+            "trimaran", *(word.replace("/srv", str(reader.folder)) for word in sync[:-1]), "true"
+        )
+        reader.check_run("trimaran", *(word.replace("@7", "@2") for word in get))
+        wait_until(lambda: rollout()["done"] == 3, 60, "the third host to sync", daemons)
+        reader.check_run("trimaran", *wait)  # TRIMARAN_KEY must not be read as the option --key.
         assert ana.answer("rollout", "crew/model", "--key", "servers")["done"] == 2
 
         ana.answer("restore", "crew/model@1")
         (publisher.folder / "model/weights").write_text("third")
-        run_job("publish", publisher)  # a runner that keeps its home does as an empty one
+        run_job("publish", publisher)  # A runner that keeps its home behaves like a fresh one.
         assert (node.folder / "crew/model/weights").read_text() == "third"
 
-        assert followers[1].stop(30) == 0
+        assert daemons[1].stop(30) == 0
         ana.answer("key", "revoke", "crew", "servers", "--yes")
-        wait_until(lambda: not followers[0].is_alive, 60, "the follower ends with its key")
-        assert followers[0].exit_code == 4
+        wait_until(lambda: not daemons[0].is_alive, 60, "the daemon to exit after its key is revoked")
+        assert daemons[0].exit_code == 4
         assert node.run(*ready).returncode

@@ -1,7 +1,7 @@
-"""All manifests, applied to a real API server with its controllers and its scheduler (`make campaign NAME=kubernetes`).
+"""Apply all manifests to a real Kubernetes control plane (`make campaign NAME=kubernetes`).
 
-The nodes are only objects. So pods are created, admitted and scheduled, but none runs; `test_fleets.py` and
-`test_containers.py` run their commands.
+There are no kubelets, so pods are created, admitted and scheduled, but never run. The fleet and container tests
+run their commands.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ NODES = ("node-1", "node-2")
 
 
 class Kubernetes:
+    """A kubectl wrapper for the test cluster. `processes` are the components of its control plane."""
+
     def __init__(self, config: Path) -> None:
         self._config = config
         self.processes: list[Process] = []
@@ -41,13 +43,13 @@ class Kubernetes:
         command = ["kubectl", f"--kubeconfig={self._config}", f"--cache-dir={cache}", *words]
         return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120, check=False)
 
-    def do(self, *words: str, stdin: str = "") -> str:
+    def check_run(self, *words: str, stdin: str = "") -> str:
         done = self.run(*words, stdin=stdin)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     def pods(self) -> list[dict[str, Any]]:
-        return list(json.loads(self.do("get", "pods", "--all-namespaces", "-o", "json"))["items"])
+        return list(json.loads(self.check_run("get", "pods", "--all-namespaces", "-o", "json"))["items"])
 
 
 @pytest.fixture
@@ -57,11 +59,11 @@ def kubernetes(tmp_path: Path) -> Iterator[Kubernetes]:
             f"{', '.join(missing)}: not on PATH. Get them from the releases of Kubernetes and etcd, or from "
             "conda-forge: its packages are kubernetes-server, kubernetes-client and etcd."
         )
-    clients, members, port = free_ports(3)
+    etcd_client_port, etcd_peer_port, port = free_ports(3)
     token, key, config = secrets.token_hex(), tmp_path / "accounts.key", tmp_path / "kubeconfig"
     pem, plain = serialization.Encoding.PEM, serialization.NoEncryption()
-    made = ec.generate_private_key(ec.SECP256R1())
-    key.write_bytes(made.private_bytes(pem, serialization.PrivateFormat.TraditionalOpenSSL, plain))
+    private_key = ec.generate_private_key(ec.SECP256R1())
+    key.write_bytes(private_key.private_bytes(pem, serialization.PrivateFormat.TraditionalOpenSSL, plain))
     (tmp_path / "tokens").write_text(f"{token},admin,1,system:masters\n")
     server = {"server": f"https://127.0.0.1:{port}", "insecure-skip-tls-verify": True}
     config.write_text(
@@ -74,7 +76,7 @@ def kubernetes(tmp_path: Path) -> Iterator[Kubernetes]:
             }
         )
     )
-    cluster, etcd = Kubernetes(config), f"http://127.0.0.1:{clients}"
+    cluster, etcd = Kubernetes(config), f"http://127.0.0.1:{etcd_client_port}"
     with ExitStack() as stack:
 
         def start(program: str, *flags: str) -> None:
@@ -86,14 +88,14 @@ def kubernetes(tmp_path: Path) -> Iterator[Kubernetes]:
             f"--data-dir={tmp_path}/etcd",
             f"--listen-client-urls={etcd}",
             f"--advertise-client-urls={etcd}",
-            f"--listen-peer-urls=http://127.0.0.1:{members}",
+            f"--listen-peer-urls=http://127.0.0.1:{etcd_peer_port}",
         )
         start(
             "kube-apiserver",
             f"--etcd-servers={etcd}",
             "--bind-address=127.0.0.1",
             f"--secure-port={port}",
-            "--advertise-address=192.0.2.1",  # it refuses loopback here; nobody uses the address
+            "--advertise-address=192.0.2.1",  # Unused, but a loopback address is rejected.
             "--endpoint-reconciler-type=none",
             "--service-cluster-ip-range=10.96.0.0/24",
             f"--cert-dir={tmp_path}/certificates",
@@ -102,7 +104,7 @@ def kubernetes(tmp_path: Path) -> Iterator[Kubernetes]:
             "--service-account-issuer=https://kubernetes.default.svc",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
-            "--disable-admission-plugins=TaintNodesByCondition",  # no kubelet will ever say that a node is ready
+            "--disable-admission-plugins=TaintNodesByCondition",  # No kubelet marks the nodes as ready.
         )
         wait_until(
             lambda: cluster.run("get", "--raw", "/readyz").returncode == 0,
@@ -110,34 +112,38 @@ def kubernetes(tmp_path: Path) -> Iterator[Kubernetes]:
             "the server",
             cluster.processes,
         )
-        alone = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
-        start("kube-controller-manager", *alone, f"--controllers={CONTROLLERS}")
-        start("kube-scheduler", *alone)
+        common_flags = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
+        start("kube-controller-manager", *common_flags, f"--controllers={CONTROLLERS}")
+        start("kube-scheduler", *common_flags)
         yield cluster
 
 
 def test_all_manifests_are_accepted_and_their_pods_are_admitted(kubernetes: Kubernetes) -> None:
-    room = {"cpu": "4", "memory": "8Gi", "pods": "20"}
+    capacity = {"cpu": "4", "memory": "8Gi", "pods": "20"}
     for name in NODES:
-        node = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": {"capacity": room}}
-        kubernetes.do("create", "-f", "-", stdin=json.dumps(node))
+        node = {
+            "apiVersion": "v1",
+            "kind": "Node",
+            "metadata": {"name": name},
+            "status": {"capacity": capacity},
+        }
+        kubernetes.check_run("create", "-f", "-", stdin=json.dumps(node))
     restricted = [f"pod-security.kubernetes.io/{mode}=restricted" for mode in ("enforce", "warn")]
-    kubernetes.do("label", "namespace", "default", *restricted)
+    kubernetes.check_run("label", "namespace", "default", *restricted)
     apply = ("apply", "--validate=strict", "--warnings-as-errors", "-f")
-    kubernetes.do(*apply, str(MANIFESTS))
+    kubernetes.check_run(*apply, str(MANIFESTS))
 
-    def are_there() -> bool:
-        """The trackers' pods get no node, because nothing here makes their volumes."""
-        pods = [
-            (each["metadata"]["labels"]["app"], each["spec"].get("nodeName")) for each in kubernetes.pods()
-        ]
+    def all_pods_exist() -> bool:
+        """Tracker pods stay unscheduled, because nothing provisions their volumes."""
+        pods = [(pod["metadata"]["labels"]["app"], pod["spec"].get("nodeName")) for pod in kubernetes.pods()]
         followers = sorted(node or "" for app, node in pods if app == "trimaran-follower")
         servers = [node for app, node in pods if app == "model-server" and node]
         return followers == list(NODES) and len(servers) == 2 and pods.count(("trimaran", None)) == 3
 
-    wait_until(are_there, 180, "all pods", kubernetes.processes)
+    wait_until(all_pods_exist, 180, "all pods", kubernetes.processes)
 
-    # The checks are real: they refuse a mistyped field, and the follower breaks only the rules that it must.
+    # Verify that validation is active. A mistyped field is rejected, and the DaemonSet violates the restricted
+    # policy only through its init container, host port and host path.
     follower = (MANIFESTS / "follower.yaml").read_text().partition("---\n")[2]
     mistyped = kubernetes.run(*apply, "-", stdin=follower.replace("periodSeconds", "period"))
     assert "unknown field" in mistyped.stderr
@@ -146,4 +152,4 @@ def test_all_manifests_are_accepted_and_their_pods_are_admitted(kubernetes: Kube
     pod = daemon_set["spec"]["template"]["spec"]
     del pod["initContainers"], pod["containers"][0]["ports"][0]["hostPort"]
     pod["volumes"] = [{"name": "data", "emptyDir": {}}]
-    kubernetes.do(*apply, "-", stdin=json.dumps(daemon_set))
+    kubernetes.check_run(*apply, "-", stdin=json.dumps(daemon_set))

@@ -1,4 +1,4 @@
-"""What a real node tells Prometheus, and the alerts and the dashboard that are made of it."""
+"""The Prometheus metrics of a real tracker node, and the alerts and dashboard that use them."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ NAME = re.compile(r"\b(?:trimaran|process)_[a-z_]+")
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str]:
-    """The answer of a node after somebody has saved a snapshot."""
+    """The metrics text of a node on which a snapshot has been confirmed."""
     trackers = Trackers(tmp_path_factory.mktemp("trackers"), 1)
     try:
-        trackers.nodes["n1"].start({"TRIMARAN_SERVICE_PRUNE_SECONDS": "0.5"})  # each prune makes a digest
+        trackers.nodes["n1"].start({"TRIMARAN_SERVICE_PRUNE_SECONDS": "0.5"})  # Pruning computes a digest.
         await trackers.start()
         client = trackers.client(operator=True)
 
-        async def keeps_a_log_of_operators() -> bool:
+        async def has_an_operator() -> bool:
             return bool((await client.list_operators()).operators)
 
-        await until(keeps_a_log_of_operators, 10, "the first operator is listed")
+        await until(has_an_operator, 10, "the first operator is listed")
 
         async def has_a_digest() -> bool:
             return bool((await client.status()).state_digest)
@@ -49,7 +49,7 @@ async def metrics(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
 
 
 def promtool(*arguments: str | Path, stdin: str = "") -> str:
-    """What promtool says about something right."""
+    """Run promtool, assert that it succeeds, and return its output."""
     program = shutil.which("promtool")
     if program is None:
         pytest.skip("promtool is not installed here (Debian: prometheus)")
@@ -60,7 +60,7 @@ def promtool(*arguments: str | Path, stdin: str = "") -> str:
     return done.stdout + done.stderr
 
 
-def test_a_node_answers_the_questions_of_its_operators(metrics: str) -> None:
+def test_node_exports_health_metrics(metrics: str) -> None:
     found = {
         (sample.name, *sorted(sample.labels.values())): sample.value
         for family in text_string_to_metric_families(metrics)
@@ -83,7 +83,7 @@ def test_a_node_answers_the_questions_of_its_operators(metrics: str) -> None:
         assert 5 < found["process_open_fds",] < found["process_max_fds",]
 
 
-def test_names_and_types_are_as_prometheus_wants_them(metrics: str) -> None:
+def test_metrics_follow_prometheus_conventions(metrics: str) -> None:
     assert promtool("check", "metrics", stdin=metrics) == ""
 
 
@@ -95,17 +95,19 @@ def test_alerts_and_dashboard_use_metrics_that_exist(metrics: str) -> None:
     dashboard = json.loads(DASHBOARD.read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     expressions += [
-        each["query"]["query"] for each in dashboard["templating"]["list"] if each["type"] == "query"
+        variable["query"]["query"]
+        for variable in dashboard["templating"]["list"]
+        if variable["type"] == "query"
     ]
     for text in (*expressions, ALERTS.read_text()):
         assert set(NAME.findall(text)) <= existing
 
 
-def test_each_alert_rings_when_it_should() -> None:
+def test_alerts_fire_when_expected() -> None:
     promtool("test", "rules", ROOT / "tests" / "deploy" / "alerts.test.yml")
 
 
-def test_each_alert_is_tested_and_explained() -> None:
+def test_every_alert_is_tested_and_documented() -> None:
     alerts = re.findall(r"- alert: (\w+)", ALERTS.read_text())
     tested = (ROOT / "tests" / "deploy" / "alerts.test.yml").read_text()
     explained = (ROOT / "docs" / "operating" / "monitoring.md").read_text()
@@ -113,11 +115,11 @@ def test_each_alert_is_tested_and_explained() -> None:
     assert {name for name in alerts if f"alertname: {name}\n" in tested} == set(alerts)
 
 
-def test_prometheus_accepts_the_queries_of_the_dashboard(tmp_path: Path) -> None:
-    """promtool checks queries as rules."""
+def test_dashboard_queries_are_valid_promql(tmp_path: Path) -> None:
+    """promtool only checks rule files, so each query is wrapped in a recording rule."""
     dashboard = json.loads(DASHBOARD.read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     rules = [{"record": f"panel:{number}", "expr": text} for number, text in enumerate(expressions)]
-    file = tmp_path / "rules.yml"  # JSON is YAML
+    file = tmp_path / "rules.yml"  # JSON is valid YAML.
     file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
     promtool("check", "rules", file)

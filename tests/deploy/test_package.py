@@ -1,4 +1,4 @@
-"""What is installed: the four packages, and nothing else."""
+"""The wheel contains the five product packages and nothing else."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
     )
     (wheel,) = tmp_path.glob("trimaran-*.whl")
     names = zipfile.ZipFile(wheel).namelist()
-    tops = {name.partition("/")[0] for name in names}
-    assert {top for top in tops if not top.endswith(".dist-info")} == {
+    top_level_names = {name.partition("/")[0] for name in names}
+    assert {top for top in top_level_names if not top.endswith(".dist-info")} == {
         "state_machine",
         "cluster",
         "peer",

@@ -1,4 +1,4 @@
-"""The systemd units: what systemd says about them where it is installed, and what can be read anywhere."""
+"""Static checks of the systemd units, including `systemd-analyze verify` if it is installed."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def read(unit: Path) -> configparser.ConfigParser:
 def test_systemd_accepts_the_unit(name: str, drop_in: str, tmp_path: Path) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd is not installed here")
-    # The program lies elsewhere on this machine: everything but its path is checked as it is.
+    # systemd requires the executable to exist, so replace its path with that of a stub.
     program = tmp_path / "trimaran"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
     copy = tmp_path / name
-    text = "".join((UNITS / each).read_text() for each in (name, drop_in) if each)
+    text = "".join((UNITS / filename).read_text() for filename in (name, drop_in) if filename)
     copy.write_text(text.replace("/opt/trimaran/bin/trimaran", str(program)))
     run = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(copy)],
@@ -49,7 +49,7 @@ def test_systemd_accepts_the_unit(name: str, drop_in: str, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("unit", SERVICES, ids=lambda unit: unit.name)
-def test_a_unit_runs_what_exists_as_a_user_of_its_own(unit: Path) -> None:
+def test_unit_runs_a_known_command_as_a_dedicated_user(unit: Path) -> None:
     service = read(unit)["Service"]
     users = (UNITS / "trimaran.sysusers.conf").read_text()
     assert f"u {service['User']} " in users
@@ -62,13 +62,13 @@ def test_a_unit_runs_what_exists_as_a_user_of_its_own(unit: Path) -> None:
     assert service["NoNewPrivileges"] == "yes"
 
 
-def test_the_tracker_is_given_time_to_hand_over() -> None:
+def test_stop_timeout_allows_a_leadership_transfer() -> None:
     service = read(UNITS / "trimaran-tracker.service")["Service"]
     assert service["Type"] == "notify"
     assert int(service["TimeoutStopSec"].removesuffix("s")) > 10
 
 
-def test_the_manager_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_manager_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from cluster.node.process import notify_service_manager
 
     address = tmp_path / "notify"
@@ -78,6 +78,6 @@ def test_the_manager_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         monkeypatch.setenv("NOTIFY_SOCKET", str(address))
         notify_service_manager("READY=1")
         assert manager.recv(64) == b"READY=1"
-    notify_service_manager("STOPPING=1")  # nobody listens any more: no harm
+    notify_service_manager("STOPPING=1")  # A closed socket must not raise.
     monkeypatch.delenv("NOTIFY_SOCKET")
     notify_service_manager("READY=1")
