@@ -1,4 +1,4 @@
-"""The product with only the system calls that Python offers on macOS: `missing_calls` takes the others away."""
+"""Run Trimaran on Linux with only the system calls that macOS has. `missing_calls` removes the others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def people(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Person]]:
-    """Ana and Ben. The paths of their homes are longer than the address of a socket may be."""
+    """Ana and Ben. Their home paths exceed the length limit of a Unix socket address."""
     monkeypatch.setenv("TEST_MACOS_CALLS", str(tmp_path / "calls"))
     python_path = f"{Path(__file__).with_name('missing_calls')}:{ROOT}"
     people = []
@@ -31,7 +31,7 @@ def people(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Per
         person.run("stop")
 
 
-def content(folder: Path) -> dict[str, bytes | None]:
+def read_tree(folder: Path) -> dict[str, bytes | None]:
     return {
         str(path.relative_to(folder)): path.read_bytes() if path.is_file() else None
         for path in folder.rglob("*")
@@ -55,12 +55,12 @@ def test_a_folder_and_its_new_version_reach_another_peer(people: list[Person], t
     ben.answer("get", "crew/song", "-o", str(tmp_path / "got"))
     ben.answer("get", "crew/album", "-o", str(tmp_path / "got"))
     assert (tmp_path / "got/song").read_bytes() == (tmp_path / "song").read_bytes()
-    assert content(tmp_path / "got/album") == content(album)
+    assert read_tree(tmp_path / "got/album") == read_tree(album)
 
     with (album / "film").open("ab") as film:
         film.write(b"the end")
     ana.answer("share", str(album), "--group", "crew", "--replace")
     got = ben.answer("get", "crew/album", "-o", str(tmp_path / "got"), "--replace")
-    assert content(tmp_path / "got/album") == content(album)
+    assert read_tree(tmp_path / "got/album") == read_tree(album)
     assert got["reused_bytes"] >= 4 * MIB
     assert set((tmp_path / "calls").read_text().split()) == {"F_FULLFSYNC", "RENAME_EXCL", "RENAME_SWAP"}

@@ -1,7 +1,7 @@
-"""Makes Python on Linux offer only the system calls that it offers on macOS.
+"""Emulate the system call interface of macOS on Linux.
 
-Python runs this module when it starts, if PYTHONPATH names its folder. What macOS has instead of a call is imitated, and
-the first use of each by a process is written to the file `TEST_MACOS_CALLS`.
+Python imports this module at startup if its folder is on PYTHONPATH. It removes Linux-only calls and emulates their
+macOS equivalents. Each process records its first use of an emulated call in the file named by `TEST_MACOS_CALLS`.
 """
 
 import builtins
@@ -30,7 +30,7 @@ RENAME_FLAGS = {2: ("RENAME_SWAP", 2), 4: ("RENAME_EXCL", 1)}
 _used = set()
 
 
-def _note(call):
+def _record_use(call):
     if call not in _used:
         _used.add(call)
         with _open_file(os.environ["TEST_MACOS_CALLS"], "a") as file:
@@ -53,9 +53,9 @@ class Libc(ctypes.CDLL):
         return super().__getattr__(name)
 
     def _renameatx_np(self, old_folder, old, new_folder, new, flags):
-        name, flags_of_linux = RENAME_FLAGS[flags]
-        _note(name)
-        return self["renameat2"](old_folder, old, new_folder, new, flags_of_linux)
+        name, linux_flags = RENAME_FLAGS[flags]
+        _record_use(name)
+        return self["renameat2"](old_folder, old, new_folder, new, linux_flags)
 
 
 ctypes.CDLL = Libc
@@ -63,16 +63,16 @@ ctypes.CDLL = Libc
 _fcntl = fcntl.fcntl
 
 
-def _fcntl_of_macos(descriptor, command, argument=0):
+def _macos_fcntl(descriptor, command, argument=0):
     if command != F_FULLFSYNC:
         return _fcntl(descriptor, command, argument)
-    _note("F_FULLFSYNC")
+    _record_use("F_FULLFSYNC")
     os.fsync(descriptor)
     return 0
 
 
 fcntl.F_FULLFSYNC = F_FULLFSYNC
-fcntl.fcntl = _fcntl_of_macos
+fcntl.fcntl = _macos_fcntl
 
 
 def _without_proc(function):
