@@ -2,7 +2,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-# Tests wait about as long as they compute, so four workers suit two cores.
+# Tests spend about half of their time waiting, so four workers suit two cores.
 JOBS ?= 4
 PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 
@@ -17,7 +17,7 @@ help: ## List the targets.
 
 setup: $(VENV)/.installed ## Create .venv from the locked dependencies. The other targets do this when needed.
 
-demo: setup ## Share a file on this machine while the leading tracker is killed. FILE=path uses your own file.
+demo: setup ## Share a file locally while the Raft leader is killed. FILE=path uses your own file.
 	@$(BIN)/trimaran demo $(if $(FILE),--file "$(FILE)")
 
 lint: setup ## Run ruff, mypy --strict and import-linter.
@@ -38,7 +38,7 @@ chaos: setup ## Inject faults into a real cluster and check its history (2 minut
 
 test-all: lint test test-slow chaos ## Run everything that CI runs.
 
-# The long runs that CI leaves out. chaos_tests/README.md describes them.
+# Long-running tests that are not part of CI. See chaos_tests/README.md.
 campaign.fuzz = $(BIN)/python -m chaos_tests.fuzz
 campaign.simulation = $(BIN)/python -m chaos_tests.simulation
 campaign.hostile = $(BIN)/python -m chaos_tests.hostile
@@ -76,7 +76,7 @@ $(VENV)/.installed: requirements.lock pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
-# Playwright, libtorrent, pandas, pyarrow and Dask. Where they cannot be installed, their tests are skipped.
+# Playwright, libtorrent, pandas, pyarrow and Dask. If they cannot be installed, their tests are skipped.
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $< && touch $@ || \
 		echo "The test tools cannot be installed, so the web UI, BitTorrent, pandas and Dask are not tested."
