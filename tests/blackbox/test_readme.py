@@ -47,8 +47,8 @@ def test_the_first_commands_move_a_folder_between_two_hosts_and_let_no_stranger_
             ana.answer(*start, "--name", "ana", "--base-port", str(port))
             ana.answer(*share)
             assert ben.run(*join, "--name", "ben", stdin=ana.answer(*invite)["link"] + "\n").returncode == 0
-            cat = block_of("Read without downloading").split(" | ")[0].replace("data/x.csv", "docs/start.md")
-            assert ben.run(*cat.split()[1:]).stdout == (docs / "start.md").read_text()
+            (cat,) = re.findall(r"`trimaran (cat \S+)", README.replace("data/x.csv", "docs/glossary.md"))
+            assert ben.run(*cat.split()).stdout == (docs / "glossary.md").read_text()
             ben.answer(*get)
             stranger = Person(tmp_path / "mal", host=hosts[1], variables={"TRIMARAN_PASSWORD": PASSWORD})
             cluster = ("--trackers", f"{hosts[0].address}:{port}", "--ca", str(ben.home / "ca.pem"))
