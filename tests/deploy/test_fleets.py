@@ -99,7 +99,7 @@ def pod_spec(manifest: str) -> Any:
 
 def ci_guide_jobs() -> list[dict[str, tuple[str, str]]]:
     """Return the jobs for GitHub and for GitLab, as name -> (name of the secret in TRIMARAN_KEY, script)."""
-    page = (ROOT / "docs/operating/ci.md").read_text()
+    page = (ROOT / "docs/guides/ci.md").read_text()
     github, gitlab = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
     steps = {name: job["steps"][-1] for name, job in github["jobs"].items()}
     return [
