@@ -26,6 +26,11 @@ def invite_id(secret_hash: str) -> str:
     return secret_hash[:8]
 
 
+# Grants come from requests and go into the log. These bounds keep absurd values out of it, and the rules enforce the limits.
+_Name = Annotated[str, Meta(max_length=1024)]
+_Count = Annotated[int, Meta(ge=0, le=2**31)]
+
+
 class Grant(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     """Base of all grants. Invites are stored and counted by scope: the type of their grant, and its subject."""
 
@@ -50,8 +55,10 @@ class GroupGrant(Grant, frozen=True, gc=False, tag="group"):
     default_seconds = 7 * _DAY_SECONDS
     seconds_max = 365 * _DAY_SECONDS
 
-    group: str
-    uses: Annotated[int, Meta(extra_json_schema={"minimum": 1, "maximum": limits.GROUP_INVITE_USES_MAX})] = 1
+    group: _Name
+    uses: Annotated[
+        _Count, Meta(extra_json_schema={"minimum": 1, "maximum": limits.GROUP_INVITE_USES_MAX})
+    ] = 1
     ask: bool = False
     read_only: bool = False
 
@@ -67,8 +74,8 @@ class KeyGrant(Grant, frozen=True, gc=False, tag="key"):
     default_seconds = None
     seconds_max = 3650 * _DAY_SECONDS
 
-    group: str
-    name: Annotated[str, Meta(extra_json_schema={"pattern": f"^{ACCESS_KEY_NAME_PATTERN}$"})]
+    group: _Name
+    name: Annotated[_Name, Meta(extra_json_schema={"pattern": f"^{ACCESS_KEY_NAME_PATTERN}$"})]
     write: bool = False
 
     @property

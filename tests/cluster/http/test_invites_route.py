@@ -58,6 +58,23 @@ async def test_a_session_cannot_reach_the_types_of_operators(trackers: Trackers,
         assert (await trackers.call(method, path, body=body, session=trackers.anna)).code == "invalid"
 
 
+@pytest.mark.parametrize(
+    "grant",
+    [
+        {"type": "group", "group": "boats", "uses": 10**30},
+        {"type": "group", "group": "x" * 30_000},
+        {"type": "key", "group": "boats", "name": "x" * 30_000},
+    ],
+    ids=["uses", "group", "name"],
+)
+async def test_an_oversized_grant_is_rejected_before_it_is_replicated(
+    trackers: Trackers, grant: dict[str, object]
+) -> None:
+    revision = trackers[0].machine.state.revision
+    reply = await trackers.call("POST", "/v1/invites", body=BODY | {"grant": grant}, session=trackers.anna)
+    assert (reply.code, trackers[0].machine.state.revision) == ("invalid", revision)
+
+
 @pytest.mark.parametrize("invite_type", ["group", "key"])
 async def test_a_plain_member_manages_no_invites(trackers: Trackers, invite_type: str) -> None:
     await trackers.access_key("boats", trackers.anna, "secret")
