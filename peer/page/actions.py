@@ -33,6 +33,8 @@ from trimaran.values import parse_shared_name, split_version
 from trimaran.verbs.verb import VERBS
 
 S = TypeVar("S")
+# A stolen browser token must not be able to weaken revocation or redundancy.
+_WEB_UI_GROUP_SETTINGS = frozenset({"editors", "public_links"})
 
 
 class FileArguments(Struct, frozen=True, forbid_unknown_fields=True):
@@ -138,6 +140,12 @@ class Actions:
             )
         if name in ("sync.add", "sync.remove"):
             await self._refuse_command_and_mirror(arguments)
+        if name == "groups.config":
+            changes = _converted(arguments.get("changes") or {}, dict[str, Any])
+            if changes.keys() - _WEB_UI_GROUP_SETTINGS:
+                raise usage_error(
+                    "The web UI cannot change this setting. Nothing was done.", "Use a terminal."
+                )
         arguments = await self._check_destination(name, arguments)
         return await perform(self._host, name, arguments, lambda callback, value: None)
 

@@ -213,6 +213,9 @@ async def test_the_page_obeys_the_rules_of_the_commands(
         "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
     )
     assert answer["result"]["is_group_new"]
+    for changes, expected in (({"token_lifetime_seconds": 3600}, 400), ({"editors": "all"}, 200)):
+        arguments = {"group": "boats", "changes": changes}
+        assert (await page.ask("POST", "/api/do/groups.config", json=arguments))[0] == expected
     mirror = {"shared": "boats", "path": str(tmp_path / "mirror"), "mode": "mirror"}
     assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
     elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
