@@ -17,6 +17,7 @@ from cluster.client.errors import TrackerError
 from peer.errors import translated_errors
 from peer.home.records import GroupKey
 from peer.verbs import groups
+from peer.verbs.folders import require_folder
 from peer.verbs.host import Host, performs
 from state_machine import commands as c
 from state_machine.names import is_peer_id
@@ -58,6 +59,7 @@ async def keep(
     key = GroupKey(group, engine.agent.credentials.require_group_id(group))
     folder = folder or engine.keepers.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
+    await asyncio.to_thread(require_folder, folder)
     await engine.keepers.check_folder(key, folder)
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)  # before the group counts on it
     await host.write(c.PutKeeper(group, engine.peer_id))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Annotated
 
@@ -9,6 +10,7 @@ import msgspec
 
 from peer.settings import FollowOptions
 from peer.verbs import files
+from peer.verbs.folders import require_folder
 from peer.verbs.host import Host, performs
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
@@ -90,6 +92,7 @@ async def _receive(host: Host, group: str, path: Path | None, options: FollowOpt
     if path is None:
         previous = {report.group: report.folder for report in await follower.reports()}
         path = Path(previous.get(group, f"~/Trimaran/{group}")).expanduser()
+    await asyncio.to_thread(require_folder, path)
     return await follower.follow(group, path, options)
 
 
