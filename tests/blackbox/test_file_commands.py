@@ -98,6 +98,19 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
 
 
+def test_a_file_is_rejected_as_a_destination_folder(ana: Person, tmp_path: Path) -> None:
+    (file := tmp_path / "file").write_text("mine")
+    for command in ("sync", "replica"):
+        for path in (file, file / "below"):
+            assert error_code(ana, command, "add", "crew", str(path)) == "usage"
+        assert ana.answer(command, "list") == []
+
+
+def test_key_create_prints_only_the_key_on_stdout(ana: Person, tmp_path: Path) -> None:
+    key = ana.run("key", "create", "crew", "--name", "ci").stdout
+    assert Person(tmp_path / "job", variables={"TRIMARAN_KEY": key}).answer("ls", "crew") == []
+
+
 def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))

@@ -52,18 +52,16 @@ def create(
     with CommandClient(common) as client:
         created = client.keys.create(group, name, write=write, valid_seconds=seconds)
     until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
-    out.answer(
-        created,
-        lambda: out.lines(
-            f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once:",
-            "",
-            f"  {created.key}",
-            "",
-            f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}",
-            "It is revoked when you stop being an admin, change your password, or remove one of your devices.",
-            f"To revoke it: {command_line('key revoke', group, name)}",
-        ),
-    )
+    out.answer(created, str(created.key))
+    if not out.json:
+        out.note(
+            f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once."
+        )
+        out.note(f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}")
+        out.note(
+            "It is revoked when you stop being an admin, change your password, or remove one of your devices."
+        )
+        out.note(f"To revoke it: {command_line('key revoke', group, name)}")
     if created.warning:
         out.note(created.warning)
 
