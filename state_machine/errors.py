@@ -236,9 +236,9 @@ def _history_full_hint(p: Any) -> str:
 
 def _current_version_hint(p: Any) -> str:
     if p.may_remove:
-        return "First share a new version or revert to an earlier one. Or remove the whole file."
+        return "First share a new version or restore an earlier one. Or remove the whole file."
     if p.may_replace:
-        return "First share a new version or revert to an earlier one."
+        return "First share a new version or restore an earlier one."
     return "Ask an admin of the group to replace or revert it first."
 
 

@@ -123,7 +123,7 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
         raise not_signed_in()
     if name is None:
         raise name_needed(
-            f"If you were sent a link, use `{command_line('join')}`. Else: {command_line('start')}"
+            f"If you were sent a link, use `{command_line('join')}`. Else: {command_line('start', name='NAME')}"
         )
     if fault := name_fault(name, "name"):  # before a tracker is made for an account that it would refuse
         raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")

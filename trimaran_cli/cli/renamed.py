@@ -48,6 +48,8 @@ RENAMED = {
     "tracker recover": "tracker restore",
     "doctor": "tracker doctor",
     # The daemon.
+    "daemon": "start",
+    "serve": "start",
     "peer limits": "config",
     "peer run": "start --foreground",
     # Invites.
