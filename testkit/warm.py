@@ -60,7 +60,8 @@ def _enter(argv: list[str], environment: dict[str, str], folder: str, working_fo
     sys.argv = ["trimaran", *argv]
     from trimaran_cli.cli.main import main
 
-    processes._launch = _fork_daemon
+    if "LD_PRELOAD" not in environment:  # A preloaded library, such as a fake clock, needs a new program.
+        processes._launch = _fork_daemon
     main()
 
 

@@ -166,6 +166,7 @@ class Computer:
             _counts.set(self.counts)
             account = self._account
             context = SimpleNamespace(
+                timings=Timings(),
                 client=self._client,
                 database=account.database,
                 peer_id=account.identity.peer_id,

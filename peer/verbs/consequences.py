@@ -36,7 +36,7 @@ async def of_act(host: Host, group: str, act: r.Act, whom: str) -> r.Consequence
     links: list[t.InviteView] = []
     keys: list[t.InviteView] = []
     if listed.role in ("owner", "admin"):  # others have made none
-        links, keys = await invites.list_invites(host, group), await _keys(host, group)
+        links, keys = await invites.list_invites(host, group, device=False), await _keys(host, group)
     if act == "delete":
         return _report(links=len(links), keys=keys)
     keys, own_links = (
@@ -57,7 +57,9 @@ async def of_removal(host: Host, peer_id: str) -> r.Consequences:
     user, links, keys, last = (await accounts.saved(host)).user, 0, [], []
     for group in await groups.list_groups(host, own=True):
         if group.role in ("owner", "admin"):
-            links += sum(each.made_by == user for each in await invites.list_invites(host, group.name))
+            links += sum(
+                each.made_by == user for each in await invites.list_invites(host, group.name, device=False)
+            )
             keys += [key for key in await _keys(host, group.name) if key.made_by == user]
         if group.role and peer_id:
             last += await _last_copies(host, group.name, peer_id)

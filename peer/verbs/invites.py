@@ -68,7 +68,7 @@ async def create(
 
 
 @performs(Invites.list)
-async def list_invites(host: Host, group: str, device: bool = False) -> list[t.InviteView]:
+async def list_invites(host: Host, group: str, device: bool) -> list[t.InviteView]:
     return (await host.read(t.ListInvites(_invite_type(group, device), group))).invites
 
 
