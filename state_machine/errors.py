@@ -474,7 +474,10 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.NOT_AN_ADMIN: _Template(Code.CONFLICT, "{user} is not an admin", "user", _SEE_MEMBERS),
     Error.INVALID_KEY_NAME: _Template(
-        Code.INVALID, "a key's name has up to {limit} letters, digits, dots and dashes", "name", _OTHER_NAME
+        Code.INVALID,
+        "a key's name has up to {limit} letters, digits, dots, dashes and underscores, such as render-farm",
+        "name",
+        _OTHER_NAME,
     ),
     Error.KEY_EXISTS: _Template(
         Code.CONFLICT,

@@ -9,6 +9,7 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.routes import ROUTES
+from state_machine.invites import UserInviteType
 from state_machine.names import UUID7_PATTERN
 from state_machine.operations import Access, Route
 
@@ -107,13 +108,20 @@ def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
     return parameters
 
 
+def _path_schema(route: Route, name: str) -> dict[str, Any]:
+    if name == "invite_type":  # Users and operators manage different types.
+        allowed = t.ClusterInviteType if route.access is Access.OPERATOR else UserInviteType
+        return {"type": "string"} | msgspec.json.schema(allowed)
+    return msgspec.json.schema(_PATH_TYPES.get(name, str))
+
+
 def _parameters(route: Route) -> list[dict[str, Any]]:
     parameters: list[dict[str, Any]] = [
         {
             "name": name,
             "in": "path",
             "required": True,
-            "schema": msgspec.json.schema(_PATH_TYPES.get(name, str)),
+            "schema": _path_schema(route, name),
         }
         for name in _PARAMETER.findall(route.path)
     ]
