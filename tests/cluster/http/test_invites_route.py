@@ -61,7 +61,7 @@ async def test_a_session_cannot_reach_the_types_of_operators(trackers: Trackers,
 @pytest.mark.parametrize(
     "grant",
     [
-        {"type": "group", "group": "boats", "uses": 10**30},
+        {"type": "group", "group": "boats", "uses": 2**62},
         {"type": "group", "group": "x" * 30_000},
         {"type": "key", "group": "boats", "name": "x" * 30_000},
     ],
