@@ -240,9 +240,9 @@ def _history_full_hint(params: Any) -> str:
 
 def _current_version_hint(params: Any) -> str:
     if params.may_remove:
-        return "Share a new version or revert to an earlier one first, or remove the whole file."
+        return "Share a new version or restore an earlier one first, or remove the whole file."
     if params.may_replace:
-        return "First share a new version or revert to an earlier one."
+        return "First share a new version or restore an earlier one."
     return "Ask an admin of the group to replace or revert it first."
 
 
@@ -492,7 +492,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.NOT_AN_ADMIN: _Template(Code.CONFLICT, "{user} is not an admin", "user", _SEE_MEMBERS),
     Error.INVALID_KEY_NAME: _Template(
         Code.INVALID,
-        "a key name must consist of at most {limit} letters, digits, dots and dashes",
+        "a key name must consist of at most {limit} letters, digits, dots, dashes and underscores, such as render-farm",
         "name",
         _OTHER_NAME,
     ),

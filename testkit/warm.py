@@ -64,7 +64,8 @@ def _run_in_child(argv: list[str], environment: dict[str, str], folder: str, wor
     sys.argv = ["trimaran", *argv]
     from trimaran_cli.cli.main import main
 
-    processes._launch = _fork_daemon
+    if "LD_PRELOAD" not in environment:  # A preloaded library, such as a fake clock, needs a new program.
+        processes._launch = _fork_daemon
     main()
 
 

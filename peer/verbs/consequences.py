@@ -43,7 +43,7 @@ async def impact_of_group_action(host: Host, group: str, act: r.Act, whom: str) 
     links: list[t.InviteView] = []
     keys: list[t.InviteView] = []
     if listed.role in ("owner", "admin"):  # Only admins can create invites and keys.
-        links, keys = await invites.list_invites(host, group), await _keys(host, group)
+        links, keys = await invites.list_invites(host, group, device=False), await _keys(host, group)
     if act == "delete":
         return _report(links=len(links), keys=keys)
     keys = [key for key in keys if key.made_by == user]
@@ -64,7 +64,10 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Consequences:
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):
         if group.role in ("owner", "admin"):
-            links += sum(invite.made_by == user for invite in await invites.list_invites(host, group.name))
+            links += sum(
+                invite.made_by == user
+                for invite in await invites.list_invites(host, group.name, device=False)
+            )
             keys += [key for key in await _keys(host, group.name) if key.made_by == user]
         if group.role and peer_id:
             last += await _last_copies(host, group.name, peer_id)

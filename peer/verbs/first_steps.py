@@ -130,7 +130,7 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
         raise not_signed_in()
     if name is None:
         raise name_needed(
-            f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start')}"
+            f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start', name='NAME')}"
         )
     if fault := name_fault(name, "name"):  # Validate the name before a tracker is created for it.
         raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
