@@ -49,8 +49,8 @@ campaign.nightly = $(BIN)/python -m chaos_tests.run canary && $(BIN)/python -m c
 campaign.soak = $(BIN)/python -m chaos_tests.run long --seconds 3600
 campaign.downloads = $(BIN)/python -m chaos_tests.downloads.campaign
 campaign.folders = $(BIN)/python -m chaos_tests.folders.campaign
-campaign.year = $(BIN)/python -m chaos_tests.copies.year
-campaign.disasters = $(BIN)/python -m chaos_tests.copies.disasters
+campaign.year = $(BIN)/python -m chaos_tests.replication.year
+campaign.disasters = $(BIN)/python -m chaos_tests.replication.disasters
 campaign.fleet-rollout = $(BIN)/python -m chaos_tests.fleet_rollout
 campaign.revocation = TRIMARAN_FULL=1 $(PYTEST) tests/access && $(BIN)/python -m chaos_tests.revocation --keep revocation
 campaign.swarm = TRIMARAN_SWARM=long $(BIN)/python -m pytest -rPxf tests/peer/strategy/test_simulated_swarms.py

@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 from testkit.wheel import install_wheel
 
 BASE = "python -c 'import asyncio, ssl'"

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from testkit import network_namespaces
+from testkit.cli_users import Person, first_answer
 from testkit.network_namespaces import Host
 from testkit.peers.processes import PASSWORD
-from testkit.people import Person, first_answer
 from testkit.processes import ROOT, Process, wait_until
 from testkit.trackers.processes import Trackers
 

@@ -18,8 +18,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
+from testkit.cli_users import Person, first_answer
 from testkit.network_namespaces import Host, Unavailable, limited
-from testkit.people import Person, first_answer
 from testkit.processes import Process, wait_until
 from testkit.trackers.processes import Trackers
 

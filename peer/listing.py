@@ -27,7 +27,7 @@ from msgspec import Struct
 from peer.manifest import FileEntry, LinkEntry, Manifest
 from peer.paths import PATH_BYTES_MAX, fold
 from trimaran.errors import ConflictError
-from trimaran.verbs.files import LINKS_MAX
+from trimaran.rpc.files import LINKS_MAX
 
 KEPT_BYTES_MAX: Final = 16 << 20  # Capacity of the listing cache. The largest listing takes 1.6 MB.
 NUMBERS_MAX: Final = 12  # Numbers per name that sort numerically. Later numbers sort as text.

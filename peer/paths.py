@@ -15,7 +15,7 @@ import unicodedata
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from state_machine.names import looks_like_version
+from state_machine.schema.names import looks_like_version
 
 PART_BYTES_MAX: Final = 255  # ext4, xfs, btrfs, zfs; APFS and NTFS allow 255 characters
 PATH_BYTES_MAX: Final = 1_024

@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 
 from . import limits
+from .cluster_version import LEVEL, NewerLogError
 from .commands import AnyCommand, Entry
 from .errors import Error
-from .levels import LEVEL, NewerLogError
 from .outcomes import Refused
 
 _encoder: Final = msgspec.msgpack.Encoder()

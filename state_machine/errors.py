@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.hints import command_line
 
-from .names import is_key_user, message_fault, name_fault, quoted
+from .schema.names import is_key_user, message_fault, name_fault, quoted
 
 Parameters = Mapping[str, str | int | bool]
 

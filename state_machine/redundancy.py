@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from . import limits
 from .copies import Census
-from .rules.removed_files import may_see
+from .rules.content.removed_files import may_see
+from .schema.timestamps import rfc3339
+from .schema.views import ComputerView, KeeperView, RemovedView, WeakVersion
 from .state.rows import File, RemovedFile, keeper_key
 from .state.state import State
-from .timestamps import rfc3339
-from .views import ComputerView, KeeperView, RemovedView, WeakVersion
 
 NAMES_SHOWN_MAX: Final = 5
 

@@ -16,13 +16,13 @@ from typing import Final, Literal
 
 from . import limits
 from .copies import Census
-from .follower_reports import FollowerReport, Standing
-from .invites import KeyGrant
-from .rules.access_keys import rivals_of, spare_peers
-from .rules.files import find_file
+from .rules.content.files import find_file
+from .rules.devices.access_keys import rivals_of, spare_peers
+from .schema.invites import KeyGrant
+from .schema.sync_reports import FollowerReport, Standing
+from .schema.views import FollowerView, RolloutAnswer
 from .state.rows import File, swarm_key
 from .state.state import State
-from .views import FollowerView, RolloutAnswer
 
 FOLLOWERS_SHOWN_MAX: Final = 100
 LONG_OFF_MS: Final = 3_600_000

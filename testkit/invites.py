@@ -9,7 +9,7 @@ from cluster.api.types import TrackerGrantBody
 from cluster.client.client import TrackerClient
 from cluster.client.link_addresses import new_link
 from state_machine.commands import CreateInvite
-from state_machine.invites import (
+from state_machine.schema.invites import (
     NEVER_MS,
     AccountGrant,
     AnyGrant,

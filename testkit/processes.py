@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
+from trimaran.daemon.lifecycle import wait_for_exit
 from trimaran.home import BACKGROUND_LOG, RESUME, lock_holder
-from trimaran.processes import wait_for_exit
 
 ROOT = Path(__file__).parents[1]
 TICKS = os.sysconf("SC_CLK_TCK")

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from testkit.network.ports import free_ports
 from testkit.network_namespaces import Host
-from testkit.ports import free_ports
 from testkit.processes import Process, wait_until
 
 
@@ -77,7 +77,15 @@ class Aria2:
 def private_dht(host: Host, log: Path, count: int = 20) -> Iterator[tuple[Process, int]]:
     """Run a private DHT of `count` nodes. Yields its process and the port of one node."""
     ports = free_ports(count)
-    command = [sys.executable, "-W", "ignore", "-m", "testkit.dht_nodes", host.address, *map(str, ports)]
+    command = [
+        sys.executable,
+        "-W",
+        "ignore",
+        "-m",
+        "testkit.network.dht_nodes",
+        host.address,
+        *map(str, ports),
+    ]
     nodes = Process(command, log, prefix=host.prefix)
     try:
         wait_until(lambda: "ready" in nodes.output(), 60, "the nodes know each other", [nodes])

@@ -37,7 +37,7 @@ QUICK_DIRECTORIES = {
     "cluster/raft/storage",
     "cluster/service",
     "peer",
-    "peer/guests",
+    "peer/public_links",
     "peer/storage",
     "peer/swarm",
     "state_machine",
@@ -46,11 +46,11 @@ QUICK_DIRECTORIES = {
 
 ONE_WORKER = (  # real processes, set up once for the file
     "tests/blackbox/links/test_stock_clients.py",
-    "tests/chaos/test_live_rights.py",
+    "tests/chaos/test_live_revocation.py",
     "tests/deploy/test_monitoring.py",
     "tests/trimaran/test_filesystem.py",
     "tests/trimaran/test_programs.py",
-    "tests/trimaran_cli/first_steps/test_join.py",
+    "tests/trimaran_cli/scenarios/test_join.py",
 )
 
 

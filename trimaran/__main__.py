@@ -12,7 +12,7 @@ import sys
 def main() -> None:
     _prefer_installed_modules()
     if sys.argv[1:] == ["--on-demand-daemon"]:  # The daemon skips the CLI's imports.
-        from peer.process.on_demand import main as run_daemon  # noqa: PLC0415
+        from peer.daemon.on_demand import main as run_daemon  # noqa: PLC0415
 
         run_daemon()
     try:

@@ -18,26 +18,26 @@ from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 import msgspec
 
 from trimaran import reports as r
-from trimaran.at_login import do_not_start_at_login, start_at_login
-from trimaran.clusters import Clusters
-from trimaran.connection import Connection
+from trimaran.daemon.autostart import do_not_start_at_login, start_at_login
+from trimaran.daemon.connection import Connection
+from trimaran.daemon.lifecycle import stop_daemon
+from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError as TrimaranError
 from trimaran.errors import usage_error
 from trimaran.hints import command_line
 from trimaran.home import other_homes
 from trimaran.open_file import OpenFile
-from trimaran.processes import stop_daemon
+from trimaran.rpc.account import Account
+from trimaran.rpc.devices import Devices
+from trimaran.rpc.files import Files, Links, Transfers, Trash
+from trimaran.rpc.groups import Groups, Invites, Keys
+from trimaran.rpc.members import Members
+from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.rpc.replicas import Replicas
+from trimaran.rpc.sync import Sync
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
 from trimaran.spool import NOTHING_KEPT, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
-from trimaran.verbs.account import Account
-from trimaran.verbs.devices import Devices
-from trimaran.verbs.files import Files, Links, Transfers, Trash
-from trimaran.verbs.groups import Groups, Invites, Keys
-from trimaran.verbs.members import Members
-from trimaran.verbs.replicas import Replicas
-from trimaran.verbs.sync import Sync
-from trimaran.verbs.verb import AnyPath, Asks, Subject, verb
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -30,9 +30,9 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, Unavail
 from trimaran.hints import command_line
 from trimaran.open_file import FETCH_BYTES_MIN, OpenFile
 from trimaran.reports import Entry, Reach, Step
+from trimaran.rpc.files import ENTRIES_MAX, LINKS_MAX, Files
+from trimaran.rpc.method import AnyPath
 from trimaran.values import split_version
-from trimaran.verbs.files import ENTRIES_MAX, LINKS_MAX, Files
-from trimaran.verbs.verb import AnyPath
 
 try:
     from fsspec import AbstractFileSystem

@@ -16,7 +16,7 @@ import sys
 from typing import Final
 
 from trimaran.reports import Entry
-from trimaran.verbs.files import Files
+from trimaran.rpc.files import Files
 
 FETCH_BYTES_MIN: Final = 64 << 10
 AHEAD_BYTES_MAX: Final = 4 << 20

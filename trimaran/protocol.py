@@ -74,7 +74,7 @@ def encode_message(message: Struct) -> bytes:
 def build() -> str:
     """Return the build id: the version, and a checksum of the source that declares RPC methods and result types."""
     folder = Path(__file__).parent
-    files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("verbs/*.py"))]
+    files = [folder / "client.py", *sorted(folder.glob("reports/*.py")), *sorted(folder.glob("rpc/*.py"))]
     return f"{trimaran.__version__}+{zlib.crc32(b''.join(file.read_bytes() for file in files)):08x}"
 
 

@@ -9,8 +9,8 @@ from typing import TypeVar
 import msgspec
 
 from trimaran.client import Client
-from trimaran.clusters import Clusters
-from trimaran.connection import Connection, ask_to_exit
+from trimaran.daemon.connection import Connection, ask_to_exit
+from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError
 from trimaran.hints import shell_line
 from trimaran.home import other_homes

@@ -6,9 +6,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from peer.page.welcome import welcome as welcome
-from peer.process.log import showing_log
-from peer.process.serving import RETRY_SECONDS, running_daemon
+from peer.daemon.lifecycle import RETRY_SECONDS, running_daemon
+from peer.daemon.log import showing_log
 from trimaran.errors import UnavailableError
 from trimaran.settings import HomeOptions
 

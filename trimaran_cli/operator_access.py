@@ -22,7 +22,7 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
-from peer.background.tracker import FOLDER_NOTE
+from peer.embedded_tracker.node import FOLDER_NOTE
 from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time

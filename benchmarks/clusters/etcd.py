@@ -6,7 +6,7 @@ import base64
 import shutil
 
 from benchmarks.clusters.cluster import KEYS, VALUE_BYTES, Cluster, ask
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
 

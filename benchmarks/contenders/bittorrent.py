@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
 NODE = Path(__file__).with_name("libtorrent_node.py")

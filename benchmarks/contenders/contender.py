@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from testkit.network.ports import free_ports
 from testkit.network_namespaces import Host
-from testkit.ports import free_ports
 from testkit.processes import Process, wait_until
 
 
@@ -87,7 +87,7 @@ class Contender(ABC):
         assert distance is not None
         (proxy_port,) = free_ports(1)
         proxy = Process(
-            [sys.executable, "-m", "benchmarks.distance", host.address, str(proxy_port), host.address, str(port),
+            [sys.executable, "-m", "benchmarks.wan_emulator", host.address, str(proxy_port), host.address, str(port),
              str(distance.round_trip_seconds), str(distance.bytes_per_second)],
             self.work.folder / "distance.log", prefix=host.prefix,
         )  # fmt: skip

@@ -8,7 +8,7 @@ import time
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import TICKS, Process, wait_until
 
 SSHD = "/usr/sbin/sshd"

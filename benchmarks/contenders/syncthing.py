@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.contenders.contender import Contender, Run
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
 _DISABLED_OPTIONS = (

@@ -11,10 +11,10 @@ from itertools import starmap
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
-from peer.verbs.host import call_peer
+from peer.rpc.host import call_peer
+from testkit.network.ports import free_ports
 from testkit.network_namespaces import Host
 from testkit.peers.processes import Peer
-from testkit.ports import free_ports
 from testkit.processes import wait_until
 from testkit.trackers.processes import Trackers
 from trimaran.settings import HomeOptions
@@ -69,7 +69,7 @@ class Trimaran(Contender):
                 *(self._start_peer(peer, host) for peer, host in zip(peers, hosts, strict=True))
             )
         finally:
-            self._peer_processes = [peer.process for peer in peers if peer.process is not None]
+            self._peer_processes = [peer.daemon for peer in peers if peer.daemon is not None]
             self.processes += self._peer_processes
 
     async def _start_peer(self, peer: Peer, host: Host) -> None:

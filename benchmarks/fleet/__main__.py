@@ -26,13 +26,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import results
-from benchmarks.fleet.computer import GROUP, patiently
-from benchmarks.fleet.crowd import Crowd, Part
+from benchmarks.fleet.peer_pool import Crowd, Part
+from benchmarks.fleet.simulated_peer import GROUP, patiently
 from cluster.api.invite_links import InviteLink, hash_of, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
 from state_machine.commands import PublishVersion
-from state_machine.invites import KeyGrant
+from state_machine.schema.invites import KeyGrant
 from testkit.trackers.processes import Trackers
 
 PASSWORD = "a long enough password"

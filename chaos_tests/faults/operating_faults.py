@@ -17,7 +17,7 @@ from cluster.client.errors import TrackerError
 from cluster.node.config import load_config, render
 from cluster.node.recovery.new_cluster import recover, restore
 from cluster.node.recovery.saved_snapshots import save_snapshot
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.trackers.next_version import NEXT_LEVEL, as_next_version
 from testkit.waiting import until
 

@@ -17,8 +17,8 @@ from chaos_tests.history import FOREVER_NS, Fault
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.peers.swarm import Swarm
 from chaos_tests.small_disks import fill
+from testkit.network.slowloris import Strangers
 from testkit.peers.processes import CommandFailed
-from testkit.strangers import Strangers
 
 SMALL_FILE_BYTES = 4 << 20
 CROWD_SIZE = 6
@@ -36,7 +36,7 @@ async def killed(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Runn
 
 
 async def paused(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
-    process = peer.process
+    process = peer.daemon
     if process is None:
         return
     with swarm.out_of_touch(peer):

@@ -42,7 +42,7 @@ from chaos_tests.faults.process_faults import (
     pause,
     restart_storm,
 )
-from chaos_tests.faults.stranger_faults import slowloris
+from chaos_tests.faults.slowloris_faults import slowloris
 from chaos_tests.trackers import disk_damage
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 

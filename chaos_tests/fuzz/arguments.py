@@ -17,9 +17,9 @@ import msgspec
 from msgspec import inspect
 
 from state_machine import limits
-from state_machine.invites import AccountGrant, DeviceGrant, GroupGrant, KeyGrant, TrackerGrant
-from state_machine.levels import LEVEL
-from state_machine.operations import SUPPLIED_FIELDS
+from state_machine.cluster_version import LEVEL
+from state_machine.schema.invites import AccountGrant, DeviceGrant, GroupGrant, KeyGrant, TrackerGrant
+from state_machine.schema.operations import SUPPLIED_FIELDS
 from state_machine.state.rows import File, swarm_key
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, Table

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from state_machine.machine import StateMachine
-from state_machine.state.answered_requests import AnsweredRequests
+from state_machine.state.idempotency_cache import AnsweredRequests
 from state_machine.state.rows import split_swarm_key
 from state_machine.state.snapshot import StateSnapshot, encode_frame
 from state_machine.state.state import TABLES, State

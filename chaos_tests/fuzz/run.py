@@ -12,13 +12,13 @@ import msgspec
 
 from state_machine import codec
 from state_machine import commands as c
+from state_machine.cluster_version import NewerLogError
 from state_machine.errors import Code, Error
 from state_machine.events import Change
-from state_machine.invites import GRANTS, Grant
-from state_machine.levels import NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Outcome, Refused
 from state_machine.rules.sweeps import next_sweep
+from state_machine.schema.invites import GRANTS, Grant
 
 from .arguments import DAY_MS
 from .generator import Generator, Proposal

@@ -34,9 +34,9 @@ from peer.swarm import messages
 from peer.swarm.swarm import CONNECTIONS_PER_SWARM_MAX
 from state_machine import limits
 from state_machine.errors import Error
-from state_machine.invites import KeyGrant
+from state_machine.schema.invites import KeyGrant
+from testkit.network.ports import free_ports
 from testkit.peers.processes import PASSWORD
-from testkit.ports import free_ports
 
 CONCURRENCY: Final = 16  # Concurrent calls per batch.
 VERSIONS: Final = limits.HISTORY_PER_FILE_AND_MEMBER_MAX

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from chaos_tests.history import Life
-from peer.verbs.host import call_peer
+from peer.rpc.host import call_peer
+from testkit.network.tcp_proxy import NetworkLink
 from testkit.peers.processes import CommandFailed, Peer
-from testkit.tcp_proxy import NetworkLink
-from trimaran.connection import has_background_peer
+from trimaran.daemon.connection import has_background_peer
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
 from trimaran.settings import HomeOptions

@@ -19,8 +19,8 @@ from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers.api_client import Api
 from peer.storage.trash import TRASH
+from testkit.network.ports import free_ports
 from testkit.peers.processes import CommandFailed
-from testkit.ports import free_ports
 from trimaran.reports import Progress
 
 SHARE_SECONDS_MAX = 120.0

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from testkit.tcp_proxy import Direction, NetworkLink
+from testkit.network.tcp_proxy import Direction, NetworkLink
 
 
 class Way:

@@ -20,7 +20,7 @@ from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers import status_recorder, wall_clock
 from chaos_tests.trackers.api_client import Api
 from chaos_tests.trackers.links import NetworkLinks, Way
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from state_machine.limits import COMPUTER_NAME_CHARS_MAX
-from state_machine.names import name_fault
+from state_machine.schema.names import name_fault
 
 VARIABLE: Final = "TRIMARAN_MACHINE"
 _ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))

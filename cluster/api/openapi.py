@@ -9,9 +9,9 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.api.routes import ROUTES
-from state_machine.invites import UserInviteType
-from state_machine.names import UUID7_PATTERN
-from state_machine.operations import Access, Route
+from state_machine.schema.invites import UserInviteType
+from state_machine.schema.names import UUID7_PATTERN
+from state_machine.schema.operations import Access, Route
 
 _PARAMETER = re.compile(r"\{(\w+)\}")
 _REF = "#/components/schemas/{name}"

@@ -9,7 +9,7 @@ from typing import Final
 
 import cluster.api.types  # noqa: F401 - importing an operation declares its route
 import state_machine.commands  # noqa: F401
-from state_machine.operations import DECLARED_ROUTES
+from state_machine.schema.operations import DECLARED_ROUTES
 
 ROUTES: Final = tuple(sorted(DECLARED_ROUTES, key=lambda route: (route.path, route.method)))
 BY_NAME: Final = {route.name: route for route in ROUTES}

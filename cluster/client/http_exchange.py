@@ -24,7 +24,7 @@ from yarl import URL
 from cluster.api.certificates import DATE_ERRORS
 from cluster.api.types import Problem
 from cluster.client.idempotency import compare_clock
-from state_machine.operations import Access, Operation, Route
+from state_machine.schema.operations import Access, Operation, Route
 
 ANSWER_BYTES_MAX = 64 << 20  # Far larger than any valid response, because lists are paginated.
 CONNECT_SECONDS = 5.0  # The connect timeout for downloads.

@@ -29,35 +29,28 @@ from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, Answer, Watch
-from cluster.http import (  # noqa: F401 - importing a module registers its handlers
-    files,
-    followers,
-    groups,
-    health,
-    invites,
-    keepers,
-    nodes,
-    redemption,
-    swarms,
-    tokens,
-    users,
-    watch,
-)
+from cluster.http.admin import ca_rotation, nodes, operators, user_management  # noqa: F401
 from cluster.http.handlers import HANDLERS, Handler, execute_command
-from cluster.http.operating import ca_rotation, operators, people  # noqa: F401
 from cluster.http.time_slices import TimeSlices
 from cluster.service.access import authorize, check_access_key
-from cluster.service.budget import CHANGES_SAVED_SECONDS, SLICE_BYTES, Pool, RateLimit, for_maker, owner_of
+from cluster.service.auth.sessions import MaybeStaleError
 from cluster.service.problems import ProblemError, command_refused
+from cluster.service.rate_limits import (
+    CHANGES_SAVED_SECONDS,
+    SLICE_BYTES,
+    Pool,
+    RateLimit,
+    for_maker,
+    owner_of,
+)
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
-from cluster.service.sessions import MaybeStaleError
 from state_machine import limits
 from state_machine.commands import Command
 from state_machine.errors import RuleError
-from state_machine.names import is_key_user
-from state_machine.operations import BODY_BYTES_MAX, Access, Route
 from state_machine.outcomes import Refused
+from state_machine.schema.names import is_key_user
+from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
 from state_machine.state.rows import peer_of_session
 from trimaran.formatting import format_count
 

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.operations import Answer
+from state_machine.schema.operations import Answer
 
 Handler = Callable[[Service, Request, Any], Awaitable[Answer | web.StreamResponse]]
 _Handler = TypeVar("_Handler", bound=Handler)

@@ -25,7 +25,7 @@ from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePac
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
-from cluster.service.budget import SLICE_BYTES
+from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings

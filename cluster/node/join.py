@@ -31,7 +31,7 @@ from cluster.node.errors import ConfigError
 from cluster.service.authority import AuthorityError, Operator
 from cluster.service.problems import ProblemError
 from state_machine.commands import RevokeInvite
-from state_machine.invites import TrackerGrant
+from state_machine.schema.invites import TrackerGrant
 
 if TYPE_CHECKING:
     from cluster.service.service import Service

@@ -39,7 +39,6 @@ from cluster.node.data_folder import ClusterIdentity, DataFolder, load_claim
 from cluster.node.errors import ConfigError, NodeConflictError, NodeError
 from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.node.metrics import FolderMetrics
-from cluster.node.moves import Moves, follows_its_computer
 from cluster.node.operators import OperatorsCheck
 from cluster.node.process import (
     EXIT_CONFLICT,
@@ -54,6 +53,7 @@ from cluster.node.process import (
     rare_collections,
     use_small_tls_buffers,
 )
+from cluster.node.roaming import Moves, follows_its_computer
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service

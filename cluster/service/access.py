@@ -13,9 +13,9 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
 from state_machine.copies import Census
-from state_machine.operations import ReadQuery
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.tracker_owners import is_stranger
+from state_machine.schema.operations import ReadQuery
 from state_machine.state.rows import Member, peer_of_session
 from trimaran.hints import command_line
 

@@ -18,8 +18,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from cluster.api import problems as kinds
-from cluster.service.budget import ROWS_SAVED_SECONDS, RateLimit, for_maker, owner_of
 from cluster.service.problems import ProblemError
+from cluster.service.rate_limits import ROWS_SAVED_SECONDS, RateLimit, for_maker, owner_of
 from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
 from state_machine import limits

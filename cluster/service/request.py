@@ -15,8 +15,8 @@ from cluster.api.network.acceptor import network_of
 from cluster.api.tokens import SessionClaims
 from cluster.service.authority import Operator
 from cluster.service.problems import ProblemError
-from state_machine.names import uuid7_ms
-from state_machine.operations import Route
+from state_machine.schema.names import uuid7_ms
+from state_machine.schema.operations import Route
 from state_machine.state.rows import peer_of_session
 
 NO_OPERATOR = Operator("", "")

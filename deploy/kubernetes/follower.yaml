@@ -1,5 +1,5 @@
 # Mirrors the group `crew` to /var/lib/trimaran-follower/crew on every Kubernetes node.
-# See docs/operating/fleets.md for the steps.
+# See docs/guides/fleets.md for the steps.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,5 +1,5 @@
 # An init container downloads version 7 of crew/model before the application starts.
-# See docs/operating/fleets.md for the steps.
+# See docs/guides/fleets.md for the steps.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# A three-node tracker cluster with stable DNS names. See docs/operating/installing.md for the steps.
+# A three-node tracker cluster with stable DNS names. See docs/guides/install.md for the steps.
 apiVersion: v1
 kind: Service
 metadata:

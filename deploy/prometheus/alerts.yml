@@ -1,4 +1,4 @@
-# Prometheus alerting rules for a tracker cluster. docs/operating/monitoring.md is the runbook.
+# Prometheus alerting rules for a tracker cluster. docs/guides/monitoring.md is the runbook.
 # The rules expect one job named trimaran that scrapes all nodes of the cluster.
 groups:
   - name: trimaran

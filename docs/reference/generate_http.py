@@ -19,7 +19,7 @@ from cluster.api.openapi import query_parameters
 from cluster.api.problems import KINDS, Kind
 from cluster.api.routes import ROUTES
 from state_machine import events, limits
-from state_machine.operations import Access, Route
+from state_machine.schema.operations import Access, Route
 
 _ACCESS = {
     Access.OPEN: "anyone",

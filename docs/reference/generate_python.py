@@ -9,10 +9,10 @@ import inspect
 from pathlib import Path
 
 from trimaran.client import Client
-from trimaran.clusters import Clusters
-from trimaran.connection import Connection
+from trimaran.daemon.connection import Connection
+from trimaran.daemon.routing import Clusters
+from trimaran.rpc.method import Subject
 from trimaran.settings import HomeOptions
-from trimaran.verbs.verb import Subject
 
 PAGE = Path(__file__).with_name("python.md")
 HEADING = "## API reference\n"

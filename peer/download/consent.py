@@ -15,8 +15,8 @@ import msgspec
 from peer.errors import ConsentError
 from peer.home.records import Copy, Update
 from peer.storage.index import Reason
-from peer.storage.obeyed_names import each_obeyed
 from peer.storage.plan import Plan
+from peer.storage.unsafe_paths import each_obeyed
 from trimaran.formatting import format_count
 
 NAMED_MAX: Final = 10  # paths of each kind

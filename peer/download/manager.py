@@ -35,8 +35,8 @@ from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
 from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client, share_again
 from peer.sharing.inspection import ALL_PATHS
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.obeyed_names import refuse_homes
 from peer.storage.plan import Selector
+from peer.storage.unsafe_paths import refuse_homes
 from peer.storage.update import has_any_file, recover
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.reports import GetReport, OnProgress, Progress, PsRow, State

@@ -42,11 +42,11 @@ from peer.paths import staging_name
 from peer.sharing.fetcher import Answered, Asked, Fetcher
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, is_file
-from peer.storage.obeyed_names import each_obeyed, first_obeyed, refuse_homes
 from peer.storage.plan import LocalChanges, Plan, Selector, make_plan, plan_history, wanted_of
 from peer.storage.staging import Staging, file_system_of
-from peer.storage.strays import strays
 from peer.storage.trash import add_to_history
+from peer.storage.unsafe_paths import each_obeyed, first_obeyed, refuse_homes
+from peer.storage.untracked import strays
 from peer.storage.update import Looker, Outcome, Updater, clashing_paths, recover
 from peer.strategy import events as ev
 from peer.swarm.swarm import SwarmKey

@@ -45,7 +45,7 @@ from peer.paths import MARK
 from peer.settings import FollowOptions
 from peer.sharing.fetcher import NOBODY_RUNS
 from peer.storage.index import TrashRow
-from peer.storage.obeyed_names import first_obeyed, refuse_group_folder, refuse_homes
+from peer.storage.unsafe_paths import first_obeyed, refuse_group_folder, refuse_homes
 from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder

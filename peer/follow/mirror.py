@@ -18,7 +18,7 @@ from peer.follow.rules import HoldReason, Kind
 from peer.home.records import Copy, Mode, Selection
 from peer.paths import MARK, is_own_name
 from peer.storage.plan import Selector
-from peer.storage.strays import differs
+from peer.storage.untracked import differs
 from trimaran.errors import ConflictError
 from trimaran.formatting import format_names
 from trimaran.ownership import make_own_folder

@@ -28,7 +28,7 @@ from peer.download.download import DownloadContext
 from peer.errors import is_refusal
 from peer.home.saved_setting import SavedSetting
 from state_machine import limits
-from state_machine.follower_reports import notes_bytes
+from state_machine.schema.sync_reports import notes_bytes
 from trimaran.formatting import printable
 
 log = logging.getLogger("trimaran.peer.follow")

@@ -8,7 +8,7 @@ from cluster.api import certificates
 from cluster.api.computer import computer_name
 from cluster.api.invite_links import hash_of
 from cluster.api.types import NewComputerBody
-from peer.home.kept_account import KeptAccount
+from peer.home.saved_credentials import KeptAccount
 
 
 def new_computer_body(secret: str, account: KeptAccount, key: ec.EllipticCurvePrivateKey) -> NewComputerBody:

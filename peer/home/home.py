@@ -30,7 +30,7 @@ from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
 from peer.manifest import Manifest, ManifestError, OtherManifestError
-from state_machine.names import ANY_KEY, is_key_user, name_fault
+from state_machine.schema.names import ANY_KEY, is_key_user, name_fault
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
 from trimaran.ownership import refuse_foreign_home

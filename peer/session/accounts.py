@@ -29,11 +29,11 @@ from peer.home.home import (
     learnt_trackers,
 )
 from peer.home.identity import Identity, SignIn, adopt_next_identity
-from peer.home.kept_account import KeptAccount, forget_account, keep_account
 from peer.home.pending_writes import PendingWrites
+from peer.home.saved_credentials import KeptAccount, forget_account, keep_account
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
-from state_machine.names import is_key_user
+from state_machine.schema.names import is_key_user
 from trimaran.errors import usage_error
 from trimaran.reports import WhoReport
 

@@ -30,14 +30,14 @@ from peer.download.peer_discovery import PeerDiscovery
 from peer.download.readings import Readings
 from peer.errors import not_signed_in, sentence
 from peer.follow.follower import GroupFollower
-from peer.guests.links import GuestLinks
-from peer.guests.server import GuestServer
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity
 from peer.home.records import ShareKey
 from peer.home.state_db import StateDatabase
-from peer.keep.keeper import Keeper
-from peer.keep.keepers import Keepers
+from peer.public_links.links import GuestLinks
+from peer.public_links.server import GuestServer
+from peer.replica.keeper import Keeper
+from peer.replica.keepers import Keepers
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
 from peer.sharing.catalog import Catalog

@@ -12,21 +12,21 @@ from typing import NamedTuple
 from msgspec.structs import asdict, replace
 
 from cluster.api.types import AnnounceAnswer
+from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
-from cluster.client.moves import TRACKERS_PATH
 from peer.download.status import saved_rows
 from peer.errors import not_signed_in
 from peer.follow.follower import saved_reports
-from peer.guests.links import saved_guest_links
 from peer.home.account import Account
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity, SignIn, adopt_next_identity
-from peer.keep.keepers import saved_keep_reports
+from peer.public_links.links import saved_guest_links
+from peer.replica.keepers import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
 from peer.sharing.waiting_shares import waiting_rows
-from peer.tracker.saved_rights import forget_saved_rights
+from peer.tracker.saved_permissions import forget_saved_rights
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
 from trimaran.errors import TrimaranError

@@ -1,6 +1,6 @@
 """What the user may do with a file of a group. The page offers, and `share` advises, only what this allows.
 
-The trackers decide (`state_machine/rules/versions.py`). What is not known here counts as allowed, and is left to them.
+The trackers decide (`state_machine/rules/content/versions.py`). What is not known here counts as allowed, and is left to them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.tracker.trackers import Trackers
-from state_machine.names import is_key_user
+from state_machine.schema.names import is_key_user
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.reports import SharedFile

@@ -39,7 +39,7 @@ from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PieceBody
 from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
-from state_machine.names import is_key_user
+from state_machine.schema.names import is_key_user
 
 QUEUE_SECONDS_MAX: Final = 8.0
 PREEMPT_SECONDS: Final = 4.0  # After this wait, a user without a slot takes one from a user who has several.

@@ -18,7 +18,7 @@ from typing import Final
 from msgspec import Struct
 
 from peer.strategy.bandwidth import RateMeter
-from state_machine.names import is_key_user
+from state_machine.schema.names import is_key_user
 
 SLOTS: Final = 8
 QUEUE_MAX: Final = 512

@@ -30,6 +30,7 @@ from peer.swarm.authorization import AccessRefusedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
 from peer.swarm.connection_errors import connection_failure
+from peer.swarm.have_batching import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.messages import (
     Frame,
     FrameError,
@@ -47,7 +48,6 @@ from peer.swarm.messages import (
     swarm_path,
 )
 from peer.swarm.peer_exchange import PeerExchange
-from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.swarm import Swarm, Swarms
 
 log = logging.getLogger("trimaran.peer.swarm")

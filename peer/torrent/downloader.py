@@ -31,7 +31,7 @@ from cluster.api.durable_files import sync_data, sync_folder
 from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
-from peer.storage.obeyed_names import refuse_homes
+from peer.storage.unsafe_paths import refuse_homes
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.ownership import is_own, make_own_folder

@@ -31,8 +31,8 @@ from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.group_watch import GroupWatch
 from peer.tracker.reachability import Reachability
-from peer.tracker.relayed_address import RelayedAddress
-from peer.tracker.saved_rights import SavedRights
+from peer.tracker.relay_client import RelayedAddress
+from peer.tracker.saved_permissions import SavedRights
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 

@@ -23,7 +23,7 @@ from peer.home.identity import Identity
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
-from peer.tracker.saved_rights import SavedRights, SavedToken
+from peer.tracker.saved_permissions import SavedRights, SavedToken
 from peer.tracker.trackers import Trackers
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line

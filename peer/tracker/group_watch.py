@@ -35,7 +35,7 @@ from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import NOT_A_MEMBER, Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.file_listing import FileListing
-from peer.tracker.saved_rights import SavedRights
+from peer.tracker.saved_permissions import SavedRights
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 

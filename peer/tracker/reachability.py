@@ -21,7 +21,7 @@ from cluster.client.errors import TrackerError
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
-from peer.tracker.relayed_address import RelayedAddress
+from peer.tracker.relay_client import RelayedAddress
 from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")

@@ -21,9 +21,9 @@ import msgspec
 from aiohttp import web
 
 from cluster.api import certificates
+from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_peer, read_urls, status_of_node
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from cluster.client.moves import URLS_MAX, TrackerUrls, call_peer, read_urls, status_of_node
 from peer.home.home import HomeCluster, load_cluster
 from peer.home.identity import Identity
 from peer.tracker.agent import TrackerAgent

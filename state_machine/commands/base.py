@@ -6,7 +6,7 @@ from typing import ClassVar, dataclass_transform
 
 import msgspec
 
-from state_machine.levels import FIRST_LEVEL
+from state_machine.cluster_version import FIRST_LEVEL
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))

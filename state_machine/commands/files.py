@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from state_machine import limits
-from state_machine.fields import (
+from state_machine.schema.fields import (
     KIND,
     FileName,
     InRequest,
@@ -17,9 +17,9 @@ from state_machine.fields import (
     Number,
     Version,
 )
-from state_machine.operations import Done, Operation, Route
-from state_machine.timestamps import Milliseconds
-from state_machine.views import FileAnswer
+from state_machine.schema.operations import Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
+from state_machine.schema.views import FileAnswer
 
 from .base import Command
 

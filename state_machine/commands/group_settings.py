@@ -7,12 +7,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from state_machine import limits
-from state_machine.fields import (
-    EDITORS,
-    InRequest,
-)
-from state_machine.operations import Done, Operation, Route
-from state_machine.timestamps import Milliseconds
+from state_machine.schema.fields import EDITORS, InRequest
+from state_machine.schema.operations import Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
 

@@ -6,14 +6,10 @@ from typing import Annotated, Literal
 
 from msgspec import field
 
-from state_machine.fields import (
-    GroupName,
-    InRequest,
-    UserName,
-)
-from state_machine.operations import Access, Done, Operation, Route
-from state_machine.timestamps import Milliseconds
-from state_machine.views import InvitesRevokedAnswer
+from state_machine.schema.fields import GroupName, InRequest, UserName
+from state_machine.schema.operations import Access, Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
+from state_machine.schema.views import InvitesRevokedAnswer
 
 from .base import Command
 

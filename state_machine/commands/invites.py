@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from state_machine.fields import InRequest, InviteGroup
-from state_machine.invites import AnyGrant, InvitedNode, InviteType, Issuer, UserInviteType
-from state_machine.operations import Operation, Route
-from state_machine.timestamps import Milliseconds
-from state_machine.views import InvitesRevokedAnswer
+from state_machine.schema.fields import InRequest, InviteGroup
+from state_machine.schema.invites import AnyGrant, InvitedNode, InviteType, Issuer, UserInviteType
+from state_machine.schema.operations import Operation, Route
+from state_machine.schema.timestamps import Milliseconds
+from state_machine.schema.views import InvitesRevokedAnswer
 
 from .base import Command
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from state_machine.limits import PARTITIONS
-from state_machine.operations import Access, Done, Operation, Route
-from state_machine.timestamps import Milliseconds
+from state_machine.schema.operations import Access, Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
 

@@ -6,15 +6,9 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from state_machine.fields import (
-    FileName,
-    InRequest,
-    ManifestId,
-    Number,
-    PeerId,
-)
-from state_machine.operations import Answer, Done, Operation, Route
-from state_machine.timestamps import Milliseconds
+from state_machine.schema.fields import FileName, InRequest, ManifestId, Number, PeerId
+from state_machine.schema.operations import Answer, Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
 

@@ -7,16 +7,10 @@ from typing import Annotated
 from msgspec import Meta
 
 from state_machine import limits
-from state_machine.fields import (
-    FileName,
-    InRequest,
-    Number,
-    PeerId,
-    Version,
-)
-from state_machine.follower_reports import FollowerReport
-from state_machine.operations import Answer, Done, Operation, Route
-from state_machine.timestamps import Milliseconds
+from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Version
+from state_machine.schema.operations import Answer, Done, Operation, Route
+from state_machine.schema.sync_reports import FollowerReport
+from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
 

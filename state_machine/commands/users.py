@@ -7,12 +7,10 @@ from typing import Annotated, Literal
 from msgspec import Meta, field
 
 from state_machine import limits
-from state_machine.fields import (
-    InRequest,
-)
 from state_machine.limits import Quota
-from state_machine.operations import Access, Done, Operation, Route
-from state_machine.timestamps import Milliseconds
+from state_machine.schema.fields import InRequest
+from state_machine.schema.operations import Access, Done, Operation, Route
+from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
 

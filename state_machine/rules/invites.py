@@ -17,7 +17,7 @@ from state_machine import limits
 from state_machine.commands import CreateInvite, RecoverUser, RevokeAllInvites, RevokeInvite
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
-from state_machine.invites import (
+from state_machine.schema.invites import (
     ALL,
     GRANTS,
     NEVER_MS,
@@ -30,13 +30,13 @@ from state_machine.invites import (
     TrackerGrant,
     subject_of,
 )
-from state_machine.names import ACCESS_KEY_NAME_PATTERN
+from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
 from state_machine.state.rows import NO_PASSWORD, Member, Role
 from state_machine.state.state import State
 
 from .audit_log import log_action
+from .devices.peers import find_own_peer
 from .operators import is_listed
-from .peers import find_own_peer
 from .permissions import drop_invites, drop_request, require_admin
 from .registry import rule
 from .swarms import lock_out_peers

@@ -20,15 +20,15 @@ from state_machine.commands import (
 )
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
-from state_machine.invites import DeviceGrant, GrantT_co, GroupGrant, Invite, TrackerGrant
+from state_machine.schema.invites import DeviceGrant, GrantT_co, GroupGrant, Invite, TrackerGrant
 from state_machine.state.rows import JoinRequest, OperatorAct
 from state_machine.state.state import State
 
 from .audit_log import log_action
+from .devices.peers import find_own_peer, put_peer
 from .groups.join_requests import add_request
 from .groups.members import add_member
 from .operators import add_act
-from .peers import find_own_peer, put_peer
 from .permissions import drop_invites, drop_request, require_user
 from .registry import rule
 from .tracker_owners import may_invite_newcomers

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from state_machine.commands import ClaimTracker, ForgetNode
 from state_machine.draft import Draft
-from state_machine.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
-from state_machine.names import is_key_user
 from state_machine.rules.registry import rule
+from state_machine.schema.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
+from state_machine.schema.names import is_key_user
 from state_machine.state.rows import Member, TrackerOwner
 from state_machine.state.state import State
 

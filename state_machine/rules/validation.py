@@ -6,7 +6,7 @@ from collections.abc import Sized
 
 from state_machine import limits
 from state_machine.errors import Error, RuleError
-from state_machine.names import is_peer_id, is_sha256, name_fault
+from state_machine.schema.names import is_peer_id, is_sha256, name_fault
 
 
 def check_name(name: str, kind: str, field: str, chars_max: int) -> None:

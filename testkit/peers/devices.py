@@ -21,21 +21,21 @@ from msgspec.structs import replace
 
 from cluster.api.computer import VARIABLE as MACHINE_VARIABLE
 from cluster.client.client import TrackerClient
-from peer.process.serving import ServingHost
+from peer.daemon.lifecycle import ServingHost
 from peer.session.engine import Engine
 from peer.session.local import LocalSession
 from peer.settings import PeerSettings, Timings
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import eventually, until
 from trimaran.client import Client
-from trimaran.clusters import Clusters
-from trimaran.connection import Connection, connect_to_peer
+from trimaran.daemon.connection import Connection, connect_to_peer
+from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError
 from trimaran.reports import FollowReport, PsRow, SharedFile
+from trimaran.rpc.files import Files, Links, Transfers, Trash
+from trimaran.rpc.replicas import Replicas
+from trimaran.rpc.sync import Sync
 from trimaran.settings import HomeOptions
-from trimaran.verbs.files import Files, Links, Transfers, Trash
-from trimaran.verbs.replicas import Replicas
-from trimaran.verbs.sync import Sync
 
 P = ParamSpec("P")
 R = TypeVar("R")

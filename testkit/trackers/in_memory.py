@@ -20,7 +20,7 @@ from cluster.http.server import make_runner
 from cluster.service.service import Service
 from cluster.service.settings import ServiceSettings
 from state_machine.machine import StateMachine
-from state_machine.new_cluster import begin_new_cluster
+from state_machine.recovery import begin_new_cluster
 from testkit.trackers.memory_consensus import MemoryCluster, MemoryConsensus
 from testkit.waiting import until
 

@@ -16,9 +16,9 @@ from typing import Final
 
 from msgspec.structs import astuple
 
-from state_machine import commands, levels
+from state_machine import cluster_version, commands
 
-NEXT_LEVEL: Final = levels.LEVEL + 1
+NEXT_LEVEL: Final = cluster_version.LEVEL + 1
 NEW_COMMAND_PREFIX: Final = "next-"
 
 

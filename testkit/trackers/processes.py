@@ -15,7 +15,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, parse_config
 from cluster.node.init import create_cluster
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import Process
 from testkit.waiting import until
 

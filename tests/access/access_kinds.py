@@ -20,10 +20,10 @@ from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.home.device_invites import new_computer_body
-from peer.home.kept_account import KeptAccount
+from peer.home.saved_credentials import KeptAccount
 from peer.swarm.messages import ListsBody
 from state_machine.commands import PublishVersion
-from state_machine.invites import AccountGrant, GroupGrant, KeyGrant
+from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
 from testkit.peers.piece_requester import WHOLE_PIECE, Member
 from testkit.peers.processes import PASSWORD
 from trimaran.errors import TrimaranError

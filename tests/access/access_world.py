@@ -25,10 +25,10 @@ from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
 from peer.settings import GuestAddress, PeerSettings
 from state_machine.commands import PublishVersion
+from testkit.network.ports import free_ports
 from testkit.peers.devices import Device
 from testkit.peers.piece_requester import Member
 from testkit.peers.processes import PASSWORD
-from testkit.ports import free_ports
 from testkit.trackers.processes import Trackers
 from testkit.waiting import until
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import trimaran
-from testkit.people import Person
-from testkit.ports import free_base_port
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 from trimaran.errors import Exit, UsageError
 from trimaran.home import lock_holder

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from testkit.ports import free_base_port
-from testkit.warm import INSTALLED, run_warm
+from testkit.forked_cli import INSTALLED, run_warm
+from testkit.network.ports import free_base_port
 
 COMMAND = str(Path(sys.executable).with_name("trimaran"))
 PASSWORD = "correct horse battery"

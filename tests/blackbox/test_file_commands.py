@@ -9,8 +9,8 @@ from pathlib import Path
 import orjson
 import pytest
 
-from testkit.people import Person
-from testkit.ports import free_base_port
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from rig import Done, run
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 
 
 def contents(directory: Path) -> dict[Path, tuple[int, bytes | None]]:

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from rig import PASSWORD, Process, run
 
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 from testkit.network_namespaces import hosts_or_loopback
-from testkit.people import Person
-from testkit.ports import free_base_port
 
 README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 

@@ -16,7 +16,7 @@ from state_machine import codec, outcomes
 from state_machine.commands import CreateGroup, RegisterUser
 from state_machine.errors import Code
 from state_machine.machine import StateMachine
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.state_digest import state_digest
 from testkit.trackers.memory_consensus import MemoryCluster
 from testkit.waiting import until

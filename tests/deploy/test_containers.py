@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from testkit.people import Person
-from testkit.ports import free_ports
+from testkit.cli_users import Person
+from testkit.network.ports import free_ports
 from testkit.processes import ROOT, Process, wait_until
 
 PATH = f"{ROOT}/deploy/container:{Path(sys.executable).parent}:{os.environ['PATH']}"

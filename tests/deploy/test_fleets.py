@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 import yaml
 
-from testkit.people import Person, first_answer
-from testkit.ports import free_ports
+from testkit.cli_users import Person, first_answer
+from testkit.network.ports import free_ports
 from testkit.processes import ROOT, Process, wait_until
 from testkit.trackers.processes import Trackers
 

@@ -20,7 +20,7 @@ import yaml
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.processes import ROOT, Process, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]

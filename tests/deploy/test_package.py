@@ -29,5 +29,5 @@ def test_the_wheel_holds_exactly_the_five_packages(tmp_path: Path) -> None:
         "trimaran_cli",
     }
     assert {"trimaran/py.typed", "trimaran_cli/menu/main.py", "cluster/client/client.py"} <= set(names)
-    assert {"peer/page/static/index.html", "peer/page/static/preact.js"} <= set(names)
+    assert {"peer/web/static/index.html", "peer/web/static/preact.js"} <= set(names)
     assert not [name for name in names if "test" in name or name.endswith(".pyc")]

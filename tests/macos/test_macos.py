@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.people import ROOT, Person
-from testkit.ports import free_base_port, free_ports
+from testkit.cli_users import ROOT, Person
+from testkit.network.ports import free_base_port, free_ports
 
 MIB = 1 << 20
 

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from peer.chunks import hash_of
 from peer.listing import Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.page import browsing
 from peer.paths import with_folders
+from peer.rpc.shares import browse
 from peer.sharing import fetcher
-from peer.verbs import browse
+from peer.web import browsing
 from testkit.peers.devices import Devices, fails, fast
 from testkit.peers.manifests import write_content
 from testkit.trackers.in_memory import unreachable

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from peer.paths import PathError, check_name, check_paths
-from peer.storage.obeyed_names import first_obeyed
+from peer.storage.unsafe_paths import first_obeyed
 
 # These follow Git's tests for core.protectNTFS and core.protectHFS (t1014-read-tree-confusing.sh).
 ALIASES = [

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from state_worlds import copy_of, request_hash, request_id, run
-from test_state_keepers import Fleet
-from test_state_rights import M0, World, publish
+from test_state_permissions import M0, World, publish
+from test_state_replicas import Fleet
 
 from state_machine import commands as c
 from state_machine import limits, queries

@@ -19,9 +19,9 @@ from chaos_tests.fuzz.run import COMMANDS_PER_RUN, new_machine
 from chaos_tests.fuzz.tiny_limits import tiny_limits
 from state_machine import codec, rules
 from state_machine import commands as c
+from state_machine.cluster_version import NewerLogError
 from state_machine.errors import Error
 from state_machine.events import Change
-from state_machine.levels import NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Refused
 from state_machine.state.snapshot import StateSnapshot

@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 import pytest
 from state_worlds import copy_of, run
-from test_state_rights import M0, World
+from test_state_permissions import M0, World
 
 from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.copies import Census
 from state_machine.errors import Error
-from state_machine.invites import GroupGrant
 from state_machine.outcomes import Applied
+from state_machine.schema.invites import GroupGrant
 from testkit.invites import access_key, access_keys_of, group_invite
 from testkit.trackers.in_memory import peer_id
 

@@ -12,13 +12,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash, request_id, run
 
-from state_machine import codec, queries, timestamps
+from state_machine import codec, queries
 from state_machine import commands as c
+from state_machine.cluster_version import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.errors import Code
-from state_machine.levels import FIRST_LEVEL, LEVEL, NewerLogError
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Refused
-from state_machine.rules import upkeep
+from state_machine.rules import maintenance
+from state_machine.schema import timestamps
 from state_machine.state import snapshot
 from testkit.state_digest import state_digest
 
@@ -126,7 +127,7 @@ def test_a_snapshot_of_a_higher_cluster_version_is_rejected(monkeypatch: pytest.
 
 
 def test_the_cluster_version_never_decreases(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(upkeep, "LEVEL", LEVEL + 1)
+    monkeypatch.setattr(maintenance, "LEVEL", LEVEL + 1)
     machine = StateMachine()
     assert machine.log_level == FIRST_LEVEL
     assert run(machine, c.RaiseLevel(LEVEL + 1)) == run(machine, c.RaiseLevel(LEVEL)) == Applied(1)

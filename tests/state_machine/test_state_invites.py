@@ -9,9 +9,9 @@ from state_worlds import list_members, run
 from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.errors import Error
-from state_machine.invites import InvitedNode
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Refused
+from state_machine.schema.invites import InvitedNode
 from testkit.invites import (
     access_key,
     account_invite,

@@ -10,9 +10,9 @@ from state_machine import commands as c
 from state_machine import limits
 from state_machine.errors import Error
 from state_machine.events import Change
-from state_machine.invites import GroupGrant, KeyGrant
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Refused
+from state_machine.schema.invites import GroupGrant, KeyGrant
 from state_machine.state.meter import METER
 from state_machine.state.rows import Claim, Holding, Keeper, Peer, RemovedFile, keeper_key, swarm_key
 from testkit.invites import access_key, group_invite

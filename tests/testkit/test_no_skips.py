@@ -11,7 +11,7 @@ import pytest
 
 from testkit.processes import ROOT
 
-NEEDS_SYSTEMD = "tests/trimaran_cli/first_steps/test_at_login.py::test_systemd_accepts_the_unit"
+NEEDS_SYSTEMD = "tests/trimaran_cli/scenarios/test_autostart.py::test_systemd_accepts_the_unit"
 
 
 def test_a_skipped_test_fails_in_ci(tmp_path: Path) -> None:

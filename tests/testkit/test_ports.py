@@ -8,11 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-from testkit.ports import FIRST, LAST, free_base_port, free_ports
+from testkit.network.ports import FIRST, LAST, free_base_port, free_ports
 
 TAKE = """
 import json, sys
-from testkit.ports import free_base_port, free_ports
+from testkit.network.ports import free_base_port, free_ports
 for line in sys.stdin:
     base = free_base_port(4)
     trackers = [*range(base, base + 4), *range(base + 100, base + 104)]

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from testkit.tcp_proxy import NetworkLink
+from testkit.network.tcp_proxy import NetworkLink
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

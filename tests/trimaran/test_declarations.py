@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-import peer.verbs.perform  # noqa: F401 - loads all performers
+import peer.rpc.dispatch  # noqa: F401 - loads all performers
 import trimaran
-from peer.verbs.host import PERFORMERS
+from peer.rpc.host import PERFORMERS
 from trimaran.errors import Exit, TrimaranError, UsageError
-from trimaran.verbs.verb import VERBS
+from trimaran.rpc.method import VERBS
 
 
 def test_each_rpc_method_has_one_handler_with_the_same_parameters() -> None:

@@ -28,9 +28,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import trimaran
+from testkit.cli_users import ROOT, Person
+from testkit.network.ports import free_base_port
 from testkit.peers.manifests import read_content, write_content
-from testkit.people import ROOT, Person
-from testkit.ports import free_base_port
 from trimaran.errors import DeniedError, TrimaranError
 
 pytestmark = pytest.mark.slow
@@ -222,14 +222,14 @@ def test_long_listing_is_complete_or_fails(fs: Any, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("trimaran.filesystem.ENTRIES_MAX", 4)
     assert fs.find("crew/tree/odd") == [f"crew/tree/odd/{name}" for name in sorted(ODD)]
 
-    reach = trimaran.verbs.files.Files._reach
+    reach = trimaran.rpc.files.Files._reach
 
     def removed(self: Any, shared: str, depth: int | None, offset: int, limit: int) -> Any:
         if not offset:
             return reach(self, shared, depth, offset, limit)
         raise trimaran.errors.NotFoundError("It was removed meanwhile.", code="not-found")
 
-    monkeypatch.setattr("trimaran.verbs.files.Files._reach", removed)
+    monkeypatch.setattr("trimaran.rpc.files.Files._reach", removed)
     with pytest.raises(TrimaranError, match="meanwhile"):
         fs.find("crew/tree/odd")
 
@@ -276,7 +276,7 @@ def test_unreachable_content_never_looks_missing(fs: Any, monkeypatch: pytest.Mo
         raise (kind or errors.DeniedError)("It fails.", code=code)
 
     file = fs.open("crew/tree/large")
-    monkeypatch.setattr("trimaran.connection.Connection.call", fail)
+    monkeypatch.setattr("trimaran.daemon.connection.Connection.call", fail)
     for read in (file.read1, lambda: zipfile.is_zipfile(file)):
         with pytest.raises(errors.TrimaranError, match="It fails"):
             read()

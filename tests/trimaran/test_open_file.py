@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from trimaran.errors import UnfinishedError
 from trimaran.open_file import OpenFile
 from trimaran.reports import Entry
-from trimaran.verbs.files import Files
+from trimaran.rpc.files import Files
 
 DATA = random.Random(1).randbytes(100_000).replace(b"\n", b"") + random.Random(2).randbytes(9 << 20)
 

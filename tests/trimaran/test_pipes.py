@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 
 import trimaran
-from testkit.people import Person
-from testkit.ports import free_base_port
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 from trimaran.errors import (
     ConflictError,

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.people import ROOT, Person
-from testkit.ports import free_base_port
+from testkit.cli_users import ROOT, Person
+from testkit.network.ports import free_base_port
 from testkit.processes import wait_until
 from testkit.wheel import install_wheel
 from trimaran.home import lock_holder

@@ -11,7 +11,7 @@ import pytest
 
 from testkit.processes import wait_until_blocked
 
-ASKING = "import asyncio\nfrom trimaran_cli.commands.passwords import type_password\nasync def ask(): print(repr(type_password('Unseen: ')))\nasyncio.run(ask())"
+ASKING = "import asyncio\nfrom trimaran_cli.commands.common.passwords import type_password\nasync def ask(): print(repr(type_password('Unseen: ')))\nasyncio.run(ask())"
 
 
 @pytest.mark.parametrize("how", [None, signal.SIGINT, signal.SIGTERM])

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from peer.home import settings_file
-from peer.home.other_homes import note_group
+from peer.home.group_routes import note_group
 from peer.settings import peer_settings
-from testkit.people import Person
+from testkit.cli_users import Person
 from trimaran import settings
 from trimaran.errors import Exit, TrimaranError
 from trimaran.home import home_of_group

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.people import Person
-from testkit.ports import free_base_port
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
 
 HOSTILE_NAME = "x$(touch ran)"
 # Each script prints the completions for TYPED. zsh completes only in a terminal, so it runs in a pseudo-terminal.

@@ -14,7 +14,7 @@ from pathlib import Path
 import orjson
 import pytest
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 from trimaran.errors import Exit
 
 

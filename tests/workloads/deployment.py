@@ -11,8 +11,8 @@ from typing import Any
 
 import orjson
 
-from testkit.people import Person, first_answer
-from testkit.ports import free_ports
+from testkit.cli_users import Person, first_answer
+from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
 GROUP = "crew"

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
-from peer.process.log import log_to_home
+from peer.daemon.log import log_to_home
 
 
 def run_async(command: Coroutine[Any, Any, object], home: Path) -> object:

@@ -16,11 +16,11 @@ from typing import NoReturn
 
 from cyclopts import CycloptsError
 
+from trimaran.daemon.lifecycle import restart_peer
 from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_kept_running
 from trimaran.ownership import refuse_planted
-from trimaran.processes import restart_peer
 from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
 from trimaran.spool import NOTHING_KEPT
 from trimaran_cli.client import CommandClient, release_daemons
@@ -154,7 +154,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
         case CycloptsError():
             shown = parser_error(error, arguments)
         case _:
-            from peer.verbs.errors import user_error  # noqa: PLC0415
+            from peer.rpc.errors import user_error  # noqa: PLC0415
 
             shown = user_error(error, home)
     if shown.exit_code is Exit.CLUSTER_UNAVAILABLE and has_tracker(home) and not is_kept_running(home):

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 from cyclopts.completion.detect import ShellDetectionError, detect_shell
 
-from trimaran.connection import has_background_peer
+from trimaran.daemon.connection import has_background_peer
 from trimaran.errors import usage_error
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from state_machine.names import is_key_user
+from state_machine.schema.names import is_key_user
 from trimaran.client import Client
 from trimaran.formatting import format_time
 from trimaran.hints import NEW_KEY, command_line
@@ -13,9 +13,9 @@ from trimaran_cli.client import show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
 
-from .replica import replica_problems, replica_summary
-from .sync import folder_summary
-from .transfer import new_version_line
+from .files.replica import replica_problems, replica_summary
+from .files.sync import folder_summary
+from .files.transfer import new_version_line
 
 PROBLEMS_SHOWN_MAX = 3
 

@@ -13,7 +13,7 @@ from trimaran_cli.output import Output
 
 from .narrator import Narrator
 from .network import Network
-from .story import Story
+from .scenario import Story
 
 
 async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: CommonOptions) -> int:

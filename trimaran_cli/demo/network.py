@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 from cluster.api.network.ports import free_port
 from cluster.node.local_cluster import LocalCluster, prepare
 from trimaran.client import Client
+from trimaran.daemon.lifecycle import start_daemon, stop_daemon, wait_for_exit
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.processes import start_daemon, stop_daemon, wait_for_exit
 from trimaran.reports import GetReport, Progress, StartReport, Trackers
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient

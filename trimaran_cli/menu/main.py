@@ -21,9 +21,9 @@ from trimaran.hints import shell_line
 from trimaran_cli.output import recorded_errors
 from trimaran_cli.signals import signal_handlers
 
-from .background import BackgroundProcesses
 from .choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT, Section
 from .questions import GoBackError, Questions, ask_choice
+from .session import BackgroundProcesses
 
 Dispatch = Callable[[Sequence[str]], int]
 

@@ -8,11 +8,9 @@ Field names are part of the API, and docstrings appear in the API reference. Fie
 milliseconds since the Unix epoch. Fields named `..._at` are RFC 3339 timestamps.
 """
 
-from state_machine.fields import *
-from state_machine.operations import Answer as Answer
-from state_machine.operations import Done as Done
-from state_machine.operations import Page as Page
-from state_machine.views import *
+from state_machine.schema.fields import *
+from state_machine.schema.operations import Answer, Done, Page
+from state_machine.schema.views import *
 
 from .files import *
 from .groups import *

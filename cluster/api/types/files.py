@@ -6,11 +6,9 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from state_machine.fields import (
-    OptionalVersion,
-)
-from state_machine.operations import Operation, Page, Route
-from state_machine.views import FileAnswer, FileView, RemovedView
+from state_machine.schema.fields import OptionalVersion
+from state_machine.schema.operations import Operation, Page, Route
+from state_machine.schema.views import FileAnswer, FileView, RemovedView
 
 WithCopies = Annotated[bool, Meta(description="Count the copies of each version")]
 

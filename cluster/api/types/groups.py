@@ -7,11 +7,9 @@ from typing import Annotated
 from msgspec import Meta
 
 from state_machine.commands import GroupSettings
-from state_machine.fields import (
-    ROLE,
-)
-from state_machine.operations import Answer, Operation, Page, Route
-from state_machine.views import GroupView, JoinRequestView, LogView, MemberView
+from state_machine.schema.fields import ROLE
+from state_machine.schema.operations import Answer, Operation, Page, Route
+from state_machine.schema.views import GroupView, JoinRequestView, LogView, MemberView
 
 
 class GroupsAnswer(Page, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from state_machine.fields import (
+from state_machine.schema.fields import (
     Address,
     ComputerName,
     InviteGroup,
@@ -21,9 +21,9 @@ from state_machine.fields import (
     Sha256,
     UserName,
 )
-from state_machine.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
-from state_machine.operations import Access, Answer, Body, Done, Operation, Page, Route
-from state_machine.views import InvitesRevokedAnswer
+from state_machine.schema.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
+from state_machine.schema.operations import Access, Answer, Body, Done, Operation, Page, Route
+from state_machine.schema.views import InvitesRevokedAnswer
 
 from .nodes import AddNodeBody
 from .users import SessionAnswer

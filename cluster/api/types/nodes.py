@@ -6,11 +6,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from state_machine.fields import (
-    Address,
-    NodeId,
-)
-from state_machine.operations import Access, Answer, Body, Done, Operation, Route
+from state_machine.schema.fields import Address, NodeId
+from state_machine.schema.operations import Access, Answer, Body, Done, Operation, Route
 
 
 class NodeView(Struct, frozen=True, kw_only=True):

@@ -7,12 +7,9 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from state_machine.commands.users import Registration
-from state_machine.fields import (
-    Number,
-    Password,
-)
-from state_machine.operations import Access, Answer, Done, Operation, Page, Route
-from state_machine.views import FileView, LogView, OwnPeerView, UserView
+from state_machine.schema.fields import Number, Password
+from state_machine.schema.operations import Access, Answer, Done, Operation, Page, Route
+from state_machine.schema.views import FileView, LogView, OwnPeerView, UserView
 
 from .groups import GroupsAnswer
 

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct, field
 
 from state_machine import limits
 from state_machine.commands import RunAnswer as RunAnswer
-from state_machine.fields import (
+from state_machine.schema.fields import (
     Address,
     CertificateRequest,
     FileName,
@@ -17,8 +17,8 @@ from state_machine.fields import (
     ManifestId,
     PeerId,
 )
-from state_machine.operations import Answer, Body, Done, Operation, Page, Route
-from state_machine.views import OwnPeerView, QuarantinedPeer, SwarmPeer
+from state_machine.schema.operations import Answer, Body, Done, Operation, Page, Route
+from state_machine.schema.views import OwnPeerView, QuarantinedPeer, SwarmPeer
 
 
 class PeerAnswer(Answer, frozen=True, kw_only=True):

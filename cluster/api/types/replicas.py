@@ -8,22 +8,9 @@ from msgspec import Meta, field
 
 from state_machine import limits
 from state_machine.commands import ClaimsAnswer as ClaimsAnswer
-from state_machine.fields import (
-    FileName,
-    Message,
-    OptionalVersion,
-    PeerId,
-    Revision,
-)
-from state_machine.operations import Answer, Body, Operation, Page, Route
-from state_machine.views import (
-    CopyCount,
-    Duty,
-    HolderView,
-    KeeperView,
-    RolloutAnswer,
-    WeakVersion,
-)
+from state_machine.schema.fields import FileName, Message, OptionalVersion, PeerId, Revision
+from state_machine.schema.operations import Answer, Body, Operation, Page, Route
+from state_machine.schema.views import CopyCount, Duty, HolderView, KeeperView, RolloutAnswer, WeakVersion
 
 
 class CopiesAnswer(Page, frozen=True, kw_only=True):

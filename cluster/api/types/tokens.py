@@ -5,12 +5,9 @@ from __future__ import annotations
 from msgspec import Struct
 
 from state_machine.commands import GroupSettings
-from state_machine.fields import (
-    PeerId,
-    Version,
-)
-from state_machine.operations import Answer, Done, Operation, Page, Route
-from state_machine.views import UnawarePeer
+from state_machine.schema.fields import PeerId, Version
+from state_machine.schema.operations import Answer, Done, Operation, Page, Route
+from state_machine.schema.views import UnawarePeer
 
 
 class TokenAnswer(Answer, frozen=True, kw_only=True):

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from state_machine.fields import (
-    AnyPassword,
-    Password,
-    UserName,
-)
-from state_machine.operations import Access, Answer, Done, Operation, Route
+from state_machine.schema.fields import AnyPassword, Password, UserName
+from state_machine.schema.operations import Access, Answer, Done, Operation, Route
 
 
 class RegisterAnswer(Answer, frozen=True, kw_only=True):

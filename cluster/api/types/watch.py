@@ -6,10 +6,8 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
-from state_machine.fields import (
-    Number,
-)
-from state_machine.operations import Operation, Route
+from state_machine.schema.fields import Number
+from state_machine.schema.operations import Operation, Route
 
 
 class WatchEvent(Struct, frozen=True, kw_only=True):

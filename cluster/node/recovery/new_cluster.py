@@ -34,7 +34,7 @@ from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
 from state_machine.limits import OFFLINE_SECONDS_MAX
-from state_machine.new_cluster import begin_new_cluster, replace_operators_of_nodes
+from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
 

@@ -26,7 +26,7 @@ from state_machine import codec
 from state_machine.commands import Command, Entry
 from state_machine.machine import StateMachine
 from state_machine.queries import counts
-from state_machine.timestamps import rfc3339
+from state_machine.schema.timestamps import rfc3339
 from trimaran.hints import command_line
 
 

@@ -22,7 +22,7 @@ from cluster.api import types as t
 from cluster.api.certificates import DATE_ERRORS
 from cluster.api.network.acceptor import network_of
 from cluster.api.network.addresses import HELLO_PATH, host_and_port
-from cluster.service.budget import Pool
+from cluster.service.rate_limits import Pool
 
 SECONDS: Final = 3.0  # The duration of every failed check.
 RUNNING_MAX: Final = 64

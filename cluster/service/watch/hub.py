@@ -37,7 +37,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 import orjson
 
 from cluster.api.tokens import SessionClaims
-from cluster.service.budget import owner_of
+from cluster.service.rate_limits import owner_of
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.fair_queue import FairQueue
 from cluster.service.watch.frames import Batch, frame

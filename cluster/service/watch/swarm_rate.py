@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from cluster.service.budget import RateLimit
 from cluster.service.problems import ProblemError
+from cluster.service.rate_limits import RateLimit
 from state_machine.events import Event
 
 # Limits per swarm, with separate buckets for leechers, the first seeder and further seeders. The per-user

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from testkit.cli_users import Person, first_answer
+from testkit.network.routers import OUTSIDE, behind, forwards_a_port, opening_ports, received_from_outside
 from testkit.network_namespaces import Host, Unavailable, limited
-from testkit.people import Person, first_answer
 from testkit.processes import wait_until
-from testkit.routers import OUTSIDE, behind, forwards_a_port, opening_ports, received_from_outside
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ import pytest
 from fastbencode import bdecode
 from msgspec.structs import replace
 
-from peer.trackerless.file_link import parse_file_link
+from peer.send_links.link import parse_file_link
+from testkit.cli_users import Person, first_answer
 from testkit.network_namespaces import LOOPBACK, hosts_or_loopback
-from testkit.people import Person, first_answer
 from testkit.processes import Process, wait_until
 from testkit.torrents import private_dht
 

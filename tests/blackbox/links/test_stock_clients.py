@@ -13,9 +13,9 @@ from urllib.parse import quote
 
 import pytest
 
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port, free_ports
 from testkit.network_namespaces import LOOPBACK, Host, hosts_or_loopback
-from testkit.people import Person
-from testkit.ports import free_base_port, free_ports
 from testkit.processes import Process, wait_until
 
 pytestmark = pytest.mark.slow

@@ -13,7 +13,7 @@ from typing import Any
 
 from rig import PASSWORD, Done, Person, Process, run, wait_for
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 
 IDS = ("n1", "n2", "n3")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from rig import Cluster, Person, Process, run, running_cluster, wait_for
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 
 
 @pytest.fixture

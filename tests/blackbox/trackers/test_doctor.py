@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from rig import COMMAND, Process, run, wait_for
 
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 
 pytestmark = pytest.mark.slow
 

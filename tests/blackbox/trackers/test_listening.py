@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from rig import Process, run, wait_for
 
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="optional: this machine has no IPv6")

@@ -13,7 +13,7 @@ import pytest
 from nodes import Nodes, three_nodes
 from rig import Process, wait_for
 
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 
 pytestmark = pytest.mark.slow
 

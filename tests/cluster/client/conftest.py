@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
 import pytest
-from small_trackers import Behaviour, MakeClient, SmallTracker, StartTracker
+from fake_trackers import Behaviour, MakeClient, SmallTracker, StartTracker
 
 from cluster.client.client import TrackerClient
 

@@ -11,7 +11,7 @@ import uuid
 
 import pytest
 from aiohttp import web
-from small_trackers import (
+from fake_trackers import (
     Behaviour,
     MakeClient,
     StartTracker,
@@ -30,7 +30,7 @@ from cluster.client.errors import ApiProblem, TrackerError, Unavailable, Unknown
 from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
 from cluster.client.idempotency import new_key
 from peer.errors import translate_tracker_error
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
 

@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import orjson
 import pytest
 from aiohttp import web
+from fake_trackers import Behaviour, MakeClient, SmallTracker, StartTracker, problem
 from hypothesis import given
 from hypothesis import strategies as st
-from small_trackers import Behaviour, MakeClient, SmallTracker, StartTracker, problem
 
 from cluster.api.types import WatchMessage
 from cluster.client.errors import ApiProblem, HistoryGone

@@ -20,7 +20,7 @@ from cluster.api.tokens import Claims, SessionClaims, sign_session
 from cluster.http.dispatcher import build_routers
 from cluster.http.handlers import HANDLERS
 from state_machine.commands import RetireSigningKey
-from state_machine.operations import Access, Route
+from state_machine.schema.operations import Access, Route
 from testkit.trackers.in_memory import PASSWORD, Reply, Trackers, file_body, manifest_id, peer_id, running
 
 ANNAS = peer_id("anna's")

@@ -10,7 +10,7 @@ import pytest
 from cluster.api.routes import ROUTES
 from cluster.client.idempotency import new_key
 from state_machine.commands import GroupSettings, UpdateGroupSettings
-from state_machine.operations import SUPPLIED_FIELDS
+from state_machine.schema.operations import SUPPLIED_FIELDS
 from testkit.trackers.in_memory import Trackers, running
 
 SETTINGS = "/v1/groups/boats/settings"

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from cluster.service.peers import dial_back
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.trackers.in_memory import Trackers, peer_id, running
 
 ME = peer_id("me")

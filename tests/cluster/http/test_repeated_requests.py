@@ -10,7 +10,7 @@ import pytest
 
 from cluster.api.routes import BY_NAME
 from cluster.client.idempotency import new_key
-from cluster.http.operating import operators
+from cluster.http.admin import operators
 from state_machine import limits
 from testkit.trackers.in_memory import PASSWORD, peer_id, running
 

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from cluster.http import dispatcher
 from cluster.http.time_slices import SLICE_SECONDS, TimeSlices
-from cluster.service.sessions import Sessions
+from cluster.service.auth.sessions import Sessions
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from cluster.http.watch import StreamSink
+from cluster.http.endpoints.watch import StreamSink
 
 
 class TornDown(asyncio.Transport):

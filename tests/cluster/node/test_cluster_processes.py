@@ -23,7 +23,7 @@ from cluster.node.init import init_join
 from cluster.node.process import EXIT_CONFLICT
 from cluster.service.authority import AuthorityError
 from testkit.invites import new_tracker_invite
-from testkit.ports import free_base_port, free_ports
+from testkit.network.ports import free_base_port, free_ports
 from testkit.trackers.processes import Tracker, Trackers
 from testkit.waiting import until
 

@@ -36,8 +36,8 @@ from cluster.node.join import NodeAdmission, NodeAuthority
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
 from state_machine import commands as c
-from state_machine.invites import Issuer, TrackerGrant
-from testkit.ports import free_ports
+from state_machine.schema.invites import Issuer, TrackerGrant
+from testkit.network.ports import free_ports
 from testkit.trackers.in_memory import running
 from testkit.waiting import until
 

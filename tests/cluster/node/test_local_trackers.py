@@ -11,7 +11,7 @@ from cluster.node.data_folder import ClusterIdentity
 from cluster.node.errors import ConfigError, NodeConflictError
 from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.process import lock_folder
-from testkit.ports import free_base_port
+from testkit.network.ports import free_base_port
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from state_machine.levels import LEVEL, NewerLogError
+from state_machine.cluster_version import LEVEL, NewerLogError
 from testkit.trackers.next_version import NEW_COMMAND_PREFIX, NEXT_LEVEL, as_next_version
 from testkit.trackers.processes import PROGRAM, READY_SECONDS, Trackers
 from testkit.waiting import until

@@ -15,7 +15,7 @@ from schemathesis.core.failures import AcceptedNegativeData
 from schemathesis.openapi.checks import RejectedPositiveData
 
 from cluster.client.idempotency import new_key
-from state_machine.names import uuid7_ms
+from state_machine.schema.names import uuid7_ms
 
 EXISTING = {"group": "crew", "name": "film", "user": "ben", "peer_id": os.environ["PEER_ID"]}
 USABLE = {

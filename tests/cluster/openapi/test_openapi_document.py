@@ -19,8 +19,8 @@ import pytest
 from cluster.api import certificates
 from cluster.api.routes import ROUTES
 from state_machine.commands import PublishVersion
-from state_machine.names import NAME_SCHEMA, name_fault
-from state_machine.operations import Access
+from state_machine.schema.names import NAME_SCHEMA, name_fault
+from state_machine.schema.operations import Access
 from testkit.trackers.in_memory import PASSWORD, file_body, running
 from testkit.trackers.processes import Trackers
 

@@ -16,7 +16,7 @@ from cluster.consensus import Applied, NodeInfo, ProposalEnd, Refusal, Rejected
 from cluster.node.certificates import authority as tls
 from cluster.raft.node import RaftNode, open_node
 from cluster.raft.settings import RaftSettings
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 

@@ -12,9 +12,10 @@ import pytest
 from cluster.service import cleanup
 from state_machine import commands as c
 from state_machine import limits
-from state_machine.invites import AccountGrant
 from state_machine.machine import RULES
-from state_machine.rules import peers, permissions
+from state_machine.rules import permissions
+from state_machine.rules.devices import peers
+from state_machine.schema.invites import AccountGrant
 from state_machine.state.state import State
 from testkit.invites import access_key, account_invite
 from testkit.state_digest import state_digest

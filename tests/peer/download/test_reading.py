@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from cluster.api.invite_links import InviteLink, new_secret
 from peer.home.records import GroupKey
+from peer.rpc.shares.range_reads import read_range
 from peer.session.engine import Engine
 from peer.storage.staging import Staging
 from peer.strategy.bandwidth import RateLimiter
-from peer.verbs.reading import read_range
-from state_machine.names import ANY_KEY
+from state_machine.schema.names import ANY_KEY
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.trackers.in_memory import unreachable
 from testkit.waiting import until

@@ -18,8 +18,8 @@ from peer.follow import follower
 from peer.follow.rules import Rules
 from peer.storage import trash
 from testkit.files import arrives, disk_space, names, random_file, write
+from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails, fast
-from testkit.ports import free_ports
 from testkit.waiting import until
 from trimaran.reports import Progress, State
 

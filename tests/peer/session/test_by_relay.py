@@ -7,9 +7,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from testkit.files import random_file
+from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, fast
 from testkit.peers.tls_devices import TlsDevices
-from testkit.ports import free_ports
 from testkit.waiting import until
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from cluster.client.errors import Unavailable
 from testkit.files import random_file
+from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fast
-from testkit.ports import free_ports
 from trimaran.reports import PsRow
 
 FREQUENT_CHECKS = fast(reachability_check_seconds=0.05)

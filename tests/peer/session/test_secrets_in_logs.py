@@ -12,9 +12,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from cluster.node.process import configure_log
-from peer.process.log import log_to_home
+from peer.daemon.log import log_to_home
+from peer.rpc.errors import user_error
 from peer.settings import GuestAddress
-from peer.verbs.errors import user_error
 from testkit.peers.devices import Devices
 
 SECRET = secrets.token_urlsafe(16)

@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 import trimaran
+from peer.daemon.lifecycle import ServingHost
 from peer.home.identity import load_sign_in
-from peer.process.serving import ServingHost
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import PASSWORD
 from testkit.waiting import until
 from trimaran.client import Client
-from trimaran.connection import ask_to_exit
+from trimaran.daemon.connection import ask_to_exit
 from trimaran.errors import Exit, NotFoundError, TrimaranError, UnfinishedError, UsageError
 from trimaran.protocol import Call, build, encode_message
 from trimaran.reports import Limits, Progress, State

@@ -17,7 +17,7 @@ from trimaran.reports import Progress
 async def test_a_get_and_a_synced_folder_learn_of_a_returning_seeder(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, named_swarms_max: int
 ) -> None:
-    monkeypatch.setattr("state_machine.rules.swarm_news.NAMED_SWARMS_MAX", named_swarms_max)
+    monkeypatch.setattr("state_machine.rules.devices.swarm_events.NAMED_SWARMS_MAX", named_swarms_max)
     for name in ("hull.bin", "mast.bin"):
         (tmp_path / name).write_bytes(os.urandom(100_000))
     no_polling = fast(peer_retry_seconds=3600.0, rescan_seconds=3600.0)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.api.invite_links import InviteLink, new_secret
-from state_machine.names import ANY_KEY
+from state_machine.schema.names import ANY_KEY
 from testkit.peers.devices import Device, Devices
 from trimaran.errors import Exit, TrimaranError
 

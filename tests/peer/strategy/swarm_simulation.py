@@ -40,10 +40,10 @@ from peer.strategy.head_start import RETRY_AFTER_SECONDS
 from peer.strategy.scheduler import PieceScheduler
 from peer.strategy.upload_slots import Busy, UploadSlots
 from peer.swarm.connections import MAINTENANCE_SECONDS
+from peer.swarm.have_batching import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.peer_exchange import PeerExchange
-from peer.swarm.piece_news import LATER_SECONDS, URGENT_SECONDS, urgent_peers
 from peer.swarm.swarm import Swarm as SwarmState
-from state_machine.rules.swarm_news import FEW_PEERS_MAX
+from state_machine.rules.devices.swarm_events import FEW_PEERS_MAX
 
 ADDRESSES = ("x",)
 HANDSHAKES_MAX = listener.CONNECTIONS_MAX // 8  # as `LimitedServer` divides its slots

@@ -14,12 +14,12 @@ import orjson
 import pytest
 
 from peer.paths import staging_name
+from testkit.cli_users import Person
 from testkit.peers.devices import Devices
-from testkit.people import Person
 from testkit.torrents import Aria2, missing, python_path
 from testkit.waiting import until
 from trimaran.errors import DeniedError
-from trimaran_cli.commands.get import get as get_command
+from trimaran_cli.commands.files.get import get as get_command
 from trimaran_cli.common_options import CommonOptions
 
 needs_libtorrent = pytest.mark.skipif(bool(missing()), reason=missing())

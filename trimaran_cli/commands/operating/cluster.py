@@ -20,12 +20,12 @@ from cluster.node.recovery.saved_state import read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
 from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
-from state_machine.timestamps import rfc3339
+from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, Exit, UnavailableError, UnfinishedError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
-from trimaran_cli.commands.arguments import OperatorFolder, Yes
-from trimaran_cli.commands.questions import confirm
+from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_noted_cluster
 from trimaran_cli.output import Output

@@ -9,13 +9,13 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from cluster.api.types import OperatorView
-from peer.background.tracker import note_folder
-from state_machine.timestamps import rfc3339
+from peer.embedded_tracker.node import note_folder
+from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran_cli.commands.arguments import DataDir, OperatorFolder, Yes
-from trimaran_cli.commands.questions import confirm
+from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran_cli.operator_access import WARNING, given_or_own_node_folder, make_operator, operator_client
 from trimaran_cli.output import Output

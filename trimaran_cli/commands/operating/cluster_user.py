@@ -11,9 +11,9 @@ from cluster.client.link_addresses import new_link
 from trimaran.formatting import format_names, format_time
 from trimaran.hints import command_line
 from trimaran.values import parse_time
-from trimaran_cli.commands.arguments import OperatorFolder, PasswordFromStdin, UserName, Yes
-from trimaran_cli.commands.passwords import new_password
-from trimaran_cli.commands.questions import confirm
+from trimaran_cli.commands.common.arguments import OperatorFolder, PasswordFromStdin, UserName, Yes
+from trimaran_cli.commands.common.passwords import new_password
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import operator_client
 from trimaran_cli.output import Output

@@ -21,12 +21,12 @@ from cluster.node.config import host_port
 from cluster.node.data_folder import DataFolder
 from peer.errors import sentence
 from peer.home.account import tracker_client
-from peer.verbs.accounts import add_device_grant
-from state_machine.invites import ALL, AccountGrant
+from peer.rpc.admin.accounts import add_device_grant
+from state_machine.schema.invites import ALL, AccountGrant
+from trimaran.daemon.lifecycle import restart_peer
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
-from trimaran.processes import restart_peer
 from trimaran.reports import Invite
 from trimaran_cli.common_options import CommonOptions
 from trimaran_cli.operator_access import operator_client

@@ -18,10 +18,10 @@ from cluster.node.init import init_first, init_join
 from cluster.node.local_cluster import LocalCluster, prepare
 from cluster.node.node import run_node
 from cluster.node.process import RunningNode
-from peer.background.tracker import note_folder
+from peer.embedded_tracker.node import note_folder
 from trimaran.errors import UnavailableError, usage_error
 from trimaran.hints import command_line, option_words, shell_line
-from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft
+from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags, noted_folder
 from trimaran_cli.output import Output

@@ -20,9 +20,9 @@ from cluster.node.folder_checks import OPERATOR_DAYS, Finding, State, certificat
 from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
-from state_machine.levels import LEVEL
+from state_machine.cluster_version import LEVEL
 from state_machine.queries import counts
-from state_machine.timestamps import rfc3339
+from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran_cli.common_options import DEFAULTS, CommonOptions

@@ -11,15 +11,15 @@ from cyclopts import Parameter
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
-from peer.background.tracker import note_folder
-from state_machine.timestamps import rfc3339
-from trimaran.connection import has_background_peer
+from peer.embedded_tracker.node import note_folder
+from state_machine.schema.timestamps import rfc3339
+from trimaran.daemon.connection import has_background_peer
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
-from trimaran_cli.commands.arguments import DataDir, NodeHttp, NodeRaft, Yes
-from trimaran_cli.commands.questions import confirm
+from trimaran_cli.commands.common.arguments import DataDir, NodeHttp, NodeRaft, Yes
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.operator_access import given_flags
 from trimaran_cli.output import Output

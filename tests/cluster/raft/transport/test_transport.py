@@ -23,7 +23,7 @@ from cluster.node.certificates import authority as tls
 from cluster.raft.messages import AppendEntries, Message, Probe, SnapshotChunk
 from cluster.raft.transport.codec import FRAME_BYTES_MAX, Hello, decode_greeting, encode
 from cluster.raft.transport.transport import Transport, TransportLimits
-from testkit.ports import free_ports
+from testkit.network.ports import free_ports
 from testkit.trackers.node_credentials import Credentials
 from testkit.waiting import until
 

@@ -1,0 +1,53 @@
+"""HTTP handlers for rotating the cluster's certificate authority (CA).
+
+The operator's client calls `next_ca` on one node to generate the new CA, and then passes the key to each node
+with `use_ca`. The key never goes through the Raft log, because snapshots would then contain it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.http.endpoints.peers import problem_of_authority
+from cluster.http.handlers import handler
+from cluster.service.authority import AuthorityError, CaRotation
+from cluster.service.problems import ProblemError
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine.commands import RevokeAllInvites, RevokeInvite
+from state_machine.schema.invites import ALL, TrackerGrant
+
+
+@handler
+async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyAnswer:
+    """Revoke all tracker invites, then generate the new CA and return its private key."""
+    with _rotation(service) as rotation:
+        if service.machine.state.invites_of(TrackerGrant):
+            await service.write_idempotent(RevokeInvite("tracker", ALL))
+        return t.CaKeyAnswer(key_pem=await rotation.next_ca())
+
+
+@handler
+async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
+    """Switch this node to the new CA. Publishing the CA also revokes all invites."""
+    with _rotation(service) as rotation:
+        await rotation.use_ca(args.key_pem, publish=args.publish)
+    if args.publish:
+        await service.write_idempotent(RevokeAllInvites(service.token_expiry_ms()))
+    return t.Done()
+
+
+@contextmanager
+def _rotation(service: Service) -> Iterator[CaRotation]:
+    """Yield the node's `CaRotation`, and convert its errors to `ProblemError`."""
+    if service.ca_rotation is None:
+        raise ProblemError(kinds.UNSUPPORTED, "This cluster runs without certificates (--insecure).")
+    try:
+        yield service.ca_rotation
+    except AuthorityError as error:
+        raise problem_of_authority(error) from None
+    except OSError as error:
+        raise ProblemError(kinds.UNAVAILABLE, f"This node cannot write its certificates: {error}.") from None

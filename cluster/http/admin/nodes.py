@@ -1,0 +1,161 @@
+"""HTTP handlers for cluster administration: status, Raft membership, leadership transfer and snapshots."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Awaitable
+from typing import TypeVar
+
+from aiohttp import web
+
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.api.snapshot_file import SnapshotDescription, encode
+from cluster.consensus import MembershipError, MembershipUnknownError
+from cluster.http.admin.operators import revoke_operators_of
+from cluster.http.handlers import handler
+from cluster.service.problems import ProblemError
+from cluster.service.request import Request
+from cluster.service.service import Service
+from trimaran.hints import command_line
+
+_Result = TypeVar("_Result")
+
+
+def _device_id_in_cluster(service: Service) -> str:
+    """Return a device id that is specific to this cluster.
+
+    The status is public, so the id must not let anyone recognize the same device in another cluster.
+    """
+    return hashlib.sha256(f"{service.settings.cluster_id} {service.computer_id}".encode()).hexdigest()[:32]
+
+
+@handler
+async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusAnswer:
+    """Show the cluster as this node sees it. Uses only local information, so it works without a quorum."""
+    consensus = service.consensus.status()
+    reason = service.unready_reason() or ""
+    digest = service.machine.comparison.latest
+    return t.StatusAnswer(
+        cluster_id=service.settings.cluster_id,
+        quorum=consensus.quorum,
+        ready=not reason,
+        reason=reason,
+        nodes=[
+            t.NodeView(
+                id=node.info.node_id,
+                address=node.info.http,
+                raft=node.info.raft,
+                role=node.role.value,
+                reachable=node.reachable,
+                applied=node.applied,
+                committed=node.committed,
+                key_fingerprint=node.info.key_fingerprint,
+            )
+            for node in consensus.nodes
+        ],
+        version=service.settings.version,
+        log_level=service.machine.log_level,
+        runs_twice=consensus.runs_twice,
+        state_digest=digest.value if digest else 0,
+        state_digest_at_ms=digest.at_ms if digest else 0,
+        clock_ahead_ms=service.consensus.clock_ahead_ms(),
+        ca_pem=service.authority.ca_pem() if service.authority is not None else "",
+        names=service.authority.names() if service.authority is not None else [],
+        addresses=service.addresses,
+        machine=_device_id_in_cluster(service),
+    )
+
+
+@handler
+async def show_ca(service: Service, request: Request, _: t.ShowCa) -> web.Response:
+    """Return the CA certificate. A new client verifies it against the key hash that it already has."""
+    if service.authority is None:
+        raise ProblemError(kinds.NOT_FOUND, "This cluster runs without certificates (--insecure).")
+    return web.Response(text=service.authority.ca_pem(), content_type="application/x-pem-file")
+
+
+async def _change_membership(change: Awaitable[_Result]) -> _Result:
+    """Await a membership change or leadership transfer, and convert its errors to `ProblemError`."""
+    try:
+        return await change
+    except MembershipUnknownError as error:
+        raise ProblemError(
+            kinds.OUTCOME_UNKNOWN,
+            str(error),
+            hint=f"Check whether the change took effect before you retry: {command_line('cluster status')}",
+        ) from None
+    except MembershipError as error:
+        raise ProblemError(
+            kinds.CONFLICT, str(error), hint=f"Check the nodes: {command_line('cluster status')}"
+        ) from None
+
+
+@handler
+async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeAnswer:
+    """Remove a node from the cluster, retire its signing keys, and revoke the operators whose keys it stored.
+
+    Sessions that the node signed become invalid soon afterwards. If an attempt is interrupted after the
+    membership change, a retry completes the remaining steps.
+    """
+    node_id = args.id
+    if node_id in service.members():
+        deadline_seconds = service.settings.membership_seconds
+        await _change_membership(service.consensus.remove_node(node_id, deadline_seconds=deadline_seconds))
+    elif not service.retirements(node_id):
+        raise ProblemError(
+            kinds.NOT_FOUND,
+            f"The cluster has no node {node_id!r}.",
+            field="id",
+            hint=f"List the nodes: {command_line('cluster status')}",
+        )
+    for retirement in service.retirements(node_id):
+        await service.write_idempotent(retirement)
+    return t.RemoveNodeAnswer(revoked_operators=await revoke_operators_of(service, node_id, request.operator))
+
+
+@handler
+async def transfer_leadership(service: Service, request: Request, args: t.TransferLeadership) -> t.Done:
+    await _change_membership(
+        service.consensus.transfer_leadership(args.to, deadline_seconds=service.settings.membership_seconds)
+    )
+    return t.Done()
+
+
+@handler
+async def download_snapshot(service: Service, request: Request, _: t.DownloadSnapshot) -> web.StreamResponse:
+    """Stream a point-in-time snapshot that includes every write committed before the request.
+
+    The node keeps applying new writes during the download.
+    """
+    machine = service.machine
+    description = SnapshotDescription(
+        cluster_id=service.settings.cluster_id,
+        node=service.consensus.node_id,
+        created_at_ms=service.wall_ms(),
+        revision=machine.revision,
+        log_level=machine.log_level,
+        version=service.settings.version,
+    )
+    state = machine.freeze()
+    response = web.StreamResponse(
+        headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"}
+    )
+    response.enable_chunked_encoding()
+    await response.prepare(request.http_request)
+    for part in encode(description, state.slices()):
+        await response.write(part)
+        await asyncio.sleep(0)  # Encoding a part blocks the event loop for about a millisecond.
+    await response.write_eof()
+    return response
+
+
+@handler
+async def confirm_snapshot(service: Service, request: Request, _: t.ConfirmSnapshot) -> t.Done:
+    """Acknowledge that a snapshot was saved.
+
+    There is nothing left to do, because the dispatcher has already recorded the request in the audit log.
+    `tracker doctor` and `/metrics` read the time of the last backup from that entry.
+    """
+    return t.Done(revision=service.machine.revision)

@@ -1,0 +1,243 @@
+"""Operator authentication, the operator audit log, and the HTTP handlers that manage operators.
+
+For every operator route, the dispatcher calls `check_operator`, and then runs the handler through
+`run_audited`.
+
+An operator authenticates with a client certificate from the cluster's CA (mutual TLS), whose key must be
+registered in the replicated state. A member node may create an operator with its own node certificate, so the
+data directory of any member is enough to regain access to the cluster.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+from urllib.parse import urlsplit
+
+import msgspec
+from aiohttp import web
+
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.api.network.acceptor import plain_address
+from cluster.http.endpoints.peers import problem_of_authority
+from cluster.http.handlers import handler
+from cluster.http.pagination import paginate
+from cluster.service.authority import AuthorityError, Operator
+from cluster.service.problems import ProblemError
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import queries
+from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
+from state_machine.rules.operators import is_listed
+from state_machine.schema.invites import invite_id
+from trimaran.hints import command_line
+
+log = logging.getLogger("cluster.operators")
+
+_Result = TypeVar("_Result")
+
+LOCAL_PROGRAM = Operator("a program on this machine", "")
+# The body fields that are copied to the audit log.
+_LOGGED_FIELDS = ("id", "to", "registration", "name", "value")
+
+
+async def check_operator(service: Service, request: Request) -> Operator:
+    """Return the operator who sent the request. Raises `ProblemError` for any other caller.
+
+    A GET that needs a quorum is checked again after a read barrier, so a revoked operator cannot read from a
+    lagging node. The handler needs no barrier of its own.
+    """
+    operator = await _identify_operator(service, request)
+    if request.route.method == "GET" and request.route.needs_quorum:
+        await service.barrier()
+        operator = await _identify_operator(service, request)
+    return operator
+
+
+async def _identify_operator(service: Service, request: Request) -> Operator:
+    if service.authority is None:
+        if service.settings.insecure and _is_local_program(request.http_request):
+            return LOCAL_PROGRAM
+        raise ProblemError(
+            kinds.OPERATORS_ONLY, "This request must come from a program on the node's own host."
+        )
+    transport = request.http_request.transport
+    connection = transport.get_extra_info("ssl_object") if transport is not None else None
+    if connection is None:
+        raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
+    operator = service.authority.operator_of(connection)
+    if operator is not None:
+        if not is_listed(service.machine.state, operator.key):
+            await service.barrier()  # This node may not have applied the operator's registration yet.
+        if is_listed(service.machine.state, operator.key):
+            return operator
+        raise ProblemError(
+            kinds.OPERATORS_ONLY,
+            f"The operator {operator.name!r} was revoked, or was never listed in this cluster.",
+            hint=f"Create a new operator from the data directory of a member node: {command_line('cluster operator add', data_dir='DIR')}",
+        )
+    key = service.authority.node_key_of(connection)
+    if key is not None and request.route.allows_nodes:
+        for node in service.consensus.status().nodes:
+            if node.info.key_fingerprint == key:
+                return Operator(f"node {node.info.node_id}", "", node.info.node_id)
+        raise ProblemError(
+            kinds.OPERATORS_ONLY,
+            "This node is not a member of the cluster, so it has no permissions.",
+            hint=f"Use the data directory of a member node. List the members: {command_line('cluster status')}",
+        )
+    raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
+
+
+async def logged_act(handle: Callable[[], Awaitable[_Result]], service: Service, request: Request) -> _Result:
+    """Run an operator's handler with write-ahead audit logging.
+
+    The request is recorded before the handler runs, so that no action goes unrecorded, and the outcome is
+    recorded afterwards. Reads are audited only if their route asks for it.
+    """
+    if request.route.method == "GET" and not request.route.is_audited:
+        return await handle()
+    entry_number = await _record_request(service, request)
+    try:
+        result = await handle()
+    except ProblemError as problem:
+        # After a cluster failure, an action with several steps may be half done, so its outcome stays
+        # unknown.
+        if problem.kind.outcome == "definite" and not problem.kind.retry:
+            await _record_outcome(service, request, entry_number, is_done=False)
+        raise
+    await _record_outcome(service, request, entry_number, is_done=True)
+    return result
+
+
+async def _record_outcome(service: Service, request: Request, entry_number: int, *, is_done: bool) -> None:
+    """Record the outcome, on a best-effort basis.
+
+    If the write fails, the operator still gets the response.
+    """
+    log.info(
+        "operator %s: %s was %s", request.operator.name, request.route.name, "done" if is_done else "refused"
+    )
+    await service.try_write(EndAct(entry_number, is_done))
+
+
+async def _record_request(service: Service, request: Request) -> int:
+    """Append the request to the replicated audit log, and return the entry's number. Raises `ProblemError`.
+
+    Applying the command also checks, against the latest state, that the operator has not been revoked.
+    """
+    name = request.route.name
+    fields = msgspec.to_builtins(request.body) or {}
+    parameters = dict(request.params)
+    parameters |= {
+        field: str(fields[field]) for field in _LOGGED_FIELDS if fields.get(field) not in (None, "")
+    }
+    if request.route is t.CreateClusterInvite.route:
+        grant = fields["grant"]
+        parameters = {"invite_type": grant["type"], "invite_id": invite_id(fields["secret_hash"])}
+        if grant.get("only_for"):
+            parameters["id"] = grant["only_for"][0]
+    operator, address = request.operator, plain_address(request.http_request.remote or "")
+    log.info("operator %s at %s: %s %s", operator.name, address, name, " ".join(parameters.values()))
+    command = RecordAct(operator.key, operator.name, address, name, parameters, service.wall_ms())
+    try:
+        return int((await service.write_idempotent(command)).value)
+    except ProblemError as problem:
+        if problem.kind is not kinds.OUTCOME_UNKNOWN:
+            raise
+        raise ProblemError(
+            kinds.UNAVAILABLE,
+            "The cluster did not confirm in time that it recorded this request in the audit log. Nothing else was done.",
+            retry_after_seconds=0.5,
+        ) from None
+
+
+@handler
+async def create_operator(service: Service, request: Request, args: t.CreateOperator) -> t.OperatorAnswer:
+    """Issue an operator certificate and register its key. For a registered key, renew the certificate."""
+    if service.authority is None:
+        raise ProblemError(
+            kinds.UNSUPPORTED,
+            "This cluster runs without certificates (--insecure), so every program on a node's host is an operator.",
+        )
+    try:
+        pem, key, expires_ms = await service.authority.certify_operator(args.csr_pem, args.name)
+    except AuthorityError as error:
+        raise problem_of_authority(error) from None
+    await service.write_idempotent(PutOperator(key, args.name, args.node_id, service.wall_ms(), expires_ms))
+    return t.OperatorAnswer(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
+
+
+@handler
+async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsAnswer:
+    return t.OperatorsAnswer(
+        operators=[
+            t.OperatorView(
+                key=key,
+                name=row.name,
+                node_id=row.node_id,
+                added_at_ms=row.added_ms,
+                expires_at_ms=row.expires_ms,
+                revoked_at_ms=row.revoked_ms or None,
+            )
+            for key, row in queries.operators(service.machine.state)
+        ]
+    )
+
+
+@handler
+async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogAnswer:
+    state = service.machine.state
+    entries, cursor = paginate(
+        service,
+        request,
+        queries.operator_acts(state)[: args.limit],
+        key=lambda entry: (-entry.number, ""),
+        view=lambda entry: t.OperatorActView(
+            at_ms=entry.at_ms,
+            who=entry.who,
+            key=entry.key,
+            address=entry.address,
+            action=entry.action,
+            parameters=entry.parameters,
+            outcome=queries.act_outcome(state, entry),
+        ),
+    )
+    return t.OperatorsLogAnswer(acts=entries, next=cursor)
+
+
+async def revoke_operators_of(service: Service, node_id: str, caller: Operator) -> list[str]:
+    """Revoke the operators whose private keys are stored on a removed node, and return their names.
+
+    The calling operator is never revoked, even if its key is stored on that node.
+    """
+    revoked = []
+    for key, row in queries.operators(service.machine.state):
+        if row.node_id == node_id and key != caller.key and not row.revoked_ms:
+            await service.write_idempotent(RevokeOperator(key, service.wall_ms()))
+            revoked.append(row.name)
+    return revoked
+
+
+def _is_local_program(http_request: web.BaseRequest) -> bool:
+    """Return whether the request comes from a local program, as opposed to a remote host or a web page.
+
+    Browsers are recognized by the Origin header. The Host check defeats DNS rebinding, in which a web page
+    points its own host name at this device.
+    """
+    host = urlsplit(f"//{http_request.host}").hostname or ""
+    if "Origin" in http_request.headers or not (host == "localhost" or _is_ip_address(host)):
+        return False
+    remote = plain_address(http_request.remote or "")
+    return _is_ip_address(remote) and ipaddress.ip_address(remote).is_loopback
+
+
+def _is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,88 @@
+"""HTTP handlers for operators to administer users: password resets, listing, data export and quotas."""
+
+from __future__ import annotations
+
+from typing import get_args
+
+from msgspec.structs import asdict
+
+from cluster.api import types as t
+from cluster.http.endpoints.groups import keyed_log, log_view
+from cluster.http.handlers import handler
+from cluster.http.pagination import Key, cursor_key, name_range, paginate
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import queries
+from state_machine.commands import ChangePassword
+from state_machine.errors import Error, RuleError
+from state_machine.limits import Quota
+from state_machine.rules.content.files import file_info
+
+
+@handler
+async def reset_password(service: Service, request: Request, args: t.ResetPassword) -> t.Done:
+    """Set a user's password without requiring the current one, and revoke all sessions of the user."""
+    user = args.user
+    password_hash = await service.passwords.hash(
+        args.new_password, owner=request.owner, user=user, request_id=request.request_id
+    )
+    command = ChangePassword(
+        user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
+    )
+    request_hash = request.request_hash({"new_password": password_hash})
+    outcome = await service.write(request, command, request_hash=request_hash)
+    return t.Done(revision=outcome.revision)
+
+
+@handler
+async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersAnswer:
+    after, count_max = name_range(request)
+    found = queries.list_users(service.machine.state, after=after, count_max=count_max)
+    users, cursor = paginate(service, request, found, key=lambda user: (0, user.user), view=lambda user: user)
+    return t.UsersAnswer(users=users, next=cursor)
+
+
+@handler
+async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
+    """Return one page of the data that the cluster stores about a user.
+
+    File versions and audit log entries share one cursor. The peers and join requests are only on the first
+    page.
+    """
+    state, name = service.machine.state, args.user
+    user = _user(service, name)
+    rows: list[tuple[Key, t.FileView | t.GroupLogView]] = []
+    for group in user.groups:
+        for file_name in state.files.rows(group):
+            for version in state.history(group, file_name):
+                if version.shared_by == name:
+                    rows.append(((version.revision, ""), file_info(state, group, file_name, version)))
+        for (revision, ordinal), entry in keyed_log(queries.group_log(state, group)):
+            if name in (entry.actor, entry.parameters.get("user"), entry.parameters.get("invited_by")):
+                view = t.GroupLogView(group=group, **asdict(log_view(entry)))
+                rows.append(((revision, f"{group}/{ordinal}"), view))
+    views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
+    is_first_page = cursor_key(request) is None
+    asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
+    return t.UserExportAnswer(
+        user=user,
+        peers=[view for _, view in queries.own_peers(state, name, "")] if is_first_page else [],
+        asked_to_join=asked_to_join if is_first_page else [],
+        files=[view for view in views if isinstance(view, t.FileView)],
+        logs=[view for view in views if isinstance(view, t.GroupLogView)],
+        next=cursor,
+    )
+
+
+def _user(service: Service, name: str) -> t.UserView:
+    user = queries.show_user(service.machine.state, name)
+    if user is None:
+        raise RuleError(Error.USER_NOT_FOUND, user=name)
+    return user
+
+
+@handler
+async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasAnswer:
+    state = service.machine.state
+    quotas = {name: state.quota(name) for name in get_args(Quota)}
+    return t.QuotasAnswer(quotas=quotas, registration=state.registration)

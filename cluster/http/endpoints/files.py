@@ -1,0 +1,83 @@
+"""HTTP handlers that list, show and publish the files of a group and their versions."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.http.handlers import handler
+from cluster.http.pagination import paginate
+from cluster.service.replica_counts import in_slices
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine import queries
+from state_machine.rules.content.files import file_info, find_file, find_version, new_file
+
+
+@handler
+async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesAnswer:
+    state, group, revision = service.machine.state, args.group, service.machine.revision
+    files, cursor = paginate(
+        service,
+        request,
+        state.files.rows(group).items(),
+        key=lambda item: (item[1].first_revision, ""),
+        view=lambda item: file_info(state, group, *item),
+    )
+    return t.FilesAnswer(files=await _with_copies(service, request, files), next=cursor, revision=revision)
+
+
+async def _with_copies(service: Service, request: Request, views: list[t.FileView]) -> list[t.FileView]:
+    """Add copy counts to the views if the query asks for them.
+
+    They are optional because each copy costs a read.
+    """
+    if not request.query.copies:
+        return views
+    service.row_rate.admit(request)
+    state = service.machine.state
+    return [
+        replace(view, copies=copy_counter.count(view.name, row))
+        async for copy_counter, view in in_slices(service, request.group, views, payer=request)
+        if (row := state.version(view.group, view.name, view.version)) is not None
+    ]
+
+
+@handler
+async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileAnswer:
+    state, group, name = service.machine.state, args.group, args.name
+    file = file_info(state, group, name, find_version(state, group, name, args.version))
+    grant = queries.guest_grant(state, group, name, request.user, request.session.session_id)
+    return t.FileAnswer(file=file, guest_grant=grant)
+
+
+@handler
+async def publish_version(service: Service, request: Request, args: c.PublishVersion) -> t.FileAnswer:
+    """Publish a new version of a file.
+
+    The response is built from the state after the write, so that the idempotency cache does not have to store
+    it.
+    """
+    state = service.machine.state
+    outcome = await service.write(request, replace(args, replaces=args.replaces or None))
+    row = state.files.get(args.group, args.name)
+    if row is None or row.manifest_id != args.manifest_id:
+        # The file has been replaced or removed since, but the response must describe what this request
+        # published. The write's revision substitutes for the file id: it is at least that id, and below the
+        # id of any later file.
+        row = replace(new_file(args, outcome.revision), number=outcome.value["version"])
+    return t.FileAnswer(file=file_info(state, args.group, args.name, row), revision=outcome.revision)
+
+
+@handler
+async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsAnswer:
+    find_file(service.machine.state, args.group, args.name)
+    all_versions = queries.list_versions(service.machine.state, args.group, args.name)
+    revision = service.machine.revision
+    versions, cursor = paginate(
+        service, request, all_versions, key=lambda info: (info.version, ""), view=lambda info: info
+    )
+    return t.VersionsAnswer(
+        versions=await _with_copies(service, request, versions), next=cursor, revision=revision
+    )

@@ -1,0 +1,126 @@
+"""HTTP handlers that read groups, their members, join requests and audit logs.
+
+Changes to groups need no handlers, because the dispatcher proposes those commands directly.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import get_args
+
+from cluster.api import types as t
+from cluster.http.handlers import handler
+from cluster.http.pagination import Key, name_range, paginate
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import queries
+from state_machine.errors import Error, RuleError
+from state_machine.rules.tracker_owners import may_see_group, sees_all_groups
+from state_machine.schema.timestamps import rfc3339
+from state_machine.state.rows import LogEntry
+
+
+@handler
+async def list_groups(
+    service: Service, request: Request, args: t.ListGroups | t.ListAllGroups
+) -> t.GroupsAnswer:
+    state, user = service.machine.state, request.user
+    # A user who may not see all groups sees only the groups that the user is in or has asked to join.
+    if isinstance(args, t.ListGroups) and (args.own or not sees_all_groups(state, user)):
+        found = queries.own_groups(state, user)
+    else:
+        after, count_max = name_range(request)
+        found = queries.list_groups(state, user, after=after, count_max=count_max)
+    groups, cursor = paginate(
+        service, request, found, key=lambda group: (0, group.name), view=lambda group: group
+    )
+    return t.GroupsAnswer(groups=groups, next=cursor)
+
+
+@handler
+async def show_group(service: Service, request: Request, args: t.ShowGroup | t.ListMembers) -> t.GroupAnswer:
+    """Show a group. A non-member sees only its name, its owner and the number of members."""
+    state = service.machine.state
+    group = queries.show_group(state, args.group, request.user)
+    if group is None or not may_see_group(state, request.user, args.group):
+        raise RuleError(Error.GROUP_NOT_FOUND, group=args.group)
+    members, cursor = ([], "") if group.role is None else _members_page(service, request)
+    return t.GroupAnswer(
+        name=group.name,
+        owner=group.owner,
+        role=group.role,
+        member_count=group.members,
+        members=members,
+        next=cursor,
+    )
+
+
+@handler
+async def show_group_settings(
+    service: Service, request: Request, args: t.ShowGroupSettings
+) -> t.GroupSettingsAnswer:
+    return t.GroupSettingsAnswer(settings=service.group_settings(args.group))
+
+
+def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView], str]:
+    """Return one page of members, ordered by role and then by seniority in that role.
+
+    The sort key is not stable: a member whose role changes between two pages may be listed twice or not at
+    all.
+    """
+    roles = get_args(t.ROLE)
+    return paginate(
+        service,
+        request,
+        service.machine.state.people(request.group).items(),
+        key=lambda item: (roles.index(item[1].role), f"{item[1].role_epoch:020}/{item[0]}"),
+        view=lambda item: t.MemberView(user=item[0], role=item[1].role, since=rfc3339(item[1].since_ms)),
+    )
+
+
+@handler
+async def list_join_requests(
+    service: Service, request: Request, args: t.ListJoinRequests
+) -> t.JoinRequestsAnswer:
+    requests, cursor = paginate(
+        service,
+        request,
+        queries.list_join_requests(service.machine.state, args.group).items(),
+        key=lambda item: (item[1].revision, item[0]),
+        view=lambda item: t.JoinRequestView(
+            user=item[0],
+            requested_at=rfc3339(item[1].requested_ms),
+            role="reader" if item[1].is_read_only else "member",
+        ),
+    )
+    return t.JoinRequestsAnswer(requests=requests, next=cursor)
+
+
+@handler
+async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.LogAnswer:
+    rows = keyed_log(queries.group_log(service.machine.state, args.group))
+    entries, cursor = paginate(
+        service, request, rows, key=lambda row: row[0], view=lambda row: log_view(row[1])
+    )
+    return t.LogAnswer(entries=entries, next=cursor)
+
+
+def keyed_log(entries: Iterable[LogEntry]) -> list[tuple[Key, LogEntry]]:
+    """Pair each audit log entry with a unique pagination key. One revision can have several entries."""
+    counts = Counter[int]()
+    rows = []
+    for entry in entries:
+        counts[entry.revision] += 1
+        rows.append(((entry.revision, f"{counts[entry.revision]:06}"), entry))
+    return rows
+
+
+def log_view(entry: LogEntry) -> t.LogView:
+    return t.LogView(
+        revision=entry.revision,
+        at=rfc3339(entry.at_ms),
+        actor=entry.actor,
+        action=entry.action,
+        parameters=entry.parameters,
+    )

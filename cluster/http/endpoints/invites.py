@@ -1,0 +1,165 @@
+"""HTTP handlers that create, list and revoke invites, including access keys.
+
+The client generates an invite's secret and sends only the hash, so the trackers do not see the secret until
+it is redeemed. The invite's grant determines what it gives access to: a group, an account, a new device or a
+new node.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import asdict
+
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.api.invite_links import hash_of
+from cluster.http.endpoints.redemption import cluster_authority
+from cluster.http.endpoints.users import check_password
+from cluster.http.handlers import execute_command, handler
+from cluster.http.pagination import paginate
+from cluster.service.access import require_own_peer
+from cluster.service.problems import ProblemError
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine import queries
+from state_machine.outcomes import Applied
+from state_machine.rules.invites import expiry_ms, require_manager
+from state_machine.rules.tracker_owners import may_invite_newcomers
+from state_machine.schema.invites import (
+    GRANTS,
+    NEVER_MS,
+    AnyGrant,
+    DeviceGrant,
+    Invite,
+    Issuer,
+    KeyGrant,
+    TrackerGrant,
+    subject_of,
+)
+from state_machine.schema.timestamps import rfc3339
+
+
+@handler
+async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteAnswer:
+    """Create a group invite, an access key or a device invite for the calling user."""
+    user, keeps_account_password = request.user, False
+    grant: AnyGrant
+    if isinstance(args.grant, t.DeviceGrantBody):
+        peer_id = args.grant.peer_id
+        await service.barrier()
+        await require_own_peer(service, request, peer_id)
+        keeps_account_password = await _is_account_password(service, request, args.kept_password)
+        grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
+    else:
+        grant = args.grant
+    now_ms = service.wall_ms()
+    expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
+    command = c.CreateInvite(grant, args.secret_hash, expires_ms, user, now_ms, None, keeps_account_password)
+    # The request hash is written to the Raft log, so it must not depend on the password.
+    outcome = await service.write(request, command, request_hash=request.request_hash({"kept_password": ""}))
+    return _created(service, outcome)
+
+
+async def _is_account_password(service: Service, request: Request, password: str | None) -> bool:
+    """Return whether the password that a device claims to store is the account's password.
+
+    The claim must be verified. Otherwise a stolen session could be used to revoke the user's chosen password.
+    """
+    state, user = service.machine.state, request.user
+    if password is None or queries.peer_with_password(state, user, hash_of(password)) is not None:
+        return False
+    return await check_password(service, request, user, password, queries.password_hash(state, user))
+
+
+@handler
+async def create_cluster_invite(
+    service: Service, request: Request, args: t.CreateClusterInvite
+) -> t.InviteAnswer:
+    """Create an account invite or a tracker invite for the calling operator."""
+    grant: AnyGrant
+    if isinstance(args.grant, t.TrackerGrantBody):
+        only_for = args.grant.only_for
+        if only_for is not None and only_for[0] in service.members():
+            raise ProblemError(kinds.CONFLICT, f"The cluster already has a node {only_for[0]}.", field="id")
+        with cluster_authority(service) as authority:
+            grant = TrackerGrant(await authority.signing_pin(), only_for)
+    else:
+        grant = args.grant
+    now_ms, operator = service.wall_ms(), request.operator
+    issuer = Issuer(operator.name, operator.key or None, operator.node_id)
+    expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
+    command = c.CreateInvite(grant, args.secret_hash, expires_ms, "", now_ms, issuer)
+    return _created(service, await service.write(request, command))
+
+
+@handler
+async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteAnswer:
+    now_ms = service.wall_ms()
+    expires_ms = expiry_ms(DeviceGrant(args.user), now_ms, args.valid_seconds)
+    command = c.RecoverUser(args.user, args.secret_hash, expires_ms, now_ms, service.token_expiry_ms())
+    return _created(service, await service.write(request, command))
+
+
+@handler
+async def list_invites(
+    service: Service, request: Request, args: t.ListInvites | t.ListClusterInvites
+) -> t.InvitesAnswer:
+    group = args.group if isinstance(args, t.ListInvites) else ""
+    if group and request.query.consistency == "stale":
+        await service.barrier()  # The caller's role must be up to date.
+    state, now_ms = service.machine.state, service.wall_ms()
+    grant_type, subject = GRANTS[args.invite_type], subject_of(args.invite_type, group, request.user)
+    require_manager(state, args.invite_type, subject, request.user)
+
+    def view(invite: Invite[AnyGrant]) -> t.InviteView | None:
+        # Some unusable invites are still listed. Admins need to see an expired key that has locked devices
+        # out, and operators need to see a used tracker invite, because that node has the CA's key.
+        is_notable = grant_type is KeyGrant or (grant_type is TrackerGrant and invite.used > 0)
+        if is_notable or state.valid_invite(grant_type, subject, invite.secret_hash, now_ms):
+            return _view(service, invite)
+        return None
+
+    invites = state.invites_of(grant_type, subject).values()
+    views, cursor = paginate(service, request, invites, key=lambda invite: (invite.revision, ""), view=view)
+    return t.InvitesAnswer(invites=views, next=cursor)
+
+
+@handler
+async def revoke_cluster_invite(
+    service: Service, request: Request, args: t.RevokeClusterInvite
+) -> t.InvitesRevokedAnswer:
+    command = c.RevokeInvite(args.invite_type, args.invite_id, at_ms=service.wall_ms())
+    response: t.InvitesRevokedAnswer = await execute_command(service, request, command)
+    return response
+
+
+def _created(service: Service, outcome: Applied) -> t.InviteAnswer:
+    """Build the response from the result of a command that created an invite."""
+    invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
+    makes_accounts = invite.grant.type == "group" and may_invite_newcomers(
+        service.machine.state, invite.made_by
+    )
+    return t.InviteAnswer(
+        invite=_view(service, invite), makes_accounts=makes_accounts, revision=outcome.revision
+    )
+
+
+def _view(service: Service, invite: Invite[AnyGrant]) -> t.InviteView:
+    state, grant = service.machine.state, invite.grant
+    fields = asdict(grant) | {
+        "id": invite.id,
+        "type": grant.type,
+        "made_by": invite.made_by,
+        "made_at": rfc3339(invite.made_ms),
+        "expires_at": None if invite.expires_ms == NEVER_MS else rfc3339(invite.expires_ms),
+        "is_expired": invite.has_expired(service.wall_ms()),
+        "used": invite.used,
+    }
+    if isinstance(grant, KeyGrant):
+        peers = state.peers_by_user.get(invite.key_user, ())
+        running = sum(peer_id in state.leases for peer_id in peers)
+        fields |= {"user": invite.key_user, "computers": len(peers), "running": running}
+    elif isinstance(grant, TrackerGrant) and grant.used_by is not None:
+        fields["node"] = grant.used_by.node_id
+    return msgspec.convert(fields, t.InviteView)

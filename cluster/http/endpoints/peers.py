@@ -1,0 +1,277 @@
+"""HTTP handlers for peers: certificates, announcements, swarms, reachability checks, the relay and bans."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+from aiohttp import web
+
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.api.network.addresses import host_and_port
+from cluster.http.endpoints.users import last_session_expiry_ms, signed_session
+from cluster.http.handlers import handler
+from cluster.http.pagination import paginate
+from cluster.service.access import (
+    may_use_relay,
+    not_your_peer,
+    require_member,
+    require_own_peer,
+    require_relay_access,
+)
+from cluster.service.authority import AuthorityError
+from cluster.service.peers.announcements import Span
+from cluster.service.problems import ProblemError
+from cluster.service.replica_counts import COPIES_PER_ROW
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine import queries
+from state_machine.commands import Announcement, Fact, PutPeer, RemovePeer
+from state_machine.rules.content.files import find_file
+from state_machine.schema.invites import NEVER_MS
+from state_machine.schema.timestamps import rfc3339
+from state_machine.state.rows import peer_of_session
+from trimaran.hints import command_line
+
+# An insecure cluster has no certificates to expire, so peers are told to bind again after this time.
+_INSECURE_SECONDS = 7 * 86_400
+_RELAY_HEARTBEAT_SECONDS = 2.0
+_SWARMS_PER_ROW = 100  # Comparing this many swarm keys is charged as one row.
+
+
+@handler
+async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t.SwarmAnswer:
+    group, name, state = args.group, args.name, service.machine.state
+    manifest_id = args.manifest_id or find_file(state, group, name).manifest_id
+    if state.version_with(group, name, manifest_id) is None:
+        raise ProblemError(
+            kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
+        )
+    peers = service.samples.sample(
+        state,
+        group,
+        name,
+        manifest_id,
+        lambda rows: service.row_rate.take(request, rows // COPIES_PER_ROW),
+        is_stuck=args.is_stuck,
+    )
+    return t.SwarmAnswer(group=group, name=name, manifest_id=manifest_id, peers=peers)
+
+
+async def certify(service: Service, peer_id: str, csr_pem: str) -> tuple[str, int]:
+    """Issue a peer certificate, and return it with its expiry in Unix epoch ms. Raises `ProblemError`.
+
+    The certificate request proves that the caller has the peer's key. An insecure cluster returns an empty
+    certificate.
+    """
+    if service.authority is None:
+        return "", service.wall_ms() + _INSECURE_SECONDS * 1000
+    try:
+        return await service.authority.certify_peer(peer_id, csr_pem)
+    except AuthorityError as error:
+        raise problem_of_authority(error) from None
+
+
+@handler
+async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.PeerAnswer:
+    """Bind a peer to the caller's session, issue its certificate, and renew the session."""
+    peer_id = args.peer_id
+    if peer_of_session(request.session.session_id) not in (None, peer_id):
+        raise ProblemError(
+            kinds.DENIED,
+            "This session belongs to another peer.",
+            field="peer_id",
+            hint=f"Create an invite for this device on your other device: {command_line('invite create', device=True)}",
+        )
+    await service.barrier()
+    service.check_session(request)  # Check again after the barrier, because a certificate cannot be revoked.
+    certificate_pem, expires_at_ms = await certify(service, peer_id, args.csr_pem)
+    existing = service.machine.state.peers.get(peer_id)
+    revision = 0
+    session_id = request.session.session_id
+    is_bound = existing is not None and (existing.user, existing.session_id) == (request.user, session_id)
+    if request.is_of_key:
+        await service.key_peers.bind(request.user, session_id)
+    elif not is_bound or (args.name and existing and not existing.name):
+        expiries_ms = last_session_expiry_ms(service, request.user), service.token_expiry_ms()
+        outcome = await service.write_for(
+            request,
+            PutPeer(peer_id, request.user, service.wall_ms(), session_id, args.name, *expiries_ms),
+        )
+        revision = outcome.revision
+    # The renewed session keeps its id, so that signing out revokes all renewals together.
+    renewed = signed_session(service, request.user, session_id, request.session.epoch)
+    return t.PeerAnswer(
+        peer_id=peer_id,
+        certificate_pem=certificate_pem,
+        expires_at=rfc3339(expires_at_ms),
+        session=renewed.session,
+        session_expires_at=renewed.expires_at,
+        revision=revision,
+    )
+
+
+@handler
+async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.OwnPeersAnswer:
+    state, made_at, expires_at = service.machine.state, None, None
+    owners = state.tracker_owners
+    if (key := state.key_of(request.user)) and key.expires_ms != NEVER_MS:
+        made_at, expires_at = rfc3339(key.made_ms), rfc3339(key.expires_ms)
+    peers, cursor = paginate(
+        service,
+        request,
+        queries.own_peers(state, request.user, request.session.session_id),
+        key=lambda item: (-item[0], item[1].peer_id),
+        view=lambda item: item[1],
+    )
+    return t.OwnPeersAnswer(
+        key_made_at=made_at,
+        key_expires_at=expires_at,
+        peers=peers,
+        next=cursor,
+        trackers={
+            node.info.node_id: node.info.http
+            for node in service.consensus.status().nodes
+            if (owner := owners.get(node.info.node_id)) and owner.user == request.user
+        },
+    )
+
+
+@handler
+async def remove_peer(service: Service, request: Request, args: t.RemovePeer) -> t.Done:
+    peer_id = args.peer_id
+    await service.barrier()
+    peer = service.machine.state.peers.get(peer_id)
+    if peer is not None and peer.user == request.user and peer.session_id == request.session.session_id:
+        raise ProblemError(
+            kinds.CONFLICT,
+            "You cannot remove the device that you are using.",
+            field="peer_id",
+            hint=f"Sign out instead: {command_line('logout')}",
+        )
+    expiry_ms = last_session_expiry_ms(service, request.user)
+    command = RemovePeer(
+        peer_id,
+        request.user,
+        service.wall_ms(),
+        expiry_ms,
+        service.token_expiry_ms(),
+        request.session.session_id,
+    )
+    return t.Done(revision=(await service.write(request, command)).revision)
+
+
+@handler
+async def claim_run(service: Service, request: Request, args: c.ClaimRun) -> t.RunAnswer:
+    outcome = await service.write(request, args)
+    return t.RunAnswer(run=outcome.value, revision=outcome.revision)
+
+
+def problem_of_authority(error: AuthorityError) -> ProblemError:
+    """Convert an error of the certificate authority to a `ProblemError`."""
+    kind = kinds.DENIED if error.denied else kinds.INVALID
+    return ProblemError(kind, error.message, field=error.field, hint=error.hint)
+
+
+def checked_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]:
+    """Validate the addresses that a peer announces. Raises `ProblemError`.
+
+    Trackers pass these strings on to all members of the peer's groups, so they must be plain peer URLs.
+    """
+    for address in addresses:
+        try:
+            host_and_port(address, is_encrypted=not service.settings.insecure)
+        except ValueError as error:
+            raise ProblemError(kinds.INVALID, f"{error}.", field="addresses") from None
+    return tuple(addresses)
+
+
+@handler
+async def announce(service: Service, request: Request, args: t.Announce) -> t.AnnounceAnswer:
+    peer_id = args.peer_id
+    service.check_session(request)  # The session may have been revoked while the body was in transit.
+    body = args.body
+    addresses = checked_addresses(service, body.addresses)
+    facts = msgspec.convert(body.facts, tuple[Fact, ...], from_attributes=True)
+    announcement = Announcement(
+        peer_id, request.user, addresses, facts, body.whole, body.leaving, body.machine
+    )
+    span = Span(args.after, args.until)
+    if body.whole or any(span):  # A complete list is compared with all of the peer's swarm entries.
+        service.row_rate.take(request, len(service.machine.state.swarms_of(peer_id)) // _SWARMS_PER_ROW)
+    value = await service.announcer.announce(announcement, span if any(span) else None)
+    peer = service.machine.state.peers.get(peer_id)
+    if not value.known or peer is None:
+        raise not_your_peer(peer_id)
+    return t.AnnounceAnswer(
+        run=peer.run,
+        copy_run=peer.copy_run,
+        lease_seconds=service.settings.lease_seconds,
+        announce_seconds=service.settings.announce_seconds,
+        whole_wanted=value.whole_wanted,
+        dropped=msgspec.convert(value.dropped, list[t.DroppedFact], from_attributes=True),
+    )
+
+
+@handler
+async def check_peer(service: Service, request: Request, args: t.CheckPeer) -> t.PeerCheckAnswer:
+    await service.barrier()
+    await require_own_peer(service, request, args.peer_id)
+    peer_id = args.peer_id
+    checks = await service.dial_back.check(
+        peer_id, args.addresses, request.http_request.remote or "", request.owner
+    )
+    return t.PeerCheckAnswer(addresses=checks, now_ms=service.wall_ms())
+
+
+@handler
+async def relay_peer(service: Service, request: Request, args: t.RelayPeer) -> web.StreamResponse:
+    """Serve a peer's relay control request: stream one JSON line per incoming connection, plus heartbeats."""
+    await service.barrier()
+    await require_own_peer(service, request, args.peer_id)
+    peer_id = args.peer_id
+    is_allowed = partial(may_use_relay, service, request.session, peer_id)
+    require_relay_access(service, request, peer_id)
+    with service.relay.waiting(peer_id, request.owner, is_allowed) as peer:
+        response = web.StreamResponse(
+            headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"}
+        )
+        response.force_close()
+        await response.prepare(request.http_request)
+        while service.relay.serves(peer):
+            message: t.RelayMessage | None = t.RelayMessage()  # An empty message is a heartbeat.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_RELAY_HEARTBEAT_SECONDS):
+                    message = await peer.messages.get()
+            if message is None:
+                break
+            await response.write(msgspec.json.encode(message) + b"\n")
+    return response
+
+
+@handler
+async def report_peer(service: Service, request: Request, args: c.ReportPeer) -> t.Done:
+    # Reports from access keys are ignored, so keep a fleet's reports out of the Raft log.
+    if request.is_of_key:
+        await service.wait_until_fresh(request)
+        require_member(service, request)
+        return t.Done()
+    return t.Done(revision=(await service.write(request, args)).revision)
+
+
+@handler
+async def list_quarantine(service: Service, request: Request, args: t.ListQuarantine) -> t.QuarantineAnswer:
+    membership = require_member(service, request)
+    peers, cursor = paginate(
+        service,
+        request,
+        queries.list_quarantine(service.machine.state, args.group, with_witnesses=membership.is_admin),
+        key=lambda peer: (0, peer.peer_id),
+        view=lambda peer: peer,
+        is_urgent=True,
+    )
+    return t.QuarantineAnswer(peers=peers, next=cursor)

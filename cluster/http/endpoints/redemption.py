@@ -1,0 +1,180 @@
+"""HTTP handlers that redeem invites: to join a group, register, add a device, use an access key or add a
+node.
+
+Every redemption needs a write or a linearizable read, so a node without a quorum grants nothing. Only the
+hash of an invite's secret is written to the Raft log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from msgspec.structs import asdict
+
+from cluster.api import certificates
+from cluster.api import problems as kinds
+from cluster.api import types as t
+from cluster.api.invite_links import hash_of, pin_of
+from cluster.api.network.acceptor import plain_address
+from cluster.http.endpoints.peers import certify, problem_of_authority
+from cluster.http.endpoints.users import last_session_expiry_ms, registration_caller, signed_session
+from cluster.http.handlers import handler
+from cluster.service.auth.sessions import key_ended
+from cluster.service.authority import Authority, AuthorityError
+from cluster.service.peers.key_peers import session_id_of
+from cluster.service.problems import ProblemError, command_refused
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine.commands import (
+    AnyCommand,
+    EnterGroup,
+    RedeemDeviceInvite,
+    RedeemTrackerInvite,
+    RegisterWithInvite,
+)
+from state_machine.errors import Error
+from state_machine.outcomes import Refused
+from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, TrackerGrant
+
+
+@handler
+async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.EntryAnswer:
+    secret_hash = hash_of(args.secret)
+    command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
+    return await _redeem_group_invite(
+        service, request, command, request.user, request.request_hash({"secret": secret_hash})
+    )
+
+
+@handler
+async def register_with_invite(
+    service: Service, request: Request, args: t.RegisterWithInvite
+) -> t.EntryAnswer:
+    password_hash = await service.passwords.hash(
+        args.password,
+        owner=request.owner,
+        user=args.user,
+        request_id=request.request_id,
+        is_registration=True,
+    )
+    secret_hash = hash_of(args.secret)
+    await service.claim_tracker()
+    command = RegisterWithInvite(args.user, password_hash, args.group, secret_hash, service.wall_ms())
+    request_hash = request.request_hash({"password": password_hash, "secret": secret_hash})
+    return await _redeem_group_invite(
+        service, request, command, registration_caller(args.user, secret_hash), request_hash
+    )
+
+
+async def _redeem_group_invite(
+    service: Service, request: Request, command: AnyCommand, caller: str, request_hash: bytes
+) -> t.EntryAnswer:
+    """Propose a command that redeems a group invite. Raises `ProblemError`.
+
+    Wrong secrets are throttled like failed sign-ins.
+    """
+    account = f"/invites/{request.group}"  # This cannot collide with a user, because user names have no "/".
+    service.attempts.begin(account, request.network, exists=False)
+    try:
+        outcome = await service.write(request, command, caller=caller, request_hash=request_hash)
+    except ProblemError as problem:
+        if problem.kind is not kinds.DENIED:
+            service.attempts.cancel(account, request.network)
+        raise
+    service.attempts.succeed(account, request.network)
+    is_invite_void = outcome.value.get("is_invite_void", False)
+    return t.EntryAnswer(
+        asked=outcome.value["asked"], is_invite_void=is_invite_void, revision=outcome.revision
+    )
+
+
+@handler
+async def login_with_key(service: Service, request: Request, args: t.LoginWithKey) -> t.KeySessionAnswer:
+    """Sign in with an access key, bind the peer to the key, and issue the peer's certificate.
+
+    Wrong secrets are not throttled as failed sign-ins. Secrets are too long to guess, and devices with a
+    revoked key must not lock out other devices behind the same address.
+    """
+    body = args.body
+    await service.barrier()
+    key = service.machine.state.valid_invite(KeyGrant, args.group, hash_of(body.secret), service.wall_ms())
+    if key is None:
+        raise key_ended()
+    user = key.key_user
+    service.key_peers.count_change(user)
+    certificate_pem, _ = await certify(service, body.peer_id, body.csr_pem)
+    session_id = session_id_of(body.peer_id, body.name)
+    await service.key_peers.bind(user, session_id)
+    session = signed_session(service, user, session_id, 0)
+    return t.KeySessionAnswer(**asdict(session), certificate_pem=certificate_pem)
+
+
+@handler
+async def redeem_device_invite(service: Service, request: Request, args: t.RedeemDeviceInvite) -> t.Done:
+    body = args.body
+    secret_hash = hash_of(body.secret)
+    await service.barrier()
+    if secret_hash in service.machine.state.invites_of(DeviceGrant, body.user):
+        # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
+        await certify(service, body.peer_id, body.csr_pem)
+    expiries_ms = last_session_expiry_ms(service, body.user), service.token_expiry_ms()
+    command = RedeemDeviceInvite(
+        body.user, secret_hash, body.peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
+    )
+    request_hash = request.request_hash({"secret": secret_hash})
+    outcome = await service.write(
+        request, command, caller=registration_caller(body.user, secret_hash), request_hash=request_hash
+    )
+    return t.Done(revision=outcome.revision)
+
+
+@handler
+async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.JoinAnswer:
+    """Admit a new node with a tracker invite, and return its certificates.
+
+    The invite is redeemed last, after the response is ready, so that a failed request does not consume it.
+    """
+    body = args.body
+    secret_hash = hash_of(body.secret)
+    with cluster_authority(service) as authority:
+        await service.barrier()
+        # Check the secret first, so that unauthenticated clients cannot cause signing work or Raft log
+        # entries.
+        invite = service.machine.state.invites_of(TrackerGrant).get(secret_hash)
+        if invite is None:
+            raise command_refused(Refused(Error.INVITE_INVALID))
+        issuing_node = invite.issuer.node_id if invite.issuer else None
+        if issuing_node is not None and issuing_node not in service.members():
+            raise command_refused(Refused(Error.INVITE_INVALID))
+        response = await authority.certify_node(body)
+    account = None
+    if body.account is not None:
+        user, password = body.account.user, body.account.password
+        password_hash = await service.passwords.hash(
+            password, owner=request.owner, user=user, request_id=secret_hash, is_registration=True
+        )
+        account = (user, password_hash)
+    key = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
+    node = InvitedNode(body.id, body.raft, body.http, key)
+    address = plain_address(request.http_request.remote or "")
+    await service.write_idempotent(
+        RedeemTrackerInvite(secret_hash, pin_of(response.ca_pem), node, account, address, service.wall_ms())
+    )
+    return response
+
+
+@contextmanager
+def cluster_authority(service: Service) -> Iterator[Authority]:
+    """Yield the certificate authority, and turn its errors into `ProblemError`."""
+    if service.authority is None:
+        raise ProblemError(
+            kinds.UNSUPPORTED,
+            "This cluster runs without certificates (--insecure), so no node can join it with an invite.",
+            hint="Set the cluster up without --insecure.",
+        )
+    service.require_right_clock()
+    try:
+        yield service.authority
+    except AuthorityError as error:
+        raise problem_of_authority(error) from None

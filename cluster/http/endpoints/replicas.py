@@ -1,0 +1,147 @@
+"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import asdict
+
+from cluster.api import types as t
+from cluster.http.handlers import execute_command, handler
+from cluster.http.pagination import paginate
+from cluster.service.access import require_replica
+from cluster.service.replica_counts import ACCESSES_PER_ROW, histories
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine import queries, redundancy
+from state_machine.redundancy import NAMES_SHOWN_MAX
+from state_machine.rules.content.files import find_version
+from state_machine.rules.content.history import group_row
+from state_machine.rules.content.removed_files import may_see
+from state_machine.state.meter import METER
+from state_machine.state.rows import RemovedFile, swarm_key
+
+# The work limit per response. The file that crosses the limit is the last one included.
+DUTY_ROWS_MAX: Final = 2_000
+
+
+# --- copies -------------------------------------------------------------------------------------
+
+
+@handler
+async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesAnswer:
+    copy_counter, state, name = service.census(args.group), service.machine.state, args.name
+    version = find_version(state, args.group, name, args.version)
+    swarm = state.holdings.rows(swarm_key(args.group, name, version.manifest_id))
+    service.row_rate.take(request, len(swarm))
+    holders, cursor = paginate(
+        service,
+        request,
+        [peer_id for peer_id, _ in copy_counter.copies(name, version)],
+        key=lambda peer_id: (copy_counter.peer(peer_id).bound_revision, peer_id),
+        view=lambda peer_id: copy_counter.holder_view(peer_id, name, version),
+    )
+    return t.CopiesAnswer(copies=copy_counter.count(name, version), holders=holders, next=cursor)
+
+
+@handler
+async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskAnswer:
+    """Assess the group's redundancy by scanning the versions of all its files."""
+    replicas = await list_keepers(service, request, t.ListKeepers(args.group))
+    risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).kept_since_ms)
+    async for copy_counter, name, history in histories(service, args.group, request):
+        risk.add(copy_counter, name, history)
+    return t.RiskAnswer(
+        **asdict(replicas),
+        files=risk.files,
+        at_risk=len(risk.names_at_risk),
+        names=risk.names_at_risk[:NAMES_SHOWN_MAX],
+        weak=risk.weak,
+        weakest=risk.weakest,
+        lost=risk.lost,
+    )
+
+
+@handler
+async def count_last_copies(
+    service: Service, request: Request, args: t.CountLastCopies
+) -> t.LastCopiesAnswer:
+    """Count the data that would be lost with one peer, or with all of the caller's peers."""
+    copy_counter, state, group = service.census(args.group), service.machine.state, args.group
+    peers = {args.on} if args.on else set(state.peers_by_user.get(request.user, ()))
+    service.row_rate.take(request, len(state.removed_files.rows(group)))
+    removed = redundancy.count_removed_only_on(state, copy_counter, group, request.user, peers)
+    names, earlier_versions = [], 0
+    async for copy_counter, name, history in histories(service, group, request):
+        earlier_versions += sum(copy_counter.is_only_on(peers, name, version) for version in history[:-1])
+        if copy_counter.is_only_on(peers, name, history[-1]):
+            names.append(name)
+    return t.LastCopiesAnswer(
+        files=len(names),
+        names=names[:NAMES_SHOWN_MAX],
+        earlier_versions=earlier_versions,
+        removed_files=removed,
+    )
+
+
+# --- replicas -----------------------------------------------------------------------------------
+
+
+@handler
+async def list_keepers(service: Service, request: Request, args: t.ListKeepers) -> t.KeepersAnswer:
+    copy_counter = service.census(args.group)
+    replicas = redundancy.replica_views(service.machine.state, copy_counter, args.group)
+    return t.KeepersAnswer(copies=copy_counter.setting, wanted=copy_counter.wanted, keepers=replicas)
+
+
+@handler
+async def list_duties(service: Service, request: Request, args: t.ListDuties) -> t.DutiesAnswer:
+    """Return a replica's assignments for the requested files, stopping early at the work limit."""
+    copy_counter, state, group = require_replica(service, request), service.machine.state, args.group
+    service.row_rate.admit(request)
+    assignments = []
+    answered = versions = rows = 0
+    accesses_before = METER.accesses
+    for name in args.names:
+        answered += 1
+        assignment = queries.duty(state, copy_counter, group, args.peer_id, name)
+        if assignment is not None:
+            assignments.append(assignment)
+            versions += len(assignment.versions)
+            rows = versions + (METER.accesses - accesses_before) // ACCESSES_PER_ROW
+            if rows >= DUTY_ROWS_MAX:
+                break
+    service.row_rate.owe(request, rows)
+    return t.DutiesAnswer(
+        duties=assignments,
+        answered=answered,
+        era=group_row(state, group).restored_floor,
+        patience_seconds=copy_counter.patience_ms / 1000,
+        silence_seconds=service.settings.silence_seconds,
+    )
+
+
+@handler
+async def change_claims(service: Service, request: Request, args: c.ChangeClaims) -> t.ClaimsAnswer:
+    require_replica(service, request)  # Reject other peers before they cause a Raft log entry.
+    response: t.ClaimsAnswer = await execute_command(service, request, args)
+    return response
+
+
+# --- removed files ------------------------------------------------------------------------------
+
+
+@handler
+async def list_removed(service: Service, request: Request, args: t.ListRemoved) -> t.RemovedAnswer:
+    state, group, copy_counter = service.machine.state, args.group, service.census(args.group)
+
+    def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:
+        key, row = item
+        if not may_see(state, group, request.user, key, row):
+            return None
+        return redundancy.removed_view(state, copy_counter, group, key, row, service.wall_ms())
+
+    rows = state.removed_files.rows(group).items()
+    files, cursor = paginate(service, request, rows, key=lambda item: (int(item[0]), ""), view=view)
+    return t.RemovedAnswer(files=files, era=group_row(state, group).restored_floor, next=cursor)

@@ -1,0 +1,50 @@
+"""HTTP handlers for sync status: devices report how far they have synced, and members query a rollout."""
+
+from __future__ import annotations
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.http.handlers import handler
+from cluster.service.replica_counts import COPIES_PER_ROW
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import commands as c
+from state_machine import rollout
+from state_machine.rules.content.files import find_version
+from state_machine.schema.sync_reports import FollowerReport
+
+
+@handler
+async def put_follower(service: Service, request: Request, args: t.PutFollower) -> t.FollowerAnswer:
+    """Store a device's sync status for a group.
+
+    A repeated, unchanged report is not written to the Raft log.
+    """
+    peer_id = args.peer_id
+    report = msgspec.convert(args.report, FollowerReport | None, from_attributes=True)
+    stored = service.machine.state.followers.get(args.group, peer_id)
+    stored_report = stored.report if stored else None
+    if args.is_repeated and report == stored_report:
+        return t.FollowerAnswer(accepted=True)
+    command = c.PutFollower(args.group, peer_id, report, args.after_revision, request.user)
+    outcome = await service.write_for(request, command)
+    return t.FollowerAnswer(accepted=outcome.value, revision=outcome.revision)
+
+
+@handler
+async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutAnswer:
+    """Summarize which of the syncing devices have a version of a file."""
+    state, group, name = service.machine.state, args.group, args.name
+    version = find_version(state, group, name, args.version or None)
+    service.row_rate.take(request, len(state.followers.rows(group)) // COPIES_PER_ROW)
+    return rollout.summarize(
+        state,
+        service.census(group),
+        group,
+        name,
+        version,
+        key=args.key_name,
+        now_ms=service.wall_ms(),
+        is_locked_out=service.key_peers.is_locked_out,
+    )

@@ -1,0 +1,115 @@
+"""HTTP handlers for access tokens, their revocations, and the public keys that verify them.
+
+A token is a signed statement that a peer belongs to a member of a group. Other peers verify it without
+contacting a tracker, so they also fetch the revocations and confirm which ones they have stored.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64encode
+
+from cluster.api import types as t
+from cluster.api.tokens import Claims
+from cluster.http.endpoints.users import require_signing, within_key
+from cluster.http.handlers import handler
+from cluster.http.pagination import paginate
+from cluster.service.access import not_your_peer
+from cluster.service.request import Request
+from cluster.service.service import Service
+from state_machine import queries
+from state_machine.commands import NoteHeard
+from state_machine.rules.permissions import require_admin
+from state_machine.schema.timestamps import rfc3339
+from state_machine.state.rows import peer_of_session, revocation_key
+
+
+@handler
+async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenAnswer:
+    peer = service.machine.state.peers.get(args.peer_id)
+    if peer is None or peer.user != request.user:
+        raise not_your_peer(args.peer_id)
+    if request.is_of_key and peer_of_session(request.session.session_id) != args.peer_id:
+        raise not_your_peer(args.peer_id)
+    require_signing(service)
+    # Tokens have a resolution of whole seconds.
+    issued_at_ms = service.wall_ms() // 1000 * 1000
+    expires_at_ms = within_key(
+        service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
+    )
+    epoch = queries.token_epoch(service.machine.state, args.group, request.user)
+    group_id = queries.group_id(service.machine.state, args.group)
+    claims = Claims(
+        user=request.user,
+        peer_id=args.peer_id,
+        group=args.group,
+        epoch=epoch,
+        issued_at_ms=issued_at_ms,
+        expires_at_ms=expires_at_ms,
+        group_id=group_id,
+    )
+    return t.TokenAnswer(
+        token=service.keys.sign_token(claims),
+        epoch=epoch,
+        issued_at_ms=issued_at_ms,
+        expires_at_ms=expires_at_ms,
+        group_id=group_id,
+    )
+
+
+@handler
+async def list_revocations(
+    service: Service, request: Request, args: t.ListRevocations
+) -> t.RevocationsAnswer:
+    # A renewed revocation gets a higher epoch, so it moves to a later page and is never missed.
+    revocations, cursor = paginate(
+        service,
+        request,
+        queries.revocations(service.machine.state, args.group),
+        key=lambda row: (row.epoch, f"{row.user}/{row.manifest_id}"),
+        view=lambda row: t.RevocationView(
+            group=args.group, user=row.user, manifest_id=row.manifest_id, epoch=row.epoch
+        ),
+        # Revocations must stay readable even if a member has inflated other lists to exhaust the caller's
+        # quota.
+        is_urgent=True,
+    )
+    return t.RevocationsAnswer(
+        revocations=revocations, next=cursor, settings=service.group_settings(args.group)
+    )
+
+
+@handler
+async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawareAnswer:
+    """List the peers that have not confirmed the revocation of a user's tokens."""
+    state = service.machine.state
+    if args.user != request.user:  # Members ask about themselves after they have removed a device.
+        require_admin(state, args.group, request.user)
+    revocation = state.revocations.get(args.group, revocation_key(args.user, ""))
+    if revocation is None:
+        return t.UnawareAnswer(peers=[])
+    service.row_rate.take(request, len(state.members.rows(args.group)))
+    peers = queries.unaware_peers(state, args.group, revocation)
+    return t.UnawareAnswer(peers=peers, until=rfc3339(revocation.expires_ms))
+
+
+@handler
+async def note_heard(service: Service, request: Request, args: t.NoteHeard) -> t.Done:
+    """Record that a peer has stored all revocations up to an epoch."""
+    peer_id, epoch = args.peer_id, args.epoch
+    if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
+        await service.write_for(request, NoteHeard(peer_id, request.user, epoch))
+    return t.Done()
+
+
+@handler
+async def list_signing_keys(service: Service, request: Request, _: t.ListSigningKeys) -> t.KeysAnswer:
+    keys = [
+        t.SigningKeyView(
+            key_id=key_id,
+            node_id=key.node_id,
+            public_key=urlsafe_b64encode(key.public_key).rstrip(b"=").decode(),
+            valid_until_ms=key.valid_until_ms,
+        )
+        for key_id, key in queries.signing_keys(service.machine.state).items()
+    ]
+    return t.KeysAnswer(keys=keys)

@@ -1,0 +1,170 @@
+"""Roaming for an embedded tracker: detects changes of the device's IP addresses and notifies peers.
+
+An embedded tracker runs inside a user's home, often on a laptop, so its addresses can change at any time.
+After a change, this module updates the node's configuration and certificate, and pushes the new URLs to the
+peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
+membership. Other nodes need no notification, because this node dials them and they recognize its key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import random
+import re
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from cluster.api.certificates import CertificateError
+from cluster.api.durable_files import write_durably
+from cluster.api.network.own_addresses import LOOPBACK, own_hosts
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.address_updates import TrackerUrls, call_peer
+from cluster.node.certificates.renewal import CertificateRenewal
+from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render
+from cluster.node.errors import ConfigError
+from cluster.node.join import NodeAuthority
+from cluster.service.service import Service
+from state_machine.state.rows import Peer
+
+_log = logging.getLogger("trimaran.moves")
+
+POLL_SECONDS: Final = 2.0
+NOTIFY_SECONDS: Final = 5.0  # The interval between notification rounds, for two lease periods after a change.
+NOTIFY_LATER_SECONDS: Final = 15.0  # The interval after that.
+CALLS_PER_ROUND_MAX: Final = 64
+
+
+def follows_its_computer(config: NodeConfig) -> bool:
+    """Return whether the node is an embedded tracker that advertises an IPv4 address and listens on all.
+
+    A node with a host name or a specific listen address keeps its configured address.
+    """
+    is_ip_address = re.fullmatch(r"[\d.]+", http_address(config.http).host) is not None
+    return config.folder.owner.exists() and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
+
+
+class Moves:
+    """Keeps the node's advertised addresses up to date. `config` always has the current addresses.
+
+    Call `look` once before the node starts serving, then run `keep_following` as a task.
+    """
+
+    def __init__(
+        self, config: NodeConfig, service: Service, authority: NodeAuthority, renewal: CertificateRenewal
+    ) -> None:
+        self.config = config
+        self._service = service
+        self._authority = authority
+        self._renewal = renewal
+        self._saved_contact_ms = 0
+
+    async def keep_following(self) -> None:
+        """Poll for address changes until cancelled, and restart the notifications after each change."""
+        notifier = asyncio.create_task(self._notify_loop())
+        try:
+            while True:
+                await asyncio.sleep(POLL_SECONDS)
+                if await self.look():
+                    await cancel_and_wait(notifier)
+                    notifier = asyncio.create_task(self._notify_loop())
+                await asyncio.to_thread(self._save_last_contact)
+        finally:
+            await cancel_and_wait(notifier)
+
+    async def look(self) -> bool:
+        """Read the device's addresses and adopt them. Return whether they changed."""
+        config, port = self.config, http_address(self.config.http).port
+        nodes = [member.info for member in self._service.consensus.status().nodes]
+        others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
+        try:
+            hosts = await asyncio.to_thread(own_hosts, others)
+            external_url = await asyncio.to_thread(config.folder.outside_url)
+        except OSError as error:
+            _log.warning("cannot read this device's addresses: %s", error)
+            return False
+        urls = [f"https://{host}:{port}" for host in hosts or [LOOPBACK]]
+        urls = list(dict.fromkeys([external_url, *urls])) if external_url else urls
+        if urls == self._service.addresses:
+            return False
+        _log.info("this node is reachable at %s", ", ".join(urls))
+        # Without a network, keep the last address in the membership, because the address may come back.
+        if hosts and hosts[0] != http_address(config.http).host:
+            self.config = config = _at_host(config, hosts[0])
+            self._authority.http = config.http
+            await asyncio.to_thread(self._save_host, hosts[0])
+        # Browsers and curl check the host name against the certificate.
+        await self._renewal.follow(
+            replace(config, names=(*config.names, *(http_address(url).host for url in urls)))
+        )
+        self._service.addresses = urls
+        return True
+
+    def _save_host(self, host: str) -> None:
+        """Save the new host in `node.toml`, where operator commands read the node's address."""
+        try:
+            saved = _at_host(load_config(self.config.data_dir, environment={}), host)
+            write_durably(saved.folder.settings, render(saved).encode(), mode=0o600)
+        except (ConfigError, OSError) as error:
+            _log.warning("the new address cannot be saved: %s", error)
+
+    def _save_last_contact(self) -> None:
+        """Record the time of the last request from a member, for `trimaran status`."""
+        reached_ms, file = self._service.reached_ms, self.config.folder.reached
+        if reached_ms != self._saved_contact_ms:
+            with suppress(OSError):  # If the disk is full, the next poll retries.
+                file.touch()
+                os.utime(file, (reached_ms / 1000, reached_ms / 1000))
+                self.config.folder.new_computer_marker.unlink(missing_ok=True)
+                self._saved_contact_ms = reached_ms
+
+    # --- notifying peers ------------------------------------------------------------------------
+
+    async def _notify_loop(self) -> None:
+        """Notify each peer at its last known addresses, until it acknowledges or finds a tracker on its own."""
+        service, loop = self._service, asyncio.get_running_loop()
+        # A lease shows that a peer has found a tracker, but only once the leases from before the change have
+        # expired.
+        old_leases_expired_at = loop.time() + 2 * service.settings.lease_seconds
+        notified: set[str] = set()
+        while True:
+            is_recent = loop.time() < old_leases_expired_at
+            state = service.machine.state
+            due = [
+                (peer_id, peer)
+                for peer_id, peer in state.peers.items()
+                if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
+            ]
+            if due and not service.consensus.status().runs_twice:
+                batch = random.sample(due, min(len(due), CALLS_PER_ROUND_MAX))
+                # The certificate is being replaced or is temporarily unreadable.
+                with suppress(CertificateError):
+                    notified.update(await self._notify(batch))
+            await asyncio.sleep(NOTIFY_SECONDS if is_recent else NOTIFY_LATER_SECONDS)
+
+    async def _notify(self, peers: list[tuple[str, Peer]]) -> list[str]:
+        """Send the current addresses to `peers`. Return the ids of the peers that acknowledged."""
+        tls = await asyncio.to_thread(self._authority.peer_client_context)
+        update = TrackerUrls(self._service.addresses)
+        responses = await asyncio.gather(
+            *(call_peer(tls, peer_id, self._addresses_of(peer), update) for peer_id, peer in peers)
+        )
+        return [
+            peer_id for (peer_id, _), response in zip(peers, responses, strict=True) if response is not None
+        ]
+
+    def _addresses_of(self, peer: Peer) -> tuple[str, ...]:
+        # A tracker that was copied from another device must not attract the members. The original may only be
+        # asleep, and the two would diverge.
+        addresses = () if self.config.folder.new_computer_marker.exists() else peer.addresses
+        if self._service.claim is None or peer.user != self._service.claim.user:
+            return addresses
+        # The owner's peer may run on this device, in which case its old addresses are stale too.
+        return (f"https://{LOOPBACK}:{http_address(peer.addresses[-1]).port}", *addresses)
+
+
+def _at_host(config: NodeConfig, host: str) -> NodeConfig:
+    http = f"https://{host}:{http_address(config.http).port}"
+    return replace(config, http=http, raft=HostPort(host, config.raft.port))

@@ -1,0 +1,162 @@
+"""The Ed25519 keys that nodes use to sign sessions and tokens, and their rotation.
+
+Each node has its own private keys (`NodeKeys`), which never leave its data directory. The public keys of all
+nodes are in the replicated state (`KeyRing`), so any node can verify any session. `Service` calls
+`NodeKeys.update` every few seconds.
+
+Keys rotate with an overlap. A new key is published first, and starts signing `OVERLAP_SECONDS` later, when
+every node and connected peer has received it. Only a node without a current key signs with a new key
+immediately. The old key is then retired: it stops signing, but stays valid for verification until everything
+that it signed has expired.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+)
+
+from cluster.api.durable_files import write_durably
+from cluster.api.tokens import Claims, SessionClaims, VerifyingKey, sign_session, sign_token
+from cluster.service.settings import ServiceSettings
+from state_machine.commands import AnyCommand, PutSigningKey, RetireSigningKey
+from state_machine.machine import StateMachine
+from state_machine.rules.token_lifetime import longest_offline_seconds
+
+log = logging.getLogger("cluster.keys")
+
+OVERLAP_SECONDS: Final = 60.0
+
+Propose = Callable[[AnyCommand], Awaitable[bool]]  # Returns whether the command was applied.
+
+
+class KeyRing(Mapping[str, VerifyingKey]):
+    """A live, read-only view of all nodes' public keys in the replicated state, by key id."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+
+    def __getitem__(self, key_id: str) -> VerifyingKey:
+        row = self._machine.state.signing_keys.get(key_id)
+        if row is None:
+            raise KeyError(key_id)
+        return VerifyingKey(key_id, row.public_key, row.valid_until_ms)
+
+    def __iter__(self) -> Iterator[str]:
+        return (key_id for key_id, _ in self._machine.state.signing_keys.items())
+
+    def __len__(self) -> int:
+        return len(self._machine.state.signing_keys)
+
+
+class NodeKeys:
+    """This node's private signing keys, stored as `signing/KEY_ID.key` in the data directory."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        settings: ServiceSettings,
+        node_id: str,
+        propose: Propose,
+        wall_ms: Callable[[], int],
+    ) -> None:
+        self._machine = machine
+        self._settings = settings
+        self._node_id = node_id
+        self._propose = propose
+        self._wall_ms = wall_ms
+        self._folder = settings.data_dir / "signing"
+        self._private: dict[str, Ed25519PrivateKey] = {}
+        self._current: str | None = None  # The id of the key that signs.
+
+    @property
+    def ready(self) -> bool:
+        """Whether this node can sign, which requires a published key."""
+        return self._current is not None
+
+    @property
+    def key_id(self) -> str:
+        """The id of the current signing key. Requires `ready`."""
+        assert self._current is not None
+        return self._current
+
+    def sign_session(self, claims: SessionClaims) -> str:
+        return sign_session(claims, self._private[self.key_id], self.key_id)
+
+    def sign_token(self, claims: Claims) -> str:
+        return sign_token(claims, self._private[self.key_id], self.key_id)
+
+    def load(self) -> None:
+        """Read the keys from the disk, or create the first one. Raises `OSError`."""
+        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for path in sorted(self._folder.glob("*.key")):
+            self._private[path.stem] = Ed25519PrivateKey.from_private_bytes(path.read_bytes())
+        if not self._private:
+            self._create()
+
+    async def update(self) -> None:
+        """Advance the rotation: publish new keys, select the signing key, retire old keys and create the
+        next.
+        """
+        now_ms = self._wall_ms()
+        published = self._machine.state.signing_keys
+        for key_id, private in list(self._private.items()):
+            if published.get(key_id) is None:
+                public = private.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
+                if not await self._propose(PutSigningKey(key_id, self._node_id, public, now_ms)):
+                    return
+        active = {
+            key_id: row
+            for key_id in self._private
+            if (row := published.get(key_id)) is not None and row.valid_until_ms is None
+        }
+        if not active:
+            # All keys of this node are retired, for example because the node was removed and has joined again.
+            self._current = None
+            self._create()
+            return
+        # Until `is_settled`, some nodes and peers may not have received the newest key.
+        newest = max(active, key=lambda key_id: (active[key_id].added_ms, key_id))
+        # The overlap is at most half of the rotation interval.
+        overlap_ms = min(OVERLAP_SECONDS * 1000, self._settings.signing_key_seconds * 500)
+        is_settled = now_ms - active[newest].added_ms >= overlap_ms
+        if self._current not in active or (is_settled and newest != self._current):
+            self._current = newest
+        if is_settled and newest == self._current:
+            await self._retire_others(now_ms)
+            if now_ms - active[newest].added_ms >= self._settings.signing_key_seconds * 1000:
+                self._create()
+
+    async def _retire_others(self, now_ms: int) -> None:
+        lifetime_seconds = max(self._settings.session_seconds, longest_offline_seconds(self._machine.state))
+        until_ms = now_ms + round((lifetime_seconds + self._settings.skew_seconds) * 1000)
+        for key_id, row in list(self._machine.state.signing_keys.items()):
+            if row.node_id != self._node_id or key_id == self._current:
+                continue
+            if row.valid_until_ms is None:
+                is_retired = await self._propose(RetireSigningKey(key_id, until_ms))
+                if not is_retired:
+                    return
+            if self._private.pop(key_id, None) is not None:
+                self._path(key_id).unlink(missing_ok=True)
+
+    def _create(self) -> None:
+        key_id = f"{self._node_id}-{secrets.token_hex(6)}"
+        private = Ed25519PrivateKey.generate()
+        raw = private.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption())
+        write_durably(self._path(key_id), raw, mode=0o600)
+        self._private[key_id] = private
+        log.info("created a signing key: %s", key_id)
+
+    def _path(self, key_id: str) -> Path:
+        return self._folder / f"{key_id}.key"

@@ -1,0 +1,128 @@
+"""Lifecycle and quotas of the peers that sign in with an access key, such as the servers of a fleet.
+
+The HTTP handlers use `KeyPeers` to bind such peers and to rate-limit their writes. On the leader, `Service`
+periodically expires the leases of revoked keys and deletes the peers that have been offline for too long.
+
+The session id of such a peer contains its peer id and device name. The session stays valid after the peer was
+deleted, so the peer is simply bound again on its next request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from cluster.api import problems as kinds
+from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
+from cluster.service.rate_limits import CHANGES_SAVED_SECONDS, KeyRate, RateLimit
+from cluster.service.settings import ServiceSettings
+from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, PutKeyPeer
+from state_machine.machine import StateMachine
+from state_machine.rules.devices.access_keys import is_due, rivals_of
+
+FORGET_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
+_DELETIONS_PER_COMMAND_MAX: Final = 256
+# How long a rejected announcement proves that a peer is alive. Peers retry sooner.
+_LOCKOUT_MS: Final = 300_000
+_EVICTIONS_PER_SECOND: Final = (
+    5  # Per creator. A key at its peer limit scans all its peers for each eviction.
+)
+
+
+def session_id_of(peer_id: str, device_name: str) -> str:
+    """Return the session id for a peer of an access key. `KeyPeers.bind` parses this format."""
+    return f"{peer_id}.{device_name}"
+
+
+class KeyPeers:
+    """Binds the peers of access keys, rate-limits their writes, and deletes peers that stay offline."""
+
+    def __init__(
+        self,
+        machine: StateMachine,
+        settings: ServiceSettings,
+        write: Callable[[AnyCommand], Awaitable[object]],
+        write_for: Callable[[str, AnyCommand], Awaitable[object]],
+        wall_ms: Callable[[], int],
+        monotonic: Callable[[], float],
+    ) -> None:
+        self._machine = machine
+        self._write = write
+        self._write_for = write_for
+        self._wall_ms = wall_ms
+        rate = settings.key_changes_per_second
+        self._changes = KeyRate("changes", CHANGES_SAVED_SECONDS * rate, rate, self._maker_of, monotonic)
+        self._evictions = RateLimit(
+            "new devices with this access key", _EVICTIONS_PER_SECOND, _EVICTIONS_PER_SECOND, monotonic
+        )
+        self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
+
+    def _maker_of(self, user: str) -> str:
+        return self._machine.state.maker_of(user)
+
+    def count_change(self, user: str) -> None:
+        """Count one write by an access key. Raises `ProblemError` (`overloaded`, which clients retry)."""
+        self._changes.take(user, 1, kinds.OVERLOADED)
+
+    def note_rejected(self, peer_id: str) -> None:
+        """Record that this node rejected a peer's announcement because a quota was exhausted.
+
+        Anyone who has the key can exhaust its quotas, which makes the key's other peers lose their leases.
+        Those peers must not be treated as gone, or a rollout would report success without them.
+        """
+        if peer_id in self._machine.state.key_peers:
+            self._rejected_ms[peer_id] = self._wall_ms()
+
+    def is_locked_out(self, peer_id: str) -> bool:
+        """Return whether this node recently rejected an announcement from the peer because of a quota."""
+        return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _LOCKOUT_MS
+
+    def prune_rejected(self) -> None:
+        self._rejected_ms = {
+            peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_locked_out(peer_id)
+        }
+
+    async def bind(self, user: str, session_id: str) -> None:
+        """Bind the session's peer to the access key `user`, unless it is already bound.
+
+        Raises `ProblemError`.
+        """
+        peer_id, _, device_name = session_id.partition(".")
+        peer = self._machine.state.peers.get(peer_id)
+        if peer is None or peer.user != user:
+            self.count_change(user)
+            if rivals_of(self._machine.state, user, peer_id) is not None:
+                self._evictions.take(self._maker_of(user), kind=kinds.OVERLOADED)
+            await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
+
+    async def end_leases(self) -> None:
+        """Expire the leases of all peers whose key was revoked or has expired. Raises `ProblemError`."""
+        state, now_ms = self._machine.state, self._wall_ms()
+        inactive_keys = [user for _, users in state.ended_keys.items() for user in users]
+        inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
+        leases = [
+            (peer_id, counter)
+            for user in inactive_keys
+            for peer_id in state.peers_by_user.get(user, ())
+            if (counter := state.leases.get(peer_id)) is not None
+        ]
+        for start in range(0, len(leases), EXPIRED_PER_COMMAND_MAX):
+            await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
+
+    async def forget_round(self) -> None:
+        """Delete the peers that have been offline for too long.
+
+        After a `ProblemError`, the next round continues.
+        """
+        due: list[str] = []
+        state, now_ms = self._machine.state, self._wall_ms()
+        for shard in state.key_peers.items_by_shard():
+            due += [
+                peer_id
+                for peer_id, _ in shard
+                if is_due(state, peer_id, now_ms) and not self.is_locked_out(peer_id)
+            ]
+            await asyncio.sleep(0)
+        for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):
+            await self._write(ForgetKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))

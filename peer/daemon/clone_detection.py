@@ -1,0 +1,137 @@
+"""Detects that this home is a clone of another running home, and gives the clone its own device key.
+
+Each run of a daemon claims its device key at the trackers and receives an increasing run number, like a fencing
+token. Every announce response contains the latest number. A daemon that sees a later number than its own is evidently
+still alive, so it reclaims the key. The later run sees the reclaim, and concludes that it is the clone. After a
+restart, a move or a restore from backup, the earlier run is dead and nothing reclaims the key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+
+from cluster.api import certificates
+from cluster.api import types as t
+from cluster.api.durable_files import write_durably
+from cluster.api.invite_links import hash_of, new_secret
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.errors import TrackerError
+from peer.embedded_tracker.clones import set_aside_if_it_runs_twice
+from peer.home.account import Account
+from peer.home.device_invites import new_computer_body
+from peer.home.home import KEY_FILE, SESSION_FILE
+from peer.home.identity import SignIn
+from peer.home.saved_credentials import keep_new_account, kept_account
+from peer.rpc.admin.accounts import kept_password
+from peer.rpc.host import Host
+from peer.session.accounts import sign_in_with_key
+from peer.session.local import LocalSession
+from state_machine.schema.names import is_key_user
+from trimaran.errors import TrimaranError
+
+log = logging.getLogger("trimaran.peer")
+
+INVITE_SECONDS: Final = 300
+
+
+class CopyCheck:
+    """Runs the clone detection after each announce, one check at a time. For the event loop only."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._run = 0  # This run's number, or 0 before the first claim.
+        self._addresses: list[str] = []  # This peer's addresses at the time of the claim.
+        self._is_copy = False  # Whether this process has found that the home is a clone.
+        self._task: asyncio.Task[None] | None = None
+
+    def announced(self, answer: t.AnnounceAnswer) -> None:
+        session = self._host.open_session
+        if session is None or session.is_closing:
+            return
+        if not session.is_serving and not (self._host.is_on_demand and session.has_work()):
+            return
+        # A skipped response is harmless, because the next one repeats the information.
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._try_to_check(session, answer))
+
+    async def stop(self) -> None:
+        await cancel_and_wait(self._task)
+
+    async def _try_to_check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
+        try:
+            await self._check(session, answer)
+        except (TrackerError, TrimaranError, OSError) as error:
+            log.warning("the check for a cloned home failed and will be retried: %s", error)
+
+    async def _check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
+        if self._is_copy:  # The trackers may detect the duplicate node only later.
+            await set_aside_if_it_runs_twice(self._host.home.folder)
+        if answer.revision < self._run or session.engine is None:
+            return  # The tracker has not applied this run's claim yet.
+        # A clone of a running virtual machine has the same run number in memory, but gets different addresses.
+        addresses = session.engine.agent.announcer.own_addresses
+        if self._run != 0 and answer.run == self._run and addresses == self._addresses:
+            return
+        account, peer_id = await session.account(), session.identity.peer_id
+        if answer.run < self._run <= answer.copy_run:
+            # An earlier run has reclaimed the key from this one.
+            await self._get_own_key(session, account)
+        elif 0 < self._run < answer.run:
+            log.warning("a clone of this home is also running")
+            await account.trackers.claim_run(peer_id, run=self._run, later_run=answer.run)
+        else:
+            self._run = (await account.trackers.claim_run(peer_id)).run
+            self._addresses = addresses
+
+    async def _get_own_key(self, session: LocalSession, account: Account) -> None:
+        """Register as a new device, and replace the key, password and session that were cloned from the original."""
+        log.warning("this home is a clone of a running home, and is getting its own key")
+        home = self._host.home
+        self._is_copy = True
+        await set_aside_if_it_runs_twice(home.folder)
+        staging = home.next_identity
+        login, certificate_pem = await self._register_new_device(session, account)
+        await asyncio.to_thread(write_durably, staging / home.certificate_file.name, certificate_pem.encode())
+        sign_in = SignIn(login.user, login.session, login.expires_at, time.time())
+        await asyncio.to_thread(
+            write_durably, staging / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
+        )
+        self._run = 0
+        await session.use_next_identity()
+
+    async def _register_new_device(
+        self, session: LocalSession, account: Account
+    ) -> tuple[t.SessionAnswer, str]:
+        """Return a session and a certificate for a new, staged key. Uses the access key or a self-issued device
+        invite.
+        """
+        options, staging, trackers = self._host.options, self._host.home.next_identity, account.trackers
+        saved_password = await asyncio.to_thread(kept_password, options, account.user)
+        key = await asyncio.to_thread(_next_key, staging)
+        if is_key_user(account.user):
+            answer = await sign_in_with_key(trackers, saved_password or "", key)
+            return answer, answer.certificate_pem
+        own = await asyncio.to_thread(
+            lambda: kept_account(staging) or keep_new_account(staging, account.user)
+        )
+        secret = new_secret()
+        grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
+        await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, saved_password)
+        new = new_computer_body(secret, own, key)
+        await trackers.redeem_device_invite(new)
+        login = await trackers.login(own.user, own.password)
+        peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
+        return login, peer.certificate_pem
+
+
+def _next_key(folder: Path) -> EllipticCurvePrivateKey:
+    """Create the staged key, or reuse that of an interrupted attempt so that only one device is registered."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    return certificates.load_or_make_key(folder / KEY_FILE)

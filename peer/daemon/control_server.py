@@ -1,0 +1,178 @@
+"""The RPC server on a home's Unix control socket.
+
+Each connection carries one call as length-prefixed MessagePack. The server sends `Accepted`, any number of `Event`
+and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
+access control is the socket's file mode, 0600.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import asdict
+
+from peer.rpc.dispatch import perform
+from peer.rpc.errors import user_error
+from peer.rpc.host import Host
+from trimaran.errors import ErrorDocument, TrimaranError, interrupted
+from trimaran.protocol import (
+    EXIT,
+    LENGTH,
+    MESSAGE_BYTES_MAX,
+    Accepted,
+    Call,
+    Data,
+    Event,
+    Failure,
+    Result,
+    build,
+    encode_message,
+    other_version,
+    peer_stopped,
+    short_path,
+)
+from trimaran.settings import HomeOptions
+
+UNSENT_BYTES_MAX: Final = 1 << 20  # Progress events are dropped while a client has this much unread.
+DATA_BYTES_MAX: Final = 1 << 20  # Per `Data` message. This bounds the memory that a slow client costs.
+BACKLOG: Final = 1024
+ANSWER_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running calls.
+
+
+class ControlServer:
+    """Dispatches calls to the handlers of `host`. `on_exit_request(if_idle)` handles `EXIT`. For the event loop only."""
+
+    def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
+        self._host = host
+        self._on_exit_request = on_exit_request
+        self._build = build()  # Read now, because an upgrade may replace the files while this process runs.
+        self._listening: tuple[asyncio.Server, Path] | None = None
+        self._is_stopped = False
+        self.calls: set[asyncio.Task[None]] = set()  # The running calls.
+        self.count = 0  # The number of calls received so far.
+
+    async def listen(self, path: Path) -> None:
+        """Accept calls on the socket of a home that this process has locked."""
+        path.unlink(missing_ok=True)  # An existing socket was left by a killed process.
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            with short_path(path) as short:
+                listener.bind(short)
+            # The mode is set before the socket listens, so that no other user can ever connect. A umask is not an
+            # option, because it would affect all threads.
+            path.chmod(0o600)
+            self._is_stopped = False
+            self._listening = (
+                await asyncio.start_unix_server(self._serve, sock=listener, backlog=BACKLOG),
+                path,
+            )
+        except BaseException:
+            listener.close()
+            raise
+
+    def stop_accepting(self) -> None:
+        """Accept no more calls. Their clients retry, and reach the next daemon."""
+        self._is_stopped = True
+        if self._listening is not None:
+            (server, path), self._listening = self._listening, None
+            server.close()
+            path.unlink(missing_ok=True)
+
+    async def stop(self) -> None:
+        """Stop accepting calls, and cancel the running ones. Their clients get the error `peer-stopped`."""
+        self.stop_accepting()
+        if self.calls:  # One of the calls may have caused the shutdown, and still has to send its response.
+            await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
+        for call in self.calls:
+            call.cancel()
+        await asyncio.gather(*self.calls, return_exceptions=True)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            call = await _read_call(reader)
+            if call is None or self._is_stopped:  # A call after the stop would restart the engine.
+                return
+            if call.verb == EXIT:
+                writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
+                return
+            handling = asyncio.create_task(self._handle(call, writer))
+            self.count += 1
+            self.calls.add(handling)
+            handling.add_done_callback(self.calls.discard)
+            closed_by_client = asyncio.create_task(_wait_for_end(reader))
+            try:
+                await asyncio.wait({handling, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
+                handling.cancel()
+                await asyncio.gather(handling, return_exceptions=True)
+            finally:
+                closed_by_client.cancel()
+
+    async def _handle(self, call: Call, writer: asyncio.StreamWriter) -> None:
+        def send(message: Struct) -> None:
+            if not writer.is_closing():
+                writer.write(encode_message(message))
+
+        def send_event(callback: str, value: Any) -> None:
+            unsent_bytes = writer.transport.get_write_buffer_size()
+            if unsent_bytes > MESSAGE_BYTES_MAX // 16:  # The client has stopped reading.
+                writer.transport.abort()
+            elif callback != "on_progress" or unsent_bytes < UNSENT_BYTES_MAX:
+                send(Event(callback, value))
+
+        async def send_data(data: bytes | memoryview) -> None:
+            for start in range(0, len(data), DATA_BYTES_MAX):
+                part = memoryview(data)[start : start + DATA_BYTES_MAX]
+                send(Data(len(part)))
+                if not writer.is_closing():
+                    writer.write(part)
+                try:
+                    # Wait only between messages, so that a `Failure` can follow a cancellation.
+                    await writer.drain()
+                except ConnectionError:
+                    raise interrupted() from None
+
+        if call.build != self._build:
+            send(failure_of(other_version(call.build, self._build)))
+        else:
+            send(Accepted())
+            # With a large send buffer, most `Data` goes straight to the kernel without being buffered here.
+            with contextlib.suppress(OSError):
+                writer.get_extra_info("socket").setsockopt(
+                    socket.SOL_SOCKET, socket.SO_SNDBUF, DATA_BYTES_MAX
+                )
+            try:
+                await self._host.adopt(
+                    msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
+                )
+                send(Result(await perform(self._host, call.verb, call.arguments, send_event, send_data)))
+            except Exception as error:  # This includes errors from encoding the result.
+                send(failure_of(user_error(error, self._host.options.home_folder)))
+            except asyncio.CancelledError:
+                send(failure_of(peer_stopped()))
+                raise
+        with contextlib.suppress(ConnectionError):
+            await writer.drain()
+
+
+async def _read_call(reader: asyncio.StreamReader) -> Call | None:
+    with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError, msgspec.DecodeError):
+        (length,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
+        if length <= MESSAGE_BYTES_MAX:
+            return msgspec.msgpack.decode(await reader.readexactly(length), type=Call)
+    return None
+
+
+async def _wait_for_end(reader: asyncio.StreamReader) -> None:
+    with contextlib.suppress(ConnectionError):
+        await reader.read(1)
+
+
+def failure_of(error: TrimaranError) -> Failure:
+    return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)

@@ -1,0 +1,346 @@
+"""The daemon's lifecycle: what it runs, which options it uses, and when it exits.
+
+A daemon runs the control socket, the web UI, the engine and the home's tracker, and holds the home's lock throughout.
+It accepts calls even without an account or a cluster. An on-demand daemon is spawned by a client and exits when idle,
+unless `start` has made it persistent. A foreground daemon runs until it is signalled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import logging
+import sys
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from typing import Final
+
+from cluster.api.network.descriptors import raise_descriptor_limit
+from cluster.api.tasks import cancel_and_wait
+from cluster.api.types import AnnounceAnswer
+from peer.daemon.clone_detection import CopyCheck
+from peer.daemon.control_server import ControlServer
+from peer.embedded_tracker.node import running_tracker
+from peer.errors import is_session_unknown
+from peer.home.home import Home, HomeInUseError, learnt_trackers
+from peer.home.identity import load_sign_in
+from peer.home.saved_credentials import sign_in_if_needed
+from peer.rpc.admin.accounts import kept_password
+from peer.rpc.admin.groups import list_groups, waiting_requests
+from peer.rpc.host import Host
+from peer.session.local import LocalSession
+from peer.sharing.listener import DESCRIPTORS
+from peer.web.server import PageServer
+from state_machine.schema.names import is_key_user
+from trimaran.daemon.connection import ACCEPT_SECONDS_MAX, ask_to_exit
+from trimaran.errors import ConflictError, DeniedError, TrimaranError
+from trimaran.hints import command_line
+from trimaran.home import CONTROL_SOCKET, RESUME, has_tracker, is_kept_running
+from trimaran.reports import WaitingRequest
+from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home
+
+log = logging.getLogger("trimaran.peer")
+
+IDLE_SECONDS: Final = 10.0  # An idle on-demand daemon exits after one whole such period without calls.
+RETRY_SECONDS: Final = 10.0
+GC_THRESHOLD: Final = 20_000  # Allocations between garbage collections. Python's default is 700.
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # Parameter numbers of mallopt(3).
+
+
+class ServingHost(Host):
+    """The daemon. To embed it in an event loop, call `serve` and `listen` inside `async with`."""
+
+    def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
+        super().__init__(options, is_on_demand=is_on_demand)
+        self.control = ControlServer(self, self._on_exit_request)
+        self.page = PageServer(self)
+        self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
+        self._copy_check = CopyCheck(self)
+        self._signing_in: asyncio.Task[None] | None = None
+        self._sign_in_at = 0.0  # The earliest `time.monotonic()` of the next automatic login.
+        self._watching_groups: asyncio.Task[None] | None = None
+        self._requests_changed = asyncio.Event()
+        self._tracker = AsyncExitStack()
+        self._tracker_maps_port: bool | None = None  # None while the tracker is not running.
+        self._starting = asyncio.Lock()
+        self._must_exit = asyncio.Event()
+        self._exit_error: TrimaranError | None = None
+
+    async def listen(self) -> None:
+        """Accept calls on the control socket. The home must be locked."""
+        await self.control.listen(self.home.folder / CONTROL_SOCKET)
+
+    async def open_page(self) -> str:
+        await self.engine()
+        return await self.page.open()
+
+    # --- options --------------------------------------------------------------------------------
+
+    async def adopt(self, caller: HomeOptions, *, is_alone: bool) -> None:
+        """Merge the caller's options. Raises `ConflictError` if they point to a different cluster.
+
+        An otherwise idle on-demand daemon adopts all of them. Any other daemon only adds new tracker addresses.
+        """
+        own, home = self.options, self.home.folder
+        if self.is_on_demand and is_alone and self.running_engine is None and not self.is_persistent:
+            await self.reconfigure(caller)
+        elif set(caller.tracker_urls) <= {*own.tracker_urls, *learnt_trackers(home, own.tracker_urls)}:
+            return
+        elif not own.trackers:
+            await self.reconfigure(
+                replace(own, trackers=caller.trackers, ca=caller.ca, insecure=caller.insecure)
+            )
+        elif options_of_home(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
+            urls = dict.fromkeys([*caller.tracker_urls, *own.tracker_urls])
+            await self.reconfigure(replace(own, trackers=",".join(urls)))
+        else:
+            raise ConflictError(
+                "This home's daemon belongs to a different cluster than the one specified. Nothing was done.",
+                code="other-cluster",
+                hint="Use a separate home for each cluster, with --home.",
+            )
+
+    # --- starting -------------------------------------------------------------------------------
+
+    async def serve(self) -> bool:
+        await self.run_tracker()
+        async with self._starting:
+            if self.is_persistent and self.running_engine is not None:
+                return False
+            if self.running_engine is not None:
+                # The engine's initial events came before the watch below started.
+                self._requests_changed.set()
+            await (await self._signed_in_session()).serve()
+            self._watching_groups = self._watching_groups or asyncio.create_task(self._watch_groups())
+            return True
+
+    async def resume(self) -> None:
+        if not self.is_on_demand or not is_cluster_of_home(self.options):
+            return
+        try:
+            if is_kept_running(self.home.folder):
+                await self.serve()
+            elif (self.home.folder / RESUME).exists():
+                await (await self._signed_in_session()).start_engine(resume=True)
+        except Exception as error:  # The daemon must still accept the calls that fix the cause.
+            log.warning("the daemon cannot resume its work: %s", error)
+
+    async def run_tracker(self) -> None:
+        async with self._starting:
+            if has_tracker(self.home.folder) and self._tracker_maps_port != self.settings.map_port:
+                map_port = self.settings.map_port
+                await self._stop_tracker()
+                await self._tracker.enter_async_context(running_tracker(self.home.folder, map_port=map_port))
+                self._tracker_maps_port = map_port
+
+    async def _stop_tracker(self) -> None:
+        self._tracker_maps_port = None
+        await self._tracker.aclose()
+
+    async def _signed_in_session(self) -> LocalSession:
+        """Return the session, after renewing an expired login with the saved password. Raises `TrimaranError`."""
+        session = await self.session()
+        if is_cluster_of_home(self.options):  # No other cluster may get the saved password.
+            await sign_in_if_needed(session.login, session.register, self.home.folder)
+        try:
+            await session.whoami()
+        except TrimaranError as error:
+            with suppress(DeniedError):
+                if await self.sign_in_again(error.__cause__, retries=False):
+                    return session
+            raise
+        return session
+
+    def engine_started(self) -> None:
+        if self.is_on_demand:
+            with suppress(OSError):  # The disk may be full.
+                (self.home.folder / RESUME).touch()
+
+    # --- exiting --------------------------------------------------------------------------------
+
+    async def wait_for_exit(self) -> None:
+        """Return when the daemon should exit. Raises `DeniedError` when its access key has been revoked."""
+        while not self._must_exit.is_set():
+            count, was_called = self.control.count, bool(self.control.calls)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._must_exit.wait(), IDLE_SECONDS)
+            if not was_called and self.control.count == count:
+                self._on_exit_request(if_idle=True)
+        if self._exit_error is not None:
+            raise self._exit_error
+
+    def _on_exit_request(self, if_idle: bool) -> bool:
+        if not self.is_on_demand or (if_idle and not self._is_idle()):
+            return False
+        if if_idle and self.running_engine is not None:
+            (self.home.folder / RESUME).unlink(missing_ok=True)
+        self._exit()
+        return True
+
+    def _is_idle(self) -> bool:
+        is_used = self.control.calls or self.page.has_tabs or time.monotonic() < self.needed_until
+        has_work = self.open_session is not None and self.open_session.has_work()
+        # The other members need the tracker even while its owner is logged out.
+        keeps_tracker = self._tracker_maps_port is not None and is_kept_running(self.home.folder)
+        return not (is_used or has_work or keeps_tracker or self.is_persistent)
+
+    def _exit(self) -> None:
+        self.control.stop_accepting()
+        self._must_exit.set()
+
+    async def closing(self) -> None:
+        await cancel_and_wait(self._signing_in, self._watching_groups)
+        await self._copy_check.stop()
+        await self.control.stop()
+        await self.page.stop()
+
+    async def close(self) -> None:
+        try:
+            if self.open_session is None:  # An open session calls `closing` itself.
+                await self.closing()
+            await super().close()
+        finally:
+            await self._stop_tracker()
+
+    # --- events of the session ------------------------------------------------------------------
+
+    def announced(self, answer: AnnounceAnswer) -> None:
+        self._copy_check.announced(answer)
+
+    def join_requests_changed(self) -> None:
+        self._requests_changed.set()
+
+    def access_ended(self) -> None:
+        self.page.end_access()
+        if self._signing_in is not None and self._signing_in is not asyncio.current_task():
+            self._signing_in.cancel()  # A user who logs out stays logged out.
+
+    def session_refused(self, refusal: Exception | None) -> None:
+        self.page.end_access()
+        if self._signing_in is None or self._signing_in.done():
+            self._signing_in = asyncio.create_task(self._recover_session(refusal))
+
+    async def _recover_session(self, rejection: Exception | None) -> None:
+        """Log in again. If that is denied for an access key, exit, because the daemon needs a new key."""
+        try:
+            await self.sign_in_again(rejection)
+        except DeniedError as error:
+            if self.running_engine is not None and is_key_user(self.running_engine.signed_in_as):
+                # Let running calls fail with a more useful error than `peer-stopped`.
+                while self.control.calls:
+                    await asyncio.wait(self.control.calls)
+                self._exit_error = error
+                self._exit()
+
+    async def sign_in_again(self, rejection: BaseException | None, *, retries: bool = True) -> bool:
+        """Log in with the saved access key, or with the saved password if the trackers no longer know the session.
+
+        Returns whether it logged in. Raises `DeniedError` if the credentials are rejected. Other errors are retried
+        if `retries` is true, and raised otherwise.
+        """
+        session = self.open_session
+        if session is None or (sign_in := session.identity.sign_in) is None:
+            return False
+        if not is_key_user(sign_in.user) and not is_session_unknown(rejection):
+            return False
+        password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
+        while password is not None and not session.is_closing:
+            if retries:
+                await asyncio.sleep(self._sign_in_at - time.monotonic())
+                self._sign_in_at = time.monotonic() + self.settings.timings.sign_in_retry_seconds
+            try:
+                await session.login(sign_in.user, password)
+            except (TrimaranError, OSError) as error:
+                log.warning("automatic login failed: %s", error)
+                is_rejected = isinstance(error, DeniedError) and error.code != "rate-limited"
+                if is_rejected or not retries:
+                    raise
+            else:
+                return True
+        return False
+
+    async def _watch_groups(self) -> None:
+        """Watch every group of the user, and report the new requests to join them."""
+        reported: list[WaitingRequest] = []
+        while True:
+            await self._requests_changed.wait()
+            self._requests_changed.clear()
+            try:
+                if engine := self.running_engine:
+                    engine.agent.watch_groups(await list_groups(self, own=True))
+                waiting = await waiting_requests(self)
+            except TrimaranError:  # No tracker is reachable, or the user has logged out.
+                await asyncio.sleep(RETRY_SECONDS)
+                self._requests_changed.set()
+                continue
+            for request in waiting:
+                if request not in reported:
+                    self.on_note(
+                        f"{request.user} asks to join {request.group}. See: {command_line('status')}"
+                    )
+            reported = waiting
+
+
+@asynccontextmanager
+async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIterator[ServingHost]:
+    """Make this process the daemon of a home inside the block. Raises `HomeInUseError` if the home has one.
+
+    A foreground daemon replaces an on-demand one, and raises `TrimaranError` if it cannot serve as the logged-in user.
+    """
+    if is_on_demand and is_kept_running(options.home_folder) and not is_cluster_of_home(options):
+        # A caller's wrong options must not keep the daemon from resuming.
+        options = options_of_home(options.home_folder)
+    daemon = ServingHost(options, is_on_demand=is_on_demand)
+    if is_on_demand:
+        daemon.home.lock()
+    else:
+        await _take_lock(daemon.home)
+    try:
+        async with daemon:
+            raise_descriptor_limit(DESCRIPTORS)
+            if is_on_demand:
+                await daemon.resume()
+            elif load_sign_in(daemon.home.folder) is not None:
+                await daemon.serve()
+            _tune_memory()
+            await daemon.listen()
+            yield daemon
+    finally:
+        daemon.home.unlock()
+
+
+async def _take_lock(home: Home) -> None:
+    """Lock the home, asking an on-demand daemon that holds the lock to exit. Raises `HomeInUseError`."""
+    deadline = time.monotonic() + ACCEPT_SECONDS_MAX
+    while True:
+        try:
+            home.lock()
+        except HomeInUseError as error:
+            will_exit = await asyncio.to_thread(ask_to_exit, home.folder, if_idle=False)
+            if not will_exit or time.monotonic() > deadline:
+                error.hint = (
+                    f"Choose another home with --home, or stop that daemon first: {command_line('stop')}"
+                )
+                raise
+            await asyncio.sleep(0.05)
+        else:
+            (home.folder / RESUME).unlink(missing_ok=True)
+            return
+
+
+def _tune_memory() -> None:
+    """Tune the garbage collector and the allocator for a long-running process.
+
+    Most objects that exist at start-up live until exit. Without `gc.freeze`, a busy daemon spends about 7% of its
+    time scanning them, in pauses of tens of milliseconds.
+    """
+    gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
+    # By default, glibc returns large buffers to the kernel at once, so every new buffer costs a page fault per
+    # page.
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(M_MMAP_THRESHOLD, 6 << 20)
+        mallopt(M_TRIM_THRESHOLD, 24 << 20)

@@ -1,0 +1,56 @@
+"""The entry point of an on-demand daemon, which a client spawns when a home has no daemon.
+
+The process reads `HomeOptions` as JSON from stdin. Once it accepts calls or fails to start, it writes a `Result` or a
+`Failure` as JSON to stdout, and closes stdout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+import traceback
+from contextlib import suppress
+from typing import NoReturn
+
+import msgspec
+
+from peer.daemon.control_server import failure_of
+from peer.daemon.lifecycle import running_daemon
+from peer.daemon.log import log_to_home
+from peer.home.home import HomeInUseError
+from peer.rpc.errors import user_error
+from trimaran.protocol import Failure, Result
+from trimaran.settings import HomeOptions
+
+
+def main() -> NoReturn:
+    options = msgspec.json.decode(sys.stdin.buffer.read(), type=HomeOptions)
+    if os.fork() == 0:  # The parent exits at once, so that the daemon is not a child of the user's program.
+        log_to_home(options.home_folder)
+        with suppress(asyncio.CancelledError):
+            asyncio.run(_run(options))
+    os._exit(0)
+
+
+async def _run(options: HomeOptions) -> None:
+    task = asyncio.current_task()
+    assert task is not None
+    for number in (signal.SIGTERM, signal.SIGINT):  # A repeated signal must not interrupt the shutdown.
+        asyncio.get_running_loop().add_signal_handler(number, lambda: task.cancelling() or task.cancel())
+    try:
+        async with running_daemon(options, is_on_demand=True) as daemon:
+            _report(Result(None))
+            await daemon.wait_for_exit()
+    except HomeInUseError:  # Another daemon won the race, and will serve the client.
+        _report(Result(None))
+    except Exception as error:
+        _report(failure_of(user_error(error, options.home_folder)))
+        traceback.print_exc()
+
+
+def _report(outcome: Result | Failure) -> None:
+    with suppress(BrokenPipeError):  # The client has been killed.
+        os.write(1, msgspec.json.encode(outcome))
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)

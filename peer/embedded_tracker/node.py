@@ -1,0 +1,278 @@
+"""Creates and supervises a home's embedded tracker, a node whose data is in `HOME/tracker`.
+
+`trimaran start` creates the node as the first member of a new cluster, and `trimaran join` with a tracker invite adds
+it to an existing cluster. The daemon runs the node in a child process, and restarts it if it exits.
+
+The node tracks changes of the device's addresses itself. With `--map-port`, it also gets an external address through
+port forwarding on the router.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import msgspec
+
+from cluster.api.computer import computer_name, machine_id
+from cluster.api.durable_files import write_durably
+from cluster.api.invite_links import InviteLink, hash_of
+from cluster.api.network.own_addresses import LOOPBACK, own_hosts
+from cluster.api.network.ports import free_port
+from cluster.api.types import NewAccount
+from cluster.node.config import NodeConfig, http_address, load_config, parse_config
+from cluster.node.data_folder import ClusterIdentity, DataFolder
+from cluster.node.errors import NodeConflictError, NodeError
+from cluster.node.init import create_cluster, join_cluster
+from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
+from peer.embedded_tracker.clones import set_aside_if_it_runs_elsewhere
+from peer.errors import not_signed_in
+from peer.home.home import user_of_home
+from peer.home.saved_credentials import kept_account
+from peer.router.port_mapping import PortMapping
+from state_machine.commands import ClaimTracker
+from trimaran.errors import ConflictError
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.home import has_tracker, kept_ca, lock_holder, tracker_folder
+from trimaran.settings import HomeOptions
+
+log = logging.getLogger("trimaran.background")
+
+FIRST_PORT = 7000
+FOLDER_NOTE = "tracker-folder"
+RESTART_SECONDS = 1.0
+ORPHAN_SECONDS_MAX = 10.0
+SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
+
+
+def note_folder(home: Path, data_dir: Path) -> None:
+    """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
+    with suppress(OSError):
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / FOLDER_NOTE).write_text(f"{data_dir.absolute()}\n", encoding="utf-8")
+
+
+def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
+    """Create the home's tracker as a new cluster, and return the options with its address. Raises `ConfigError`.
+
+    Without `port` or a configured base port, the first free port from `FIRST_PORT` is used.
+    """
+    config = _new_node(options, _node_id("1"), own_hosts(), port)
+    create_cluster([config])
+    write_durably(kept_ca(options.home_folder), config.folder.ca.read_bytes())
+    note_folder(options.home_folder, config.data_dir)
+    return replace(options, trackers=_own_url(config))
+
+
+async def join_as_tracker(
+    options: HomeOptions, link: InviteLink, account: NewAccount | None, port: int | None
+) -> HomeOptions:
+    """Create the home's tracker as a new node of the invite's cluster, and return the options with its address.
+
+    `account`, if given, is registered in the same request. The cluster admits the node once it runs. Raises
+    `ConfigError` and `TrackerError`, after which the call can be retried.
+    """
+    node_id = _node_id(hash_of(link.secret)[:4])
+    config = _new_node(options, node_id, own_hosts([http_address(link.tracker).host]), port)
+    assert options.ca_file is not None, "the link's pin was compared with it"
+    await join_cluster(
+        config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
+    )
+    note_folder(options.home_folder, config.data_dir)
+    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, _own_url(config)])))
+
+
+def _node_id(suffix: str) -> str:
+    """Name a node after its device, so that users can tell where it runs. `suffix` separates devices with one name."""
+    computer = re.sub(r"[^a-z0-9]+", "-", computer_name().lower()).strip("-")[:40]
+    return f"{computer or 'node'}-{suffix}"
+
+
+def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
+    port = port or options.entries()["base_port"].parse()
+    free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
+    if port and port != free:  # Fail before the port is saved in the home.
+        message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
+        raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {free}")
+    host, port = hosts[0] if hosts else LOOPBACK, free
+    options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    flags = {
+        "node_id": node_id,
+        "http": f"{host}:{port}",
+        "raft": f"{host}:{port + RAFT_PORT_OFFSET}",
+        "http_listen": f"0.0.0.0:{port}",
+        "raft_listen": f"0.0.0.0:{port + RAFT_PORT_OFFSET}",
+    }
+    return parse_config(tracker_folder(options.home_folder), flags=flags)
+
+
+def _own_url(config: NodeConfig) -> str:
+    """Return the loopback URL of the home's tracker, which works in any network and offline."""
+    return f"https://{LOOPBACK}:{config.http_listen.port}"
+
+
+def node_id_of(home: Path) -> str | None:
+    """Return the node id of the home's tracker, or None if the home has no tracker."""
+    return load_config(tracker_folder(home), environment={}).node_id if has_tracker(home) else None
+
+
+def outside_url(home: Path) -> str | None:
+    """Return the URL that the router forwards to the home's tracker, or None."""
+    return DataFolder(tracker_folder(home)).outside_url() or None
+
+
+def reached_at(home: Path) -> datetime | None:
+    """Return when another member last contacted the home's tracker, or None if none has."""
+    try:
+        return datetime.fromtimestamp(
+            int(DataFolder(tracker_folder(home)).reached.stat().st_mtime)
+        ).astimezone()
+    except FileNotFoundError:
+        return None
+
+
+def tracker_report(home: Path, *, is_alone: bool) -> str:
+    """Describe when members last contacted the home's tracker and what may prevent that, for `status`.
+
+    `is_alone` means that the tracker is running and is the cluster's only node.
+    """
+    folder = DataFolder(tracker_folder(home))
+    if (last := reached_at(home)) is None:
+        sentences = ["No other member has contacted this device's tracker yet."]
+    else:
+        sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
+    if not own_hosts():
+        sentences.append("This device has no network connection.")
+    elif is_alone and folder.new_computer_marker.exists():
+        sentences.append(
+            f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
+        )
+    elif folder.outside_url() == "":
+        sentences.append("The router forwards no port to it, so invites work only in this network.")
+    elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
+        sentences.append(
+            f"If an online member cannot find it, send a new invite: {command_line('invite create', 'GROUP')}"
+        )
+    return " ".join(sentences)
+
+
+def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
+    """Record the tracker's owner, which closes it to open registration.
+
+    At a founder's first start, the account does not exist yet, so its saved password serves as the account invite.
+    """
+    if config.folder.owner.exists():
+        return
+    user, invite_hash = user_of_home(home), None
+    if user is None and (account := kept_account(home)) is not None:
+        user = account.user
+        invite_hash = hash_of(account.password) if is_founder else None
+    if user is None:
+        raise not_signed_in()
+    claim = ClaimTracker(config.node_id, user, is_founder, invite_hash)
+    write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
+
+
+def _note_computer(folder: DataFolder) -> None:
+    """Record this device's machine id, and mark the tracker if it was copied or moved from another device."""
+    before = folder.computer.read_text(encoding="utf-8") if folder.computer.exists() else None
+    if before != machine_id():
+        if before is not None:
+            write_durably(folder.new_computer_marker, b"")
+            folder.reached.unlink(missing_ok=True)
+        write_durably(folder.computer, machine_id().encode())
+
+
+async def _start(home: Path) -> LocalCluster:
+    """Start the home's tracker. Wait for a quorum only in a single-node cluster, because other nodes may be offline."""
+    config = load_config(tracker_folder(home), environment={})
+    first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
+    noted = config.folder.trackers  # This file lists the URLs of the current members.
+    is_alone = first_members == {config.node_id} and (
+        not noted.exists() or len(noted.read_text().split()) < 2
+    )
+    _write_claim(home, config, is_founder=first_members == {config.node_id})
+    _note_computer(config.folder)
+    with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.
+        async with asyncio.timeout(ORPHAN_SECONDS_MAX):
+            while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+    cluster = LocalCluster([config])
+    try:
+        await cluster.start(with_quorum=is_alone)
+    except BaseException as error:
+        await cluster.stop()
+        if isinstance(error, NodeConflictError):
+            error.hint = f"Members know this tracker by its port, so the port cannot change. Stop the other process, then run: {command_line('start')}"
+        raise
+    return cluster
+
+
+@asynccontextmanager
+async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
+    """Run the home's tracker, if it has one, inside the `async with` block."""
+    await set_aside_if_it_runs_elsewhere(home)
+    if not has_tracker(home):
+        yield
+        return
+    # A killed daemon leaves this file behind.
+    DataFolder(tracker_folder(home)).outside.unlink(missing_ok=True)
+    async with _forwarded_port(home) if map_port else nullcontext(), _kept_running(home):
+        yield
+
+
+@asynccontextmanager
+async def _forwarded_port(home: Path) -> AsyncIterator[None]:
+    """Keep a port mapping to the home's tracker on the router, and give the tracker its external address."""
+    config = load_config(tracker_folder(home), environment={})
+
+    def note(address: str) -> None:
+        url = address and f"https://{address}"
+        with suppress(OSError):  # If the disk is full, the next renewal tries again.
+            if url != config.folder.outside_url():
+                write_durably(config.folder.outside, url.encode())
+
+    mapping = PortMapping(config.http_listen.port, note, "the tracker")
+    await mapping.renew()
+    renewing = asyncio.create_task(mapping.keep_renewing())
+    try:
+        yield
+    finally:
+        renewing.cancel()
+        config.folder.outside.unlink(missing_ok=True)
+        await mapping.close()
+
+
+@asynccontextmanager
+async def _kept_running(home: Path) -> AsyncIterator[None]:
+    """Run the home's tracker inside the block, and restart it whenever it exits."""
+    cluster = await _start(home)
+
+    async def keep_running() -> None:
+        nonlocal cluster
+        while True:
+            await cluster.wait()
+            log.warning("the home's tracker has exited")
+            await cluster.stop()
+            await asyncio.sleep(RESTART_SECONDS)
+            if not has_tracker(home):  # The tracker was a clone, and has been set aside.
+                return
+            try:
+                cluster = await _start(home)
+            except NodeError as error:
+                log.warning("the home's tracker failed to start: %s", error)
+
+    supervisor = asyncio.create_task(keep_running())
+    try:
+        yield
+    finally:
+        supervisor.cancel()
+        await asyncio.gather(supervisor, return_exceptions=True)
+        await cluster.stop()

@@ -1,0 +1,384 @@
+"""The registry of this home's public links: creation, validation, revocation and persistence.
+
+A link is a random secret that gives access to one version of a share, and never to later versions. The
+link becomes invalid when it expires, when its creator loses permission, or when this device stops sharing
+the version. An invalid link is deleted, so it cannot become valid again.
+
+A permission can be revoked while this device is offline. Each link therefore stores a grant, an opaque
+value that the trackers return for the file and that changes on revocation. After a restart, a link is
+served only once the trackers have confirmed its grant.
+
+RPC handlers create, list and revoke links, and `PublicLinkServer` looks up the link of each request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from typing import Final, Protocol
+from urllib.parse import quote
+
+import msgspec
+from msgspec import Struct
+
+from cluster.client.errors import TrackerError
+from peer.errors import is_refusal, translated_errors
+from peer.home.records import GroupKey, ShareKey
+from peer.home.state_db import StateDatabase
+from peer.settings import GuestAddress, PeerSettings
+from peer.sharing.catalog import Holding, SharingContext
+from state_machine.schema.timestamps import rfc3339
+from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
+from trimaran.hints import command_line
+from trimaran.reports import GuestLinkReport, State
+
+log = logging.getLogger("trimaran.peer.public_links")
+
+LINKS_MAX: Final = 1000
+SECRET_BYTES: Final = 16
+RETRY_SECONDS: Final = 1.0  # The delay after a failed attempt to confirm a grant.
+_SETTING: Final = "guest-links"
+
+
+class GuestLink(Struct, kw_only=True):
+    """One public link. It is persisted, so fields must keep their names and new fields need defaults."""
+
+    secret: str
+    group: str
+    name: str
+    manifest_id: str
+    kind: str  # "file" or "folder".
+    size_bytes: int
+    made_by: str
+    made_ms: int  # Both times are milliseconds since the Unix epoch.
+    expires_ms: int
+    fetched_bytes: int = 0  # The total sent to all clients.
+    torrent: str | None = None  # The path of the exported .torrent file.
+    info_hash: str = ""  # The torrent's info hash, in hexadecimal.
+    grant: str  # The grant that the trackers returned when the link was created.
+
+    @property
+    def link_id(self) -> str:
+        """A short identifier that is safe to display and log, because it does not reveal the secret."""
+        return hashlib.sha256(self.secret.encode()).hexdigest()[:8]
+
+    @property
+    def key(self) -> ShareKey:
+        return ShareKey(self.group, self.name, self.manifest_id)
+
+
+def path_of(link: GuestLink, *parts: str) -> str:
+    """Return the URL path of a link, or of the file at `parts` inside a linked folder.
+
+    The secret is in the path because libtorrent rejects web seeds on the local network that have a query
+    string.
+    """
+    return "/" + "/".join(quote(part, safe="") for part in ("s", link.secret, link.name, *parts))
+
+
+class _Saved(Struct):
+    """The record that is stored in the home's database, as MessagePack."""
+
+    links: list[GuestLink] = []
+    address: GuestAddress = GuestAddress()
+    url: str = ""  # The most recent base URL of the links.
+
+
+class GuestContext(SharingContext, Protocol):
+    """The parts of the running peer that public links use. `Engine` implements it."""
+
+    settings: PeerSettings
+
+
+class GuestLinks:
+    """The public links of this home. Use it only on the event loop.
+
+    `on_change` is called whenever a link may have become unservable, so that the server can abort its
+    transfers.
+    """
+
+    def __init__(self, context: GuestContext, address: GuestAddress) -> None:
+        self._context = context
+        saved = _load(context.database)
+        self.address = msgspec.structs.replace(address, listen=address.listen or saved.address.listen)
+        self.url = saved.url
+        self._links = {link.secret: link for link in saved.links}
+        # Both sets hold secrets. An unconfirmed link is not served. A link that is only queued for
+        # confirmation is still served.
+        self._unconfirmed = set(self._links)
+        self._to_confirm: set[str] = set()
+        self._is_confirmation_due = asyncio.Event()
+        self._is_saved = True
+        self._save_lock = asyncio.Lock()
+        self.on_change: Callable[[], None] = lambda: None
+
+    def __iter__(self) -> Iterator[GuestLink]:
+        return iter(self._links.values())
+
+    def __len__(self) -> int:
+        return len(self._links)
+
+    # --- validation -----------------------------------------------------------------------------
+
+    def find(self, secret: str) -> GuestLink | None:
+        """Return the link with this secret, or None if it is unknown, expired or revoked."""
+        link = self._links.get(secret)
+        return None if link is None or self._is_revoked(link) else link
+
+    def served(self, link: GuestLink) -> GroupKey | None:
+        """Return the link's group if the link may be served now, and otherwise None.
+
+        None can be temporary, for example while the grant is unconfirmed.
+        """
+        credentials, catalog = self._context.agent.credentials, self._context.catalog
+        group = GroupKey(link.group, credentials.group_id(link.group) or 0)
+        if self._links.get(link.secret) is not link or self._is_revoked(link):
+            return None
+        # Without a fresh token, the user may no longer be a member.
+        if link.secret in self._unconfirmed or not credentials.has_fresh_token(link.group):
+            return None
+        if not catalog.knows((group, link.manifest_id)) or catalog.why_refused(group, link.key):
+            return None
+        return group
+
+    def _is_revoked(self, link: GuestLink) -> bool:
+        """Return whether the link is permanently invalid, which includes expiry."""
+        catalog = self._context.catalog
+        copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
+        return (
+            link.expires_ms <= time.time() * 1000
+            or link.made_by != self._context.signed_in_as
+            or self._context.agent.credentials.session_error is not None
+            or link.group in catalog.lost_groups
+            or not any(
+                catalog.knows((copy.group, link.manifest_id))
+                or (copy.version and copy.version.manifest_id == link.manifest_id)
+                for copy in copies
+            )
+        )
+
+    def check(self) -> None:
+        """Delete the invalid links.
+
+        The engine calls this about once a second and after permission changes.
+        """
+        self._delete([link for link in self if self._is_revoked(link)])
+
+    def _delete(self, links: list[GuestLink]) -> None:
+        for link in links:
+            del self._links[link.secret]
+            self._is_saved = False
+            log.info("public link %s to %s/%s expired or was revoked", link.link_id, link.group, link.name)
+        self.on_change()
+        if not self._is_saved and not self._save_lock.locked():
+            self._context.run_in_background(self._save())
+
+    def set_allowed(self, group: str, allowed: bool) -> None:
+        """Apply a group's `public_links` setting. Called whenever a tracker reports the setting."""
+        links = [link for link in self if link.group == group]
+        self._queue_confirmation(links)  # Events may have been missed.
+        if not allowed:
+            # Suspend the links until their grants are checked. The setting may be older than a link.
+            self._unconfirmed.update(link.secret for link in links)
+
+    def _queue_confirmation(self, links: list[GuestLink]) -> None:
+        self._to_confirm.update(link.secret for link in links)
+        self._is_confirmation_due.set()
+
+    async def keep_confirming(self) -> None:
+        """Confirm the queued links' grants with the trackers, one at a time, until cancelled."""
+        while True:
+            await self._is_confirmation_due.wait()
+            while self._to_confirm:
+                if (link := self._links.get(self._to_confirm.pop())) is not None:
+                    await self._confirm(link)
+            self._is_confirmation_due.clear()
+            self.on_change()
+
+    async def _confirm(self, link: GuestLink) -> None:
+        try:
+            response = await self._context.client.show_file(link.group, link.name)
+            is_granted = response.guest_grant == link.grant
+        except TrackerError as error:
+            if not is_refusal(error):
+                self._to_confirm.add(link.secret)
+                await asyncio.sleep(RETRY_SECONDS)
+                return
+            is_granted = False
+        if not is_granted and link.secret in self._links:
+            self._delete([link])
+        if link.secret not in self._to_confirm:  # If it was queued again, this response may be stale.
+            self._unconfirmed.discard(link.secret)
+
+    # --- creation and revocation ----------------------------------------------------------------
+
+    async def make(self, group: str, name: str, valid_seconds: int) -> GuestLink:
+        """Create and save a link to the current version of a share. Raises TrimaranError.
+
+        The group must allow public links, and this device must have a complete, unmodified copy of the
+        version.
+        """
+        context = self._context
+        with translated_errors():
+            await context.agent.ensure_token(group)
+            response = await context.client.show_file(group, name)
+        if response.guest_grant is None:
+            raise DeniedError(
+                f"The owner of {group} has not enabled public links.",
+                code="guest-links-off",
+                hint=f"The owner can enable them: {command_line('group config', group, 'public_links', 'true')}",
+            )
+        file = response.file
+        if not _has_intact_copy(context, ShareKey(group, name, file.manifest_id)):
+            reasons = "".join(f" {copy.reason}" for copy in context.catalog.find(group, name) if copy.reason)
+            raise NotFoundError(
+                f"This device does not have a complete copy of {group}/{name}.{reasons}",
+                code="not-shared-here",
+                hint=f"Download it first: {command_line('get', f'{group}/{name}')}",
+            )
+        if len(self) >= LINKS_MAX:
+            raise ConflictError(
+                f"This device has reached the limit of {LINKS_MAX} public links.",
+                code="over-limit",
+                hint=f"Revoke a link: {command_line('link revoke', 'LINK')}",
+            )
+        now_ms = time.time_ns() // 1_000_000
+        link = GuestLink(
+            secret=secrets.token_urlsafe(SECRET_BYTES),
+            group=group,
+            name=name,
+            manifest_id=file.manifest_id,
+            kind=file.kind,
+            size_bytes=file.size_bytes,
+            made_by=context.signed_in_as,
+            made_ms=now_ms,
+            expires_ms=now_ms + valid_seconds * 1000,
+            grant=response.guest_grant,
+        )
+        self._links[link.secret] = link
+        self._queue_confirmation([link])  # A revocation event may have arrived before this response.
+        self._is_saved = False
+        if not await self._save():
+            self._links.pop(link.secret, None)
+            raise _disk_full("No link was created.")
+        return link
+
+    async def save_changes(self) -> None:
+        """Save changes to the fields of a new link. Raises NoSpaceError if saving fails."""
+        if not await self._save():
+            raise _disk_full("No link was created.")
+
+    async def end(self, reference: str) -> GuestLink:
+        """Revoke the link with this ID, secret or URL, and abort its transfers. Raises TrimaranError."""
+        segments = reference.split("/")
+        link = next((link for link in self if link.link_id == reference or link.secret in segments), None)
+        if link is None:
+            raise NotFoundError(
+                f"There is no public link {reference} in this home.",
+                code="no-such-link",
+                hint=f"List the links: {command_line('link list')}",
+            )
+        del self._links[link.secret]
+        self._is_saved = False
+        self.on_change()
+        if not await self._save():
+            raise _disk_full(
+                "The link is revoked, but becomes valid again if the daemon restarts before space is freed."
+            )
+        return link
+
+    async def _save(self) -> bool:
+        """Save all links, and return whether that succeeded. After a failure, `check` tries again."""
+        async with self._save_lock:
+            self._is_saved = True
+            body = msgspec.msgpack.encode(_Saved(list(self), self.address, self.url))
+            try:
+                await asyncio.to_thread(self._context.database.put_setting, _SETTING, body)
+            except OSError as error:
+                self._is_saved = False
+                log.warning("failed to save the public links: %s", error.strerror or error)
+            return self._is_saved
+
+    async def save_address(self, address: GuestAddress, url: str) -> None:
+        """Save the server's address, so that the URLs of the links survive a restart."""
+        if (address, url) != (self.address, self.url):
+            self.address, self.url = address, url
+            await self._save()
+
+    async def stop(self) -> None:
+        """Save the download counters and any unsaved changes."""
+        if self._links or not self._is_saved:
+            await self._save()
+
+    def report(self, link: GuestLink) -> GuestLinkReport:
+        """Describe a link for the user. The result's `reason` is empty if the link is fully available."""
+        if not self.served(link):
+            reason = "it is temporarily unavailable"
+        elif not _has_intact_copy(self._context, link.key):
+            reason = "the local copy has changed; only the data that this device still has is available"
+        else:
+            reason = ""
+        return _report(link, self.url, reason)
+
+
+def _has_intact_copy(context: GuestContext, key: ShareKey) -> bool:
+    """Return whether this peer has a complete and unmodified copy of the version."""
+    for copy in context.catalog.find(key.group, key.name):
+        offers = context.catalog.offers(copy.group, copy.name)
+        is_whole = any(
+            offer.key == key and context.catalog.holding(offer) is Holding.WHOLE for offer in offers
+        )
+        is_version = copy.version is not None and copy.version.manifest_id == key.manifest_id
+        is_settled = copy.state is State.COMPLETE and not copy.update and not copy.conflicts
+        if is_whole and is_version and is_settled:
+            return True
+    return False
+
+
+def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:
+    """Describe the unexpired links in the database, for use while the daemon is stopped. Blocks."""
+    saved = _load(database)
+    now_ms = time.time() * 1000
+    return [
+        _report(link, saved.url, "the daemon is not running")
+        for link in saved.links
+        if link.expires_ms > now_ms
+    ]
+
+
+def _load(database: StateDatabase) -> _Saved:
+    body = database.setting(_SETTING)
+    return _Saved() if body is None else msgspec.msgpack.decode(body, type=_Saved)
+
+
+def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
+    is_folder = link.kind == "folder"
+    return GuestLinkReport(
+        link_id=link.link_id,
+        url=f"{url}{path_of(link)}{'/' if is_folder else ''}",
+        group=link.group,
+        name=link.name,
+        kind="folder" if is_folder else "file",
+        size_bytes=link.size_bytes,
+        manifest_id=link.manifest_id,
+        made_by=link.made_by,
+        made_at=rfc3339(link.made_ms),
+        expires_at=rfc3339(link.expires_ms),
+        encrypted=url.startswith("https:"),
+        fetched_bytes=link.fetched_bytes,
+        reason=reason,
+        torrent=link.torrent,
+        info_hash=link.info_hash or None,
+    )
+
+
+def _disk_full(outcome: str) -> TrimaranError:
+    return NoSpaceError(
+        f"The disk that holds Trimaran's home folder is full. {outcome}",
+        code="no-space",
+        hint="Free some space on that disk.",
+    )

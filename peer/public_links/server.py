@@ -1,0 +1,354 @@
+"""The HTTP server for public links. Its clients are browsers, download tools and BitTorrent clients.
+
+    /s/SECRET/NAME          The file. A browser first gets a page with a download button.
+    /s/SECRET/FOLDER/       The index of a folder.
+    /s/SECRET/FOLDER/PATH   A file in a folder.
+
+The file URLs follow the web seed layout (BEP 19), and support range and conditional requests (RFC 9110).
+The server has its own port, separate from the peer protocol. It starts when the first link is created, or
+with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
+aborted as soon as its link may no longer be served.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import hashlib
+import logging
+import re
+import ssl
+from contextlib import suppress
+from typing import Final
+from urllib.parse import quote, unquote, urlsplit
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from cluster.api.network.acceptor import network_of
+from peer.home.records import GroupKey
+from peer.manifest import FileEntry, Manifest
+from peer.public_links import pages
+from peer.public_links.links import GuestContext, GuestLink, GuestLinks
+from peer.public_links.ranges import asked_range, content_range
+from peer.settings import GuestAddress
+from peer.sharing.listener import SERVER_NAME, LimitedServer
+from peer.sharing.uploads import Uploads, reset
+from peer.tracker.local_addresses import LocalAddresses
+from trimaran.errors import Exit, TrimaranError, UsageError
+from trimaran.hints import command_line
+
+log = logging.getLogger("trimaran.peer.public_links")
+
+CONNECTIONS_MAX: Final = 128
+BLOCK_BYTES: Final = 1 << 20  # The size of one disk read.
+WRITE_SECONDS_MAX: Final = 60.0  # A client that stops reading for this long is disconnected.
+IDLE_SECONDS_MAX: Final = 30.0
+RETRY_SECONDS: Final = 5.0  # The delay after a failed attempt to listen.
+CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded.
+# An address from the documentation range (RFC 5737). The route to it selects the interface that faces the
+# internet, because the clients of a link need not be on the trackers' network.
+_INTERNET_URL: Final = "https://192.0.2.1"
+
+
+class GuestServer:
+    """Serves the public links within the peer's upload limit. Use it only on the event loop."""
+
+    def __init__(self, context: GuestContext, links: GuestLinks, uploads: Uploads) -> None:
+        self._context = context
+        self._links = links
+        self._had_links = len(links) > 0
+        self._uploads = uploads
+        self._transfers: dict[asyncio.Transport, GuestLink] = {}  # The connections that are sending a file.
+        self._runner: web.ServerRunner | None = None
+        self._http: LimitedServer | None = None
+        self._start_lock = asyncio.Lock()
+        self._port = 0
+        links.on_change = self._abort_invalid_transfers
+
+    # --- start and stop -------------------------------------------------------------------------
+
+    async def open(self) -> None:
+        """Start listening if necessary, and update the links' base URL. Raises TrimaranError."""
+        async with self._start_lock:
+            if self._http is None:
+                await self._listen()
+            await self._save_address()
+
+    async def keep_open(self) -> None:
+        """Start the server if there were links at startup. Retry after a failure while any link remains."""
+        should_open = self._had_links  # Even if the links have expired since, their clients get a 404 page.
+        while should_open:
+            try:
+                await self.open()
+            except TrimaranError as error:
+                log.warning("public links are unavailable: %s", error.message)
+                await asyncio.sleep(RETRY_SECONDS)
+                should_open = len(self._links) > 0
+            else:
+                return
+
+    async def _listen(self) -> None:
+        address = self._links.address
+        host, _, port = address.listen.rpartition(":")
+        tls = await asyncio.to_thread(_tls_context, address) if address.certificate or address.key else None
+        http = LimitedServer(
+            self._handle,
+            tls=tls,
+            slots_max=CONNECTIONS_MAX,
+            handler_cancellation=True,
+            access_log=None,
+            keepalive_timeout=IDLE_SECONDS_MAX,
+        )
+        runner = web.ServerRunner(http, shutdown_timeout=0.5)
+        await runner.setup()
+        try:
+            _, self._port = await http.listen(host.strip("[]"), int(port or 0))
+        except OSError as error:
+            await runner.cleanup()
+            in_use = error.errno == errno.EADDRINUSE
+            raise TrimaranError(
+                f"Public links cannot be served at {address.listen}: "
+                + ("the port is in use." if in_use else f"{error.strerror or error}."),
+                exit_code=Exit.CONFLICT if in_use else Exit.USAGE,
+                code="cannot-listen",
+                hint="Set link_listen to another address. Links that you have already sent will stop working.",
+            ) from error
+        self._http, self._runner = http, runner
+        if tls is not None:
+            self._context.run_in_background(_reload_certificate(tls, address))
+
+    async def _save_address(self) -> None:
+        """Save the port, which must stay stable, and the base URL, which depends on the current network."""
+        address = self._links.address
+        host = address.listen.rpartition(":")[0]
+        url = address.url
+        if not url:
+            advertised = self._context.settings.advertise
+            name = urlsplit(advertised[0]).hostname if advertised else None
+            local = LocalAddresses("http", name or host.strip("[]"), self._port, lambda: [_INTERNET_URL])
+            url = next(iter(await asyncio.to_thread(local.urls)), f"http://127.0.0.1:{self._port}")
+        await self._links.save_address(replace(address, listen=f"{host}:{self._port}"), url)
+
+    async def stop(self) -> None:
+        """Stop listening, abort all transfers, and save the links."""
+        if self._http is not None:
+            await self._http.stop_listening()
+        self._links.on_change = lambda: None
+        for transport in list(self._transfers):
+            reset(transport)
+        if self._runner is not None:
+            await self._runner.cleanup()
+        await self._links.stop()
+
+    def _abort_invalid_transfers(self) -> None:
+        """Reset the connections whose link may no longer be served."""
+        for transport, link in list(self._transfers.items()):
+            if self._links.served(link) is None:
+                reset(transport)
+
+    # --- requests -------------------------------------------------------------------------------
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Authorize a request by the secret in its path, and respond with a page or a file."""
+        if request.method not in ("GET", "HEAD"):
+            return _plain(405, "Only GET and HEAD are allowed.")
+        path, _, query = request.raw_path.partition("?")
+        try:
+            _, kind, secret, name, *parts = [unquote(part, errors="strict") for part in path.split("/")]
+        except ValueError:  # The path has too few segments, or is not UTF-8.
+            return _not_found()
+        link = self._links.find(secret) if kind == "s" else None
+        if link is None or link.name != name:
+            return _not_found()
+        assert self._http is not None
+        # A valid secret authenticates the connection for the purpose of the connection limits.
+        self._http.prove(request.protocol, network_of(request.remote or ""))
+        group = self._links.served(link)
+        manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
+        if group is None or manifest is None:
+            return _plain(
+                503, "This file is temporarily unavailable. Try again later.", {"Retry-After": "30"}
+            )
+        if (entry := manifest.find("/".join(parts))) is not None:
+            if manifest.kind == "file" and not query and _is_browser(request):
+                return _html(pages.file_page(link))
+            return await self._send_file(request, link, group, entry)
+        folder = parts[:-1] if parts and not parts[-1] else parts
+        entries = await asyncio.to_thread(_list_folder, manifest, folder) if manifest.kind == "folder" else []
+        if folder and not entries:
+            return _not_found()
+        return _html(pages.folder_page(link, folder, entries))
+
+    async def _send_file(
+        self, request: web.BaseRequest, link: GuestLink, group: GroupKey, entry: FileEntry
+    ) -> web.StreamResponse:
+        """Send a file or the requested range of it, after evaluating the conditional headers."""
+        size_bytes = entry.size_bytes
+        etag = f'"{hashlib.sha256(link.secret.encode() + entry.file_hash).hexdigest()[:32]}"'
+        start, end = 0, size_bytes
+        headers = {
+            "Accept-Ranges": "bytes",
+            "Cache-Control": "private, no-transform",
+            "Content-Disposition": _disposition(entry.path.rpartition("/")[2] or link.name),
+            "Content-Security-Policy": "default-src 'none'; sandbox",
+            "Content-Type": "application/octet-stream",
+            "ETag": etag,
+            "Server": SERVER_NAME,
+            "Vary": "Accept",
+            "X-Content-Type-Options": "nosniff",
+        }
+        # RFC 9110, 13.2.2. Only If-None-Match accepts a weak ETag.
+        if "If-Match" in request.headers and not _etags(request, "If-Match") & {"*", etag}:
+            return _plain(412, "The file does not match If-Match.")
+        if _etags(request, "If-None-Match") & {"*", etag, f"W/{etag}"}:
+            return web.Response(
+                status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
+            )
+        if (part := asked_range(request, size_bytes, etag)) is not None:
+            if not part:
+                return _plain(416, "The requested range is not satisfiable.", content_range(part, size_bytes))
+            start, end = part.start, part.stop
+            headers |= content_range(part, size_bytes)
+        response = web.StreamResponse(status=206 if "Content-Range" in headers else 200, headers=headers)
+        response.content_length = end - start
+        if request.method == "HEAD":
+            await response.prepare(request)
+            return response
+        transport = request.transport
+        if transport is None or transport.is_closing():
+            return response
+        self._transfers[transport] = link
+        try:
+            if not await self._send_bytes(request, response, link, group, (entry, start, end)):
+                if response.prepared:
+                    raise ConnectionResetError
+                return _plain(503, "This file has changed on the sender's device and is unavailable.")
+        except (OSError, TimeoutError):
+            reset(transport)  # After the headers, only a reset can signal an error.
+            raise
+        finally:
+            del self._transfers[transport]
+        return response
+
+    async def _send_bytes(
+        self,
+        request: web.BaseRequest,
+        response: web.StreamResponse,
+        link: GuestLink,
+        group: GroupKey,
+        part: tuple[FileEntry, int, int],
+    ) -> bool:
+        """Stream `part`, which is (file, start, end), within the upload limit.
+
+        Return False if some data is unavailable or the link may no longer be served. The store verifies
+        the hashes of what it reads, because an HTTP client cannot.
+        """
+        entry, start, end = part
+        context, loop = self._context, asyncio.get_running_loop()
+        swarm, block = context.swarms.get((group, link.manifest_id)), memoryview(b"")
+        while start < end:
+            if not block:
+                read = await loop.run_in_executor(
+                    context.piece_threads,
+                    context.store.read_range,
+                    group,
+                    entry,
+                    start,
+                    min(end, start + BLOCK_BYTES),
+                )
+                if read is None or self._links.served(link) is None:
+                    return False
+                block = read
+            count = await self._uploads.wait_for_limit(len(block))
+            if not response.prepared:
+                await response.prepare(request)
+            async with asyncio.timeout(WRITE_SECONDS_MAX):
+                await response.write(block[:count])
+            start, block = start + count, block[count:]
+            link.fetched_bytes += count
+            if swarm is not None:
+                swarm.uploaded_bytes += count
+                swarm.upload_rate.add(count, loop.time())
+        if not response.prepared:  # The file is empty.
+            await response.prepare(request)
+        async with asyncio.timeout(WRITE_SECONDS_MAX):
+            await response.write_eof()
+        return True
+
+
+def _list_folder(manifest: Manifest, folder: list[str]) -> list[tuple[str, int, bool]]:
+    """Return (name, total size in bytes, whether it is a folder) for each child of a folder. Blocks."""
+    prefix = "".join(f"{part}/" for part in folder)
+    found: dict[tuple[str, bool], int] = {}
+    for path, size_bytes in [
+        *((entry.path, entry.size_bytes) for entry in manifest.files),
+        *((f"{empty_folder}/", 0) for empty_folder in manifest.empty_folders),
+    ]:
+        if path.startswith(prefix) and path != prefix:
+            name, slash, _ = path.removeprefix(prefix).partition("/")
+            found[name, bool(slash)] = found.get((name, bool(slash)), 0) + size_bytes
+    return [(name, size_bytes, is_folder) for (name, is_folder), size_bytes in sorted(found.items())]
+
+
+def _etags(request: web.BaseRequest, header: str) -> set[str]:
+    return {etag.strip() for line in request.headers.getall(header, ()) for etag in line.split(",")}
+
+
+def _is_browser(request: web.BaseRequest) -> bool:
+    """Guess whether a person opened the link in a browser. Download tools do not ask for HTML."""
+    return "text/html" in request.headers.get("Accept", "") and "Range" not in request.headers
+
+
+def _disposition(name: str) -> str:
+    """Return a Content-Disposition value that saves the file under `name`, with an ASCII fallback (RFC
+    6266).
+    """
+    fallback = re.sub(r'[^ -~]|["\\%]', "_", name)
+    return f"attachment; filename=\"{fallback}\"; filename*=UTF-8''{quote(name, safe='')}"
+
+
+def _html(page: str, status: int = 200) -> web.Response:
+    return web.Response(
+        text=page,
+        status=status,
+        content_type="text/html",
+        charset="utf-8",
+        headers=pages.HEADERS | {"Vary": "Accept"},
+    )
+
+
+def _not_found() -> web.Response:
+    return _html(pages.gone_page(), 404)
+
+
+def _plain(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:
+    return web.Response(text=f"{text}\n", status=status, headers=pages.HEADERS | (headers or {}))
+
+
+def _tls_context(address: GuestAddress) -> ssl.SSLContext:
+    """Load the TLS certificate for public links. Blocks. Raises UsageError."""
+    if not address.url.startswith("https://"):
+        raise UsageError(
+            "The setting link_cert needs an https URL with the name in the certificate.",
+            code="bad-certificate",
+            hint=f"Set it: {command_line('config', 'link_url', 'https://HOST:PORT')}",
+        )
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    try:
+        context.load_cert_chain(address.certificate, address.key or None)
+    except (OSError, ValueError) as error:
+        raise UsageError(
+            f"The certificate for public links {address.certificate} cannot be used: {getattr(error, 'strerror', None) or error}.",
+            code="bad-certificate",
+            hint="Set link_cert to a certificate with its chain, and link_key to its key, both as PEM.",
+        ) from error
+    return context
+
+
+async def _reload_certificate(tls: ssl.SSLContext, address: GuestAddress) -> None:
+    """Reload the certificate periodically, so that a renewal needs no restart."""
+    while True:
+        await asyncio.sleep(CERTIFICATE_SECONDS)
+        with suppress(OSError, ValueError):  # A renewal may be replacing the files right now.
+            await asyncio.to_thread(tls.load_cert_chain, address.certificate, address.key or None)

@@ -1,0 +1,129 @@
+"""Exports a public link as a .torrent file, so that a BitTorrent client can download and verify it.
+
+The torrent uses the version 1 format (BEP 3), which all clients read. It is private (BEP 27), uses the
+manifest's piece boundaries, and has the link as its web seed (BEP 19).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from fastbencode import bencode
+
+from cluster.api.durable_files import write_durably
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
+from peer.public_links.links import GuestContext, GuestLink, GuestLinks, path_of
+from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
+from trimaran.hints import command_line
+from trimaran.reports import OnProgress, Progress, State
+
+PROGRESS_SECONDS: Final = 0.25
+
+
+async def write_torrent(
+    context: GuestContext, links: GuestLinks, link: GuestLink, path: Path, on_progress: OnProgress
+) -> None:
+    """Write a link's torrent to a new file, and record it in the link. Raises TrimaranError and OSError."""
+    if os.path.lexists(path):
+        raise ConflictError(
+            f"{path} already exists. No link was created.",
+            code="target-exists",
+            hint="Choose another file name.",
+        )
+    group = links.served(link)
+    manifest = await asyncio.to_thread(context.store.manifest, link.manifest_id)
+    if group is None or manifest is None:
+        raise _source_changed_error(link)
+    info = _info_dictionary(link, manifest, await _hash_pieces(context, link, group, manifest, on_progress))
+    await asyncio.to_thread(write_durably, path, _torrent(link, info, links.url), mode=0o600)
+    link.torrent = str(path)
+    link.info_hash = hashlib.sha1(bencode(info)).hexdigest()  # noqa: S324 - BEP 3 requires SHA-1
+    await links.save_changes()
+
+
+async def _hash_pieces(
+    context: GuestContext, link: GuestLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
+) -> list[bytes]:
+    """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
+
+    def hash_piece(index: int) -> bytes:
+        digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
+        for number, start, end in manifest.files_in(*manifest.stretch(index)):
+            data = context.store.read_range(group, manifest.files[number], start, end)
+            if data is None:
+                raise _source_changed_error(link)
+            digest.update(data)
+        return digest.digest()
+
+    hashes = []
+    started_at = reported_at = time.monotonic()
+    for index in range(manifest.pieces):
+        hashes.append(
+            await asyncio.get_running_loop().run_in_executor(context.file_threads, hash_piece, index)
+        )
+        if time.monotonic() - reported_at > PROGRESS_SECONDS:
+            reported_at = time.monotonic()
+            on_progress(_progress(link, index * manifest.piece_bytes, reported_at - started_at))
+    return hashes
+
+
+def _info_dictionary(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
+    """Return the torrent's info dictionary, whose SHA-1 is the info hash."""
+    if not manifest.size_bytes:
+        raise UsageError(
+            f"{link.name} is empty, and a torrent needs content. No link was created.",
+            code="empty-torrent",
+            hint="Omit --torrent.",
+        )
+    info = {
+        b"name": link.name.encode(),
+        b"piece length": manifest.piece_bytes,
+        b"pieces": b"".join(hashes),
+        b"private": 1,
+        # This gives each link its own info hash, which cannot be computed without the secret.
+        b"source": hashlib.sha256(f"torrent {link.secret}".encode()).hexdigest().encode(),
+    }
+    if manifest.kind == "file":
+        return info | {b"length": manifest.size_bytes}
+    files = [{b"length": file.size_bytes, b"path": file.path.encode().split(b"/")} for file in manifest.files]
+    return info | {b"files": files}
+
+
+def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
+    # For a folder, clients append its name and the path of each file.
+    web_seed = url + (path_of(link) if link.kind == "file" else f"/s/{link.secret}/")
+    torrent: dict[bytes, Any] = {
+        b"info": info,
+        b"url-list": [web_seed.encode()],
+        b"created by": b"Trimaran",
+        b"comment": f"A private link, without DHT and peer exchange. If it has expired, ask {link.made_by}.".encode(),
+    }
+    return bytes(bencode(torrent))
+
+
+def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
+    return Progress(
+        group=link.group,
+        name=link.name,
+        state=State.HASHING,
+        done_bytes=done_bytes,
+        size_bytes=link.size_bytes,
+        rate_bytes_per_second=done_bytes / seconds,
+        seconds_left=None,
+        peers=0,
+        sources=[],
+    )
+
+
+def _source_changed_error(link: GuestLink) -> TrimaranError:
+    return IntegrityError(
+        f"{link.name} has changed on disk since it was shared. No link was created.",
+        code="source-changed",
+        hint=f"Verify it: {command_line('verify', f'{link.group}/{link.name}')}",
+    )

@@ -1,0 +1,1 @@
+"""RPC handlers for accounts, devices, groups, invites, replicas and the daemon itself."""

@@ -1,0 +1,137 @@
+"""RPC handlers that create, list and revoke access keys, and log in with one.
+
+An access key is a credential for unattended devices, such as servers, that is limited to one group. The key's text
+contains the tracker addresses and a pin of the cluster's CA, so a new home needs no other configuration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.api.durable_files import write_durably
+from cluster.api.invite_links import (
+    InviteLink,
+    LinkError,
+    parse_access_key,
+)
+from cluster.client.errors import TrackerError, Unavailable
+from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
+from peer.home.account import tracker_client
+from peer.home.home import check_kind_of_home, has_signed_in
+from peer.home.identity import load_sign_in
+from peer.home.saved_credentials import kept_account
+from peer.home.settings_file import save_new_addresses, save_trackers
+from peer.rpc.admin import invites
+from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
+from peer.rpc.admin.redemption import has_ca_of
+from peer.rpc.host import Host, performs
+from state_machine.commands import RevokeInvite
+from state_machine.schema.invites import KeyGrant
+from state_machine.schema.names import ANY_KEY
+from trimaran import reports as r
+from trimaran.errors import ConflictError, DeniedError, UnavailableError, usage_error
+from trimaran.home import kept_ca
+from trimaran.rpc.account import Account
+from trimaran.rpc.groups import Keys
+from trimaran.settings import HomeOptions
+
+
+@performs(Keys.create)
+async def create(host: Host, group: str, name: str, write: bool, valid_seconds: int | None) -> r.AccessKey:
+    created = await invites.issue(host, KeyGrant(group, name, write), valid_seconds)
+    return msgspec.convert(created | {"key": created["link"]}, r.AccessKey)
+
+
+@performs(Keys.list)
+async def list_keys(host: Host, group: str) -> list[t.InviteView]:
+    return (await host.read(t.ListInvites("key", group))).invites
+
+
+@performs(Keys.revoke)
+async def revoke(host: Host, group: str, name: str) -> t.Done:
+    return await host.write(RevokeInvite("key", name, group))
+
+
+@performs(Account.use_key)
+async def use_key(host: Host, key: str) -> None:
+    try:
+        link = parse_access_key(key)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint, code="bad-key") from None
+    async with host.key_sign_in_lock:  # Many commands may log in concurrently in one home.
+        await asyncio.to_thread(check_kind_of_home, host.home.folder, ANY_KEY)
+        if host.options.trackers and has_signed_in(host.home.folder):
+            await _sign_in_again(host, link)
+        else:
+            await _sign_in_first(host, link)
+
+
+async def _sign_in_again(host: Host, link: InviteLink) -> None:
+    """Log in on a home that already belongs to a cluster. The key is sent only if it pins the home's CA."""
+    options, home = host.options, host.home.folder
+    if await asyncio.to_thread(_is_signed_in_with, home, link):
+        return
+    options = replace(
+        options, trackers=",".join(dict.fromkeys([*options.tracker_urls, link.tracker, *link.others]))
+    )
+    if not await asyncio.to_thread(has_ca_of, options, link):
+        with suppress(TrackerError):
+            async with tracker_client(options) as client:
+                await client.within(TRACKER_SECONDS_MAX).status()  # This fetches the new CA after a rotation.
+    if not await asyncio.to_thread(has_ca_of, options, link):
+        raise ConflictError(
+            "The access key belongs to a different cluster than this home, or predates a CA rotation. Nothing was sent.",
+            code="other-cluster",
+            hint="Use a separate home for each cluster (--home or TRIMARAN_HOME), or ask an admin for a new key.",
+        )
+    await host.reconfigure(options)
+    await (await host.session()).login(ANY_KEY, str(link))
+    await asyncio.to_thread(save_new_addresses, options)
+    await host.resume()
+
+
+def _is_signed_in_with(home: Path, key: InviteLink) -> bool:
+    account, sign_in = kept_account(home), load_sign_in(home)
+    if account is None or sign_in is None or (account.user, account.password) != (sign_in.user, str(key)):
+        return False
+    return not sign_in.is_refused and datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC)
+
+
+async def _sign_in_first(host: Host, key: InviteLink) -> None:
+    """Log in on a home that has no cluster yet.
+
+    Configured tracker addresses override those in the key. The addresses are saved only after a successful login.
+    """
+    home = host.options.home_folder
+    urls = host.options.tracker_urls or (key.tracker, *key.others)
+    link = key._replace(tracker=urls[0], others=urls[1:])
+    options: HomeOptions = replace(host.options, trackers=",".join(urls), ca="")
+    await asyncio.to_thread(write_durably, kept_ca(home), await _ca_of(link))
+    await host.reconfigure(options)
+    await (await host.session()).login(ANY_KEY, str(key))
+    await asyncio.to_thread(save_trackers, options)
+
+
+async def _ca_of(link: InviteLink) -> bytes:
+    """Fetch the cluster's CA certificate, and verify it against the pin in the key."""
+    try:
+        return await fetch_ca(link._replace(tracker=await answering_address(link)))
+    except Unavailable:
+        raise UnavailableError(
+            f"No tracker of this access key is reachable: {', '.join([link.tracker, *link.others])}. Nothing was sent.",
+            code="unavailable",
+            hint="Check the network. If the trackers have different addresses here, set TRIMARAN_TRACKERS.",
+        ) from None
+    except WrongClusterError:
+        raise DeniedError(
+            f"The tracker at {link.tracker} belongs to a different cluster, or its CA was replaced. Nothing was sent.",
+            code="other-cluster",
+            hint="Ask an admin of the group for a new key.",
+        ) from None

@@ -1,0 +1,138 @@
+"""RPC handlers for the user's account: registration, login, logout and password changes.
+
+An account that `start` or `join` created has a random password, which is saved in the home. The handlers use the
+saved password when the caller passes none, and delete it once the user has a password of their own.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from cluster.api import types as t
+from cluster.api.invite_links import hash_of
+from cluster.node.errors import NodeError
+from peer.errors import not_signed_in
+from peer.home.account import signed_in, stored_sign_in
+from peer.home.identity import load_sign_in
+from peer.home.saved_credentials import forget_account, kept_account
+from peer.home.settings_file import save_new_addresses, save_trackers
+from peer.rpc.host import Host, performs
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
+from trimaran.rpc.account import Account
+from trimaran.settings import HomeOptions, is_cluster_of_home
+
+log = logging.getLogger("trimaran.peer")
+
+
+@performs(Account.register)
+async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> WhoReport:
+    session = await host.session()
+    await session.register(user, password, invite)
+    try:
+        report = await session.login(user, password)
+    except TrimaranError as error:
+        error.message = f"The account {user} was created, but the login failed: {error.message}"
+        raise
+    _save_cluster(host.options, on_note)
+    return report
+
+
+@performs(Account.login)
+async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
+    home = host.settings.home
+    saved_password = kept_password(host.options, user)
+    password = _given_or_saved(password, saved_password)
+    await run_tracker_for_sign_in(host)
+    report = await (await host.session()).login(user, password)
+    if saved_password not in (None, password):
+        forget_account(home)
+    _save_cluster(host.options, on_note)
+    await host.resume()  # Resuming may have failed earlier because there was no session.
+    return report
+
+
+async def run_tracker_for_sign_in(host: Host) -> None:
+    """Run the home's own tracker even after `stop`, because only a tracker can issue a session."""
+    try:
+        await host.run_tracker()
+    except NodeError as error:  # It may already run in another process, or other trackers may be online.
+        log.warning("the home's tracker failed to start: %s", error)
+
+
+@performs(Account._sign_in)
+async def sign_in(host: Host, user: str, password: str) -> WhoReport:
+    return await (await host.session()).login(user, password)
+
+
+@performs(Account.logout)
+async def logout(host: Host) -> Done:
+    return Done(revision=await (await host.session()).logout())
+
+
+@performs(Account.whoami)
+async def whoami(host: Host) -> WhoReport:
+    return await (await host.session()).whoami()
+
+
+@performs(Account.saved)
+async def saved(host: Host) -> SavedAccount:
+    sign_in = load_sign_in(host.options.home_folder)
+    if sign_in is None:
+        return SavedAccount(user=None, keeps_password=False)
+    return SavedAccount(
+        user=sign_in.user, keeps_password=kept_password(host.options, sign_in.user) is not None
+    )
+
+
+@performs(Account.change_password)
+async def change_password(host: Host, new_password: str, password: str | None) -> Done:
+    saved_password = kept_password(host.options, stored_sign_in(host.options).user)
+    revision = await (await host.session()).change_password(
+        _given_or_saved(password, saved_password), new_password
+    )
+    if saved_password is not None:
+        forget_account(host.options.home_folder)  # From now on, only the user knows the password.
+    return Done(revision=revision)
+
+
+def kept_password(options: HomeOptions, user: str) -> str | None:
+    """Return the password that the home has saved for `user`, or None.
+
+    The result is also None if `options` point to a different cluster, which must never receive the password.
+    """
+    account = kept_account(options.home_folder)
+    if account is None or account.user != user or not is_cluster_of_home(options):
+        return None
+    return account.password
+
+
+def _given_or_saved(given: str | None, saved_password: str | None) -> str:
+    password = saved_password if given is None else given
+    if password is None:
+        raise usage_error(
+            "This home has no saved password for that user.", "Pass it as `password`.", code="password-needed"
+        )
+    return password
+
+
+def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
+    if (file := save_trackers(options)) is not None:
+        on_note(f"Saved the tracker addresses in {file}.")
+    elif save_new_addresses(options):
+        on_note("Saved the new tracker addresses.")
+
+
+async def add_device_grant(options: HomeOptions, secret: str) -> str:
+    """Register a tracker invite's secret as a device invite too, so that the new device logs in as this user.
+
+    Returns the user's name. Raises `TrimaranError` and `TrackerError`.
+    """
+    async with signed_in(options) as account:
+        peers = (await account.trackers.list_peers()).peers
+        if (own := next((peer for peer in peers if peer.current), None)) is None:
+            raise not_signed_in()
+        grant, password = t.DeviceGrantBody(peer_id=own.peer_id), kept_password(options, account.user)
+        # The trackers replace this lifetime of one second with that of the tracker invite.
+        await account.trackers.create_invite(grant, hash_of(secret), 1, password)
+    return account.user

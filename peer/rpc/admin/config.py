@@ -1,0 +1,63 @@
+"""RPC handlers that show and change the settings of a home."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import msgspec
+
+from peer.home.settings_file import save_settings
+from peer.rpc.host import Host, performs
+from peer.settings import peer_addresses
+from trimaran.client import Client
+from trimaran.reports import Limits
+from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
+
+_LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_bytes_per_second"}
+
+
+@performs(Client._config)
+async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
+    if key is not None:
+        find_setting(key)
+        if value is not None:
+            await _change(host, {key: value})
+    entries = await asyncio.to_thread(host.options.entries)
+    return [entry for entry in entries.values() if key in (None, entry.key)]
+
+
+@performs(Client.limits)
+async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> Limits:
+    rates = {"limit_upload": up_bytes_per_second, "limit_download": down_bytes_per_second}
+    if changes := {key: str(rate) for key, rate in rates.items() if rate is not None}:
+        await _change(host, changes)
+    return host.settings.limits
+
+
+async def _change(host: Host, changes: dict[str, str]) -> None:
+    """Apply settings, and save them if that succeeds. Any setting but a rate limit restarts the engine."""
+    entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
+    values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
+    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)
+    if host.open_session is not None and changes.keys() <= _LIMIT_FIELDS.keys():
+        rates = {_LIMIT_FIELDS[key]: rate for key, rate in values.items()}
+        host.settings = msgspec.structs.replace(host.settings, **rates)
+        (await host.session()).set_limits(host.settings.limits)
+    else:
+        options = replace(host.options, overrides=host.options.overrides | entries)
+        await host.reconfigure(options.reloaded() if changes.keys() & CLUSTER_KEYS else options)
+    await save(host, changes)
+
+
+async def save(host: Host, changes: dict[str, str]) -> None:
+    """Write valid settings to `config.toml`. They replace the flags and variables with which the daemon was started."""
+    if not changes:
+        return
+    saved: dict[str, object] = {}
+    for key, text in changes.items():
+        parsed = SETTINGS[key].parse(text) if text else None
+        saved[key] = parsed if isinstance(parsed, bool) else text or None
+    await asyncio.to_thread(save_settings, host.options.home_folder, **saved)
+    overrides = {key: entry for key, entry in host.options.overrides.items() if key not in changes}
+    host.options = replace(host.options, overrides=overrides)

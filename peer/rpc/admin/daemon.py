@@ -1,0 +1,274 @@
+"""RPC handlers for the daemon itself: `start`, `status`, and opening the web UI.
+
+On a new home, `start` also bootstraps a single-node tracker cluster and the user's account.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+import zlib
+from dataclasses import replace
+from datetime import datetime
+from pathlib import Path
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.network.ports import free_port
+from cluster.api.tracker_health import health_in_words
+from peer.embedded_tracker.clones import set_aside_folder
+from peer.embedded_tracker.node import create_tracker, outside_url, reached_at, tracker_report
+from peer.errors import not_signed_in, translated_errors
+from peer.home.home import load_cluster
+from peer.home.identity import load_sign_in
+from peer.home.saved_credentials import keep_new_account, kept_account
+from peer.home.settings_file import save_trackers
+from peer.rpc.admin import config, groups, replication
+from peer.rpc.admin.key_expiry import admin_warnings, own_key_warnings
+from peer.rpc.host import Host, Port, call_peer, performs
+from state_machine.limits import USER_NAME_CHARS_MAX
+from state_machine.schema.names import is_key_user, name_fault
+from trimaran.client import Client
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.hints import command_line
+from trimaran.home import (
+    CHOSEN_ADDRESS,
+    KEEP_RUNNING,
+    chosen_address,
+    has_tracker,
+    home_folder,
+    lock_holder,
+    other_homes,
+)
+from trimaran.reports import OnNote, StartReport, Status, TrackerCount
+from trimaran.settings import (
+    CLUSTER_KEYS,
+    ConfigEntry,
+    HomeOptions,
+    options_of_home,
+    uses_cluster_of_home,
+)
+
+TRACKER_SECONDS_MAX: Final = 3.0
+BROWSER_SECONDS: Final = 120.0  # How long an idle daemon waits for a browser to open the web UI.
+FIRST_PEER_PORT: Final = 7300
+OTHER_HOMES_PORTS: Final = range(7400, 9900)
+NO_TRACKER: Final = (
+    "none reachable, so changes are paused (downloads between members work until their tokens expire)."
+)
+
+
+@performs(Client._start)
+async def start(
+    host: Host,
+    overrides: dict[str, ConfigEntry],
+    name: str | None,
+    tracker_port: Port | None,
+    on_note: OnNote,
+) -> StartReport:
+    """Start serving until `stop`, and save the given flags so that a restarted daemon uses them too."""
+    options, home = replace(host.options, overrides=host.options.overrides | overrides), host.home.folder
+    note_unused_name(options, name, on_note)
+    if host.is_on_demand and uses_cluster_of_home(options):
+        await _start_other_clusters(home, on_note)
+    if load_sign_in(home) is None and kept_account(home) is None:
+        options = _prepare_account(options, name, tracker_port)
+    if host.is_on_demand and host.running_engine is None and not options.entries()["listen"].value:
+        options = options.with_flags(listen=_choose_address(home))
+    if options != host.options:
+        await host.reconfigure(options)
+    has_started = await host.serve()
+    if host.is_on_demand:  # A foreground daemon gets its flags at every start.
+        (home / KEEP_RUNNING).touch()
+        flags = {key: entry.value for key, entry in options.overrides.items() if entry.source == "flag"}
+        await config.save(host, {key: value for key, value in flags.items() if key not in CLUSTER_KEYS})
+    engine, usual = await host.engine(), chosen_address(home)
+    if has_started and usual == host.settings.listen and usual != engine.listen_address:
+        on_note(
+            f"{usual} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
+        )
+    return StartReport(
+        user=engine.signed_in_as,
+        peer_id=engine.peer_id,
+        pid=os.getpid(),
+        listen=engine.listen_address,
+        started=has_started,
+        has_tracker=has_tracker(home),
+        outside_url=outside_url(home),
+    )
+
+
+async def _start_other_clusters(home: Path, on_note: OnNote) -> None:
+    for other in other_homes(home):
+        try:
+            await call_peer(options_of_home(other), Client.start)
+        except TrimaranError as error:
+            on_note(f"The daemon of another cluster, in {other}, did not start: {error.message}")
+
+
+def _choose_address(home: Path) -> str:
+    """Choose a listen port and save it in the home, so that a firewall rule for it stays valid.
+
+    Each home starts its search at a different port, because the port of a stopped daemon looks free.
+    """
+    first_port = FIRST_PEER_PORT
+    if home != home_folder(""):
+        first_port = OTHER_HOMES_PORTS[zlib.crc32(bytes(home)) % len(OTHER_HOMES_PORTS)]
+    address = f"0.0.0.0:{free_port(first_port)}"
+    (home / CHOSEN_ADDRESS).write_text(address, encoding="utf-8")
+    return address
+
+
+def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int | None) -> HomeOptions:
+    """Generate a password and create the home's tracker. Return the options with the tracker's address.
+
+    The account itself is registered at the first login.
+    """
+    home = options.home_folder
+    if options.tracker_urls and not has_tracker(home):
+        raise not_signed_in()
+    if name is None:
+        raise name_needed(
+            f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start', name='NAME')}"
+        )
+    if fault := name_fault(name, "name"):  # Validate the name before a tracker is created for it.
+        raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
+    if len(name) > USER_NAME_CHARS_MAX:
+        raise usage_error(f"A name has at most {USER_NAME_CHARS_MAX} characters.", "Choose a shorter name.")
+    if not has_tracker(home):
+        options = create_tracker(options, tracker_port)
+        save_trackers(options)
+    keep_new_account(home, name)
+    return options
+
+
+def name_needed(hint: str) -> TrimaranError:
+    return usage_error(
+        "This home has no account yet. A user name is needed to create one.", hint, code="name-needed"
+    )
+
+
+def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
+    sign_in = load_sign_in(options.home_folder)
+    if name and sign_in is not None and sign_in.user != name:
+        on_note(f"Ignoring --name: this home already has the account {sign_in.user}.")
+
+
+@performs(Client.status)
+async def status(host: Host) -> Status:
+    """Collect the state of this device, the trackers and the user's groups. Works while the trackers are offline."""
+    home = host.options.home_folder
+    if (sign_in := load_sign_in(home)) is None:
+        hint = f"To use an invite, run `{command_line('join')}`. To create a cluster: {command_line('start')}"
+        raise not_signed_in(None if host.options.tracker_urls else hint)
+    own = await (await host.session()).status()
+    peer = lock_holder(home) if host.running_engine or host.is_persistent else None
+    nodes: dict[str, bool] = {}  # Whether each tracker is reachable, by node id.
+    names = None
+    requests = []
+    is_signed_in = True
+    safety = []
+    computers: list[t.OwnPeerView] = []
+    key_warnings: list[str] = []
+    try:
+        async with host.account() as account:
+            quick = account.trackers.within(TRACKER_SECONDS_MAX)
+            views = (await quick.status()).nodes
+            nodes = {node.id: node.reachable for node in views}
+            roles = {group.name: group.role for group in (await quick.list_own_groups()).groups if group.role}
+            names = list(roles)
+            own_peers = await quick.list_peers()
+            computers = own_peers.peers
+            administered = [name for name in names if roles[name] in ("owner", "admin")][
+                : replication.GROUPS_JUDGED_MAX
+            ]
+            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, administered)
+        requests = await groups.waiting_requests(host)
+        # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
+        writable = [name for name in names if roles[name] != "reader"]
+        if writable and not is_key_user(sign_in.user):
+            safety = await replication.safety_of(
+                host, writable, await replication.trackers_fault(host, views)
+            )
+    except TrimaranError as error:
+        is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
+    reached = reached_at(home)
+    if nodes:
+        trackers_health = health_in_words(nodes, may_invite=has_tracker(home))
+    else:
+        trackers_health = f"{NO_TRACKER} {_unreachable_hint(home)}"
+    return Status(
+        user=sign_in.user,
+        signed_in=is_signed_in,
+        peer_id=own.peer_id,
+        computer=next((device.name for device in computers if device.peer_id == own.peer_id), None),
+        copied_home=_describe_clones(home, own.peer_id, computers),
+        pid=peer.pid if peer else None,
+        since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
+        listen=own.listen,
+        page=(await host.open_page()).partition("#")[0] if peer and own.listen else None,
+        groups=names,
+        reachable=own.reachable,
+        reachability=own.reachability,
+        trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,
+        trackers_health=trackers_health,
+        requests=requests,
+        safety=safety,
+        key_warnings=key_warnings,
+        tracker_reached_at=reached.isoformat() if reached else None,
+        own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
+        followed=await (await host.session()).followed(),
+    )
+
+
+def _describe_clones(home: Path, peer_id: str, computers: list[t.OwnPeerView]) -> str | None:
+    """Describe whether this home is a clone of another device's home, or has been cloned. Return None if neither."""
+    names = {device.peer_id: device.name or device.peer_id for device in computers}
+    sentences = []
+    if (folder := set_aside_folder(home)).exists() and not has_tracker(home):
+        sentences.append(
+            f"This home's tracker runs on another device, so the copy here is disabled. You can delete {folder}."
+        )
+    for device in computers:
+        if device.peer_id == peer_id and device.copy_of in names:
+            sentences.append(
+                f"This home was cloned from {names[device.copy_of]}, and now runs with its own key as the device {device.name}."
+            )
+    if clones := [names[device.peer_id] for device in computers if device.copy_of == peer_id]:
+        sentences.append(
+            f"This home was cloned to {', '.join(clones)}. Each clone has its own key. "
+            f"If that was not you, change your password: {command_line('passwd')}"
+        )
+    return " ".join(sentences) or None
+
+
+def _unreachable_hint(home: Path) -> str:
+    """Return the most likely fix when no tracker is reachable."""
+    if has_tracker(home):
+        return f"Start this device's tracker: {command_line('start')}"
+    if (sign_in := load_sign_in(home)) and is_key_user(sign_in.user):
+        return "If the trackers have moved, set TRIMARAN_TRACKERS."
+    if (cluster := load_cluster(home)) is not None and cluster.is_in_a_home:
+        return f"The tracker runs on a member's device, which may be offline. If it is online, ask its owner for a new invite and run: {command_line('join')}"
+    return f"If the trackers have moved, ask an admin for a new invite and run: {command_line('join')}"
+
+
+@performs(Client.trackers)
+async def trackers(host: Host) -> t.StatusAnswer:
+    with translated_errors():
+        async with host.trackers() as client:
+            return await client.within(TRACKER_SECONDS_MAX).status()
+
+
+@performs(Client.ui)
+async def open_page(host: Host) -> str:
+    host.needed_until = time.monotonic() + BROWSER_SECONDS
+    return await host.open_page()
+
+
+@performs(Client._keep_serving)
+async def keep_serving(host: Host) -> None:
+    """Keep the daemon and its engine running until the client disconnects."""
+    await host.engine()
+    await asyncio.Event().wait()

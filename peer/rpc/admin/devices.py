@@ -1,0 +1,47 @@
+"""RPC handlers for the devices on which the user is logged in."""
+
+from __future__ import annotations
+
+import asyncio
+
+from cluster.api import types as t
+from peer.embedded_tracker.node import node_id_of
+from peer.rpc.admin import members
+from peer.rpc.host import Host, performs
+from state_machine.schema.names import is_peer_id
+from trimaran import reports as r
+from trimaran.errors import NotFoundError
+from trimaran.hints import command_line
+from trimaran.rpc.devices import Devices
+
+
+@performs(Devices.list)
+async def list_devices(host: Host) -> list[t.OwnPeerView]:
+    return (await host.read(t.ListPeers())).peers
+
+
+@performs(Devices.remove)
+async def remove(host: Host, device: str) -> t.Done:
+    peer_id = device
+    if not is_peer_id(device):
+        peer_id = next((peer.peer_id for peer in await list_devices(host) if peer.name == device), "")
+    if not peer_id:
+        raise NotFoundError(
+            f"You have no device {device}.",
+            code="not-found",
+            hint=f"To list your devices: {command_line('device list')}",
+        )
+    return await host.write(t.RemovePeer(peer_id))
+
+
+@performs(Devices.after_removal)
+async def after_removal(host: Host) -> r.AfterRemoval:
+    async with host.account() as account:
+        own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]
+        trackers = (await account.trackers.list_peers()).trackers
+    here = await asyncio.to_thread(node_id_of, host.options.home_folder)
+    unaware = await members.unaware_peers_in(host, own_groups, account.user)
+    return r.AfterRemoval(
+        unaware=unaware,
+        trackers={node: url for node, url in trackers.items() if node != here},
+    )

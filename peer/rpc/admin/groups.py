@@ -1,0 +1,192 @@
+"""RPC handlers for groups: creating, joining, leaving and deleting them, their settings, audit log and events."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.client.errors import HistoryGone
+from cluster.client.watch_stream import Heartbeat
+from peer.home.account import stored_sign_in
+from peer.home.group_routes import forget_group
+from peer.rpc.host import Host, performs
+from peer.rpc.offline import Known, ask_or_recall, known
+from state_machine import commands as c
+from state_machine.errors import read_only_hint
+from state_machine.schema.names import is_key_user
+from state_machine.schema.operations import Operation
+from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
+from trimaran.hints import command_line
+from trimaran.home import groups_of
+from trimaran.reports import Change, GroupSettings, Removal, WaitingRequest
+from trimaran.rpc.groups import Groups
+from trimaran.values import parse_time
+
+GROUP_SECONDS_MAX = 3.0
+
+
+@performs(Groups.create)
+async def create(host: Host, group: str) -> t.Done:
+    # The client routes calls by group name, so this call may have reached the home of a secondary cluster without
+    # the user's knowledge.
+    if group in groups_of(host.options.home_folder):
+        if await is_missing(host, group):
+            await asyncio.to_thread(forget_group, host.options.home_folder, group)
+            raise NotFoundError(
+                f"{group} was a group in another cluster, and no longer exists. Nothing was done.",
+                code="group-gone",
+                hint="To create it in your primary cluster, repeat the command.",
+            )
+        raise ConflictError(
+            f"You have a group {group} in another cluster.", code="conflict", hint="Choose another name."
+        )
+    return await host.write(c.CreateGroup(group))
+
+
+async def is_missing(host: Host, group: str) -> bool:
+    """Return whether the trackers confirm that the group does not exist. False if they do not respond in time."""
+    try:
+        await host.read(t.ShowGroup(group), timeout_seconds=GROUP_SECONDS_MAX)
+    except TrimaranError as error:
+        return error.code == "not-found"
+    return False
+
+
+async def refuse_reader(host: Host, group: str, *, is_offline: bool = False) -> None:
+    """Raise `DeniedError` early if the user is known to be a reader. The trackers make the binding check later."""
+    role = None
+    if is_offline:
+        cached_groups = (await known(host)).groups()
+        role = next((view.role for view in cached_groups if view.name == group), None)
+    else:
+        with suppress(TrimaranError):
+            role = (await host.read(t.ShowGroup(group), timeout_seconds=GROUP_SECONDS_MAX)).role
+    if role == "reader":
+        user = (await asyncio.to_thread(stored_sign_in, host.options)).user
+        who = "This access key" if is_key_user(user) else "You"
+        raise DeniedError(
+            f"{who} may only read in {group}. Nothing was shared.",
+            code="read-only",
+            hint=read_only_hint(group, user),
+        )
+
+
+@performs(Groups.list)
+async def list_or_recall(host: Host, own: bool) -> list[t.GroupView]:
+    if own:
+        return await ask_or_recall(host, lambda: list_groups(host, own), Known.groups)
+    return await list_groups(host, own)
+
+
+async def list_groups(host: Host, own: bool) -> list[t.GroupView]:
+    return (await host.read(t.ListGroups(own=own))).groups
+
+
+@performs(Groups.join)
+async def join(host: Host, group: str) -> t.Done:
+    return await host.write(c.RequestJoin(group))
+
+
+@performs(Groups.leave)
+async def leave(host: Host, group: str) -> Removal:
+    removal = await remove_member_or_request(host, c.LeaveGroup(group), c.WithdrawRequest(group))
+    await asyncio.to_thread(forget_group, host.options.home_folder, group)
+    return removal
+
+
+async def remove_member_or_request(
+    host: Host, remove_member: Operation[t.Done], remove_request: Operation[t.Done]
+) -> Removal:
+    """End a user's membership or, if the user is not a member, delete the user's join request.
+
+    Both writes are tried in turn instead of reading the membership first, so that a command that is repeated after a
+    crash sends the same writes and gets the original responses.
+    """
+    try:
+        done = await host.write(remove_member)
+    except (DeniedError, NotFoundError):
+        with suppress(ConflictError, DeniedError, NotFoundError):  # The first error is the more useful one.
+            return Removal(revision=(await host.write(remove_request)).revision, was_member=False)
+        raise
+    invites_revoked = done.invites_revoked if isinstance(done, t.InvitesRevokedAnswer) else 0
+    return Removal(revision=done.revision, was_member=True, invites_revoked=invites_revoked)
+
+
+@performs(Groups.delete)
+async def delete(host: Host, group: str) -> t.Done:
+    done = await host.write(c.DeleteGroup(group))
+    await asyncio.to_thread(forget_group, host.options.home_folder, group)
+    return done
+
+
+async def waiting_requests(host: Host) -> list[WaitingRequest]:
+    """Return the pending join requests of the groups in which the user is an admin or the owner."""
+    async with host.account() as account:
+        return [
+            WaitingRequest(group=group.name, user=request.user, role=request.role)
+            for group in (await account.trackers.list_own_groups()).groups
+            if group.role in ("owner", "admin")
+            for request in (await account.trackers.list_join_requests(group.name)).requests
+        ]
+
+
+@performs(Groups.log)
+async def log(host: Host, group: str) -> list[t.LogView]:
+    return (await host.read(t.GroupLog(group))).entries
+
+
+@performs(Groups.config)
+async def config(host: Host, group: str, changes: GroupSettings | None) -> GroupSettings:
+    if changes:
+        await host.write(_settings_update(group, changes))
+    return msgspec.structs.asdict((await host.read(t.ShowGroupSettings(group))).settings)
+
+
+def _settings_update(group: str, changes: GroupSettings) -> c.UpdateGroupSettings:
+    """Build the operation that applies these changes, converting values that were given as text."""
+    names = c.GroupSettings.__struct_fields__
+    values = dict(changes)
+    for name, value in changes.items():
+        if name not in names:
+            raise usage_error(
+                f"There is no group setting {name!r}.", f"The settings are: {', '.join(names)}."
+            )
+        if name.endswith("_seconds") and isinstance(value, str) and not value.isdecimal():
+            values[name] = parse_time(value, name)
+    try:
+        settings = msgspec.convert(values, c.GroupSettings, strict=False)
+    except msgspec.ValidationError as error:
+        raise usage_error(
+            f"Invalid group setting: {error}. Nothing was changed.",
+            f"The settings are described in: {command_line('group config', help=True)}",
+        ) from None
+    return c.UpdateGroupSettings(group, **{name: getattr(settings, name) for name in changes})
+
+
+@performs(Groups.watch)
+async def watch(host: Host, on_change: Callable[[Change], None]) -> None:
+    """Report changes to the user's groups until cancelled.
+
+    An empty `Change` means that anything may have changed. It is sent at the start, and whenever the watch restarts
+    because the trackers have compacted their event history.
+    """
+    async with host.account() as account:
+        while True:
+            with suppress(HistoryGone):
+                revision = (await account.trackers.list_own_groups()).revision
+                on_change(Change())
+                async with aclosing(account.trackers.watch(["/groups"], revision)) as messages:  # type: ignore[type-var]
+                    async for message in messages:
+                        events = () if isinstance(message, Heartbeat) else message.events
+                        for event in events:
+                            match event.path.split("/"):
+                                case ["", "groups", group, "files", name, *_]:
+                                    on_change(Change(group=group, name=name))
+                                    if event.type == "file.renamed":
+                                        on_change(Change(group=group, name=event.value["old_name"]))
+                                case ["", "groups", group, *_]:
+                                    on_change(Change(group=group))

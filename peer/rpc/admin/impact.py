@@ -1,0 +1,136 @@
+"""Dry-run RPC handlers that report the impact of removing a member, a role, a replica, a device or a group.
+
+The impact is the invites and access keys that would be revoked, the replicas that would be removed, and the files
+that would lose their last copy. The CLI and the web UI show it before they ask for confirmation. The handlers change
+nothing, and must be kept consistent with the membership rules of the state machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from cluster.api import types as t
+from peer.rpc.admin import access_keys, accounts, groups, invites, replication
+from peer.rpc.host import Host, performs
+from trimaran import reports as r
+from trimaran.errors import NotFoundError, TrimaranError
+from trimaran.formatting import format_count, format_names
+from trimaran.rpc.devices import Devices
+from trimaran.rpc.groups import Groups
+
+COMPUTERS_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of the group.
+NOT_COUNTED: Final = "The trackers could not count the last copies."
+
+
+@performs(Groups.consequences)
+async def impact_of_group_action(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
+    """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "unkeep", a device.
+
+    "reader" and "member" are demotions to that role, "kick" and "leave" end a membership, "delete" deletes the group,
+    and "unkeep" removes a replica.
+    """
+    if act == "unkeep":
+        return _report(last=await _last_copies(host, group, whom or "this"))
+    listed = await host.read(t.ListMembers(group))
+    user = whom or (await accounts.saved(host)).user or ""
+    role = next((member.role for member in listed.members if member.user == user), None)
+    # The change revokes nothing if it is a no-op, or if the trackers will reject it.
+    if role is None or (act == "reader" and role != "member") or (act == "member" and role != "admin"):
+        return _report()
+    links: list[t.InviteView] = []
+    keys: list[t.InviteView] = []
+    if listed.role in ("owner", "admin"):  # Only admins can create invites and keys.
+        links, keys = await invites.list_invites(host, group, device=False), await _keys(host, group)
+    if act == "delete":
+        return _report(links=len(links), keys=keys)
+    keys = [key for key in keys if key.made_by == user]
+    own_links = sum(invite.made_by == user for invite in links)
+    if act == "member":
+        return _report(links=own_links, keys=keys)
+    keepers = [
+        replica for replica in (await replication.keepers(host, group)).keepers if replica.user == user
+    ]
+    if act == "leave":
+        return _report(own_links, keys, keepers, await _last_copies(host, group, "all"))
+    # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
+    revoked = sum(act == "kick" or not invite.read_only for invite in links)
+    return _report(revoked, keys, keepers, await _last_copies_of_member(host, group, user, keepers))
+
+
+@performs(Devices.consequences)
+async def impact_of_device_removal(host: Host, peer_id: str) -> r.Consequences:
+    user = (await accounts.saved(host)).user
+    links, keys, last = 0, [], []
+    for group in await groups.list_groups(host, own=True):
+        if group.role in ("owner", "admin"):
+            links += sum(
+                invite.made_by == user
+                for invite in await invites.list_invites(host, group.name, device=False)
+            )
+            keys += [key for key in await _keys(host, group.name) if key.made_by == user]
+        if group.role and peer_id:
+            last += await _last_copies(host, group.name, peer_id)
+    return _report(links, keys, last=list(dict.fromkeys(last)))
+
+
+async def _keys(host: Host, group: str) -> list[t.InviteView]:
+    return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
+
+
+async def _last_copies(host: Host, group: str, computer: str, subject: str = "") -> list[str]:
+    """Return warnings about the last copies on a device, which is "this", "all" (the user's) or a peer id."""
+    try:
+        found = await replication.last_copies(host, group, computer)
+    except NotFoundError:
+        return []  # The group has no such device or replica.
+    except TrimaranError:
+        return [NOT_COUNTED]
+    subjects = {"this": "This device has", "all": "Your devices have"}
+    subject = subject or subjects.get(computer, "That device has")
+    at_risk = []
+    if found.files:
+        are_all_named = found.files == len(found.names)
+        at_risk.append(format_names(found.names) if are_all_named else format_count(found.files, "file"))
+    if found.earlier_versions:
+        at_risk.append(format_count(found.earlier_versions, "earlier version"))
+    if found.removed_files:
+        at_risk.append(format_count(found.removed_files, "removed file"))
+    return [f"{subject} the last copy of {what} in {group}." for what in at_risk]
+
+
+async def _last_copies_of_member(host: Host, group: str, user: str, keepers: list[t.KeeperView]) -> list[str]:
+    """Return warnings about the last copies on another member's devices.
+
+    The trackers do not list those devices, so this checks the member's replicas and the holders of files at risk.
+    """
+    computers = {replica.peer_id: replica.computer for replica in keepers}
+    try:
+        async with host.account() as account:
+            trackers = account.trackers.within(replication.RISK_SECONDS_MAX)
+            for name in (await trackers.show_risk(group)).names:
+                holders = (await trackers.list_copies(group, name)).holders
+                computers |= {holder.peer_id: holder.computer for holder in holders if holder.user == user}
+    except TrimaranError:
+        return [NOT_COUNTED]
+    return [
+        sentence
+        for peer_id, name in list(computers.items())[:COMPUTERS_COUNTED_MAX]
+        for sentence in await _last_copies(host, group, peer_id, f"{user}/{name} has")
+    ]
+
+
+def _report(
+    links: int = 0,
+    keys: Sequence[t.InviteView] = (),
+    keepers: Sequence[t.KeeperView] = (),
+    last: Sequence[str] = (),
+) -> r.Consequences:
+    return r.Consequences(
+        links=links,
+        keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
+        keepers=[f"{replica.user}/{replica.computer}" for replica in keepers],
+        last_copies=list(last),
+    )

@@ -1,0 +1,187 @@
+"""The `join` RPC handler, which redeems a group invite, a device invite or a tracker invite.
+
+Each cluster has its own home. The primary home (`first`) serves the user's first cluster, and contains the homes of
+the others. The handler picks the home whose CA matches the invite's pin, redeems the invite there, starts that home's
+daemon, and records which home the group's name routes to.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from cluster.api.invite_links import InviteLink, LinkError, parse_link
+from cluster.api.tracker_health import health_in_words
+from cluster.api.types import StatusAnswer
+from cluster.client.errors import TrackerError
+from cluster.node.config import load_config
+from peer.home.account import signed_in, stored_sign_in, tracker_client
+from peer.home.group_routes import forget_group, note_group
+from peer.rpc.admin.accounts import run_tracker_for_sign_in
+from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, note_unused_name
+from peer.rpc.admin.redemption import has_ca_of, use_link
+from peer.rpc.host import Host, Port, call_peer, performs
+from trimaran.client import Client
+from trimaran.daemon.lifecycle import restart_peer
+from trimaran.errors import ConflictError, TrimaranError, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.home import first_home, has_tracker, home_of_group, other_homes, tracker_folder
+from trimaran.reports import JoinReport, NewTracker, OnNote, SharedFile
+from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+
+ADMITTED_SECONDS_MAX: Final = 20.0
+POLL_SECONDS: Final = 0.2
+
+
+@performs(Client.join)
+async def join(
+    host: Host,
+    link: str,
+    name: str | None,
+    takes_group_name: bool,
+    tracker_port: Port | None,
+    on_note: OnNote,
+) -> JoinReport:
+    try:
+        parsed = parse_link(link)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint) from None
+    first = host.options
+    if (first_folder := first_home(first.home_folder)) != first.home_folder:
+        first = options_of_home(first_folder)
+    # The primary home's tracker is needed to list the user's groups. A failure is ignored, because the invite may
+    # fix its cause.
+    with suppress(TrimaranError):
+        await asyncio.to_thread(restart_peer, first)
+    options = await _home_for(first, parsed)
+    home = options.home_folder
+    if parsed.type == "tracker":
+        _check_has_no_tracker(home)
+    elif parsed.type == "group" and home == first.home_folder and not takes_group_name:
+        await _check_name_is_free(first, parsed.subject)
+    note_unused_name(options, name, on_note)
+    if parsed.type == "device" and home == host.home.folder:
+        await run_tracker_for_sign_in(host)
+    options, asked = await use_link(options, parsed, name, tracker_port, on_note)
+    await call_peer(options, Client.start)
+    if parsed.type == "tracker":
+        tracker = await _wait_for_new_tracker(options)
+        report = JoinReport(user=stored_sign_in(options).user)
+        with suppress(TrackerError):  # The tracker was created even if the cluster is unreachable now.
+            report = await _report_computer(options, first, on_note)
+        return msgspec.structs.replace(report, tracker=tracker)
+    if parsed.type == "device":
+        return await _report_computer(options, first, on_note)
+    is_named = await _route_group_to(home, first, parsed.subject, on_note)
+    return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
+
+
+async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
+    """Return the options of the home that belongs to the invite's cluster, or of a new home if there is none."""
+    if not first.tracker_urls:
+        return first
+    homes = [first, *map(options_of_home, other_homes(first.home_folder))]
+    if not any(has_ca_of(options, link) for options in homes):
+        for options in homes:
+            with suppress(TrackerError):
+                async with tracker_client(options) as client:
+                    # This fetches the new CA after a rotation.
+                    await client.within(TRACKER_SECONDS_MAX).status()
+    if not uses_cluster_of_home(first):
+        return first
+    new = options_of_home(first.home_folder / "clusters" / link.pin)
+    return next((options for options in homes if has_ca_of(options, link)), new)
+
+
+async def _may_have_group(options: HomeOptions, group: str) -> bool:
+    """Return False only if the trackers confirm that the user is neither in the group nor has asked to join it."""
+    with suppress(TrackerError, TrimaranError):
+        async with signed_in(options) as account:
+            own = await account.trackers.within(TRACKER_SECONDS_MAX).list_own_groups()
+            return any(view.name == group for view in own.groups)
+    return True
+
+
+async def _check_name_is_free(first: HomeOptions, group: str) -> None:
+    """Raise `UsageError` if joining would reroute a name that belongs to a group in a secondary cluster."""
+    present = home_of_group(first.home_folder, group)
+    if present != first.home_folder and await _may_have_group(options_of_home(present), group):
+        raise usage_error(
+            f"You have a group {group} in another cluster, and this invite would take over its name.",
+            f"Nothing was done. To confirm, run in a terminal: {command_line('join')}",
+            code="group-name-taken",
+        )
+
+
+async def _route_group_to(home: Path, first: HomeOptions, group: str, on_note: OnNote) -> bool:
+    """Route the group's name to the home that joined it, if that is safe. Return whether the name now routes there.
+
+    An invite never takes over a name without confirmation, because files would be shared with the wrong people.
+    """
+    present = home_of_group(first.home_folder, group)
+    if present == home:
+        return True
+    if home == first.home_folder:
+        await asyncio.to_thread(forget_group, present, group)
+        on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
+        return True
+    if present == first.home_folder and not await _may_have_group(first, group):
+        await asyncio.to_thread(note_group, home, group)
+        return True
+    on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
+    return False
+
+
+async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: str | None) -> JoinReport:
+    async with signed_in(options) as account:
+        report = JoinReport(user=account.user, group=link.subject, asked=asked, home=home)
+        if asked:
+            return report
+        shown = await account.trackers.list_members(link.subject)
+        listed = await account.trackers.list_files(link.subject)
+    files = msgspec.convert(listed.files, list[SharedFile], from_attributes=True)
+    return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
+
+
+async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinReport:
+    async with signed_in(options) as account:
+        groups = [view.name for view in (await account.trackers.list_own_groups()).groups if view.role]
+        peers = (await account.trackers.list_peers()).peers
+    if options.home_folder != first.home_folder:
+        for group in groups:
+            await _route_group_to(options.home_folder, first, group, on_note)
+    computer = next((peer.name for peer in peers if peer.current), None)
+    return JoinReport(user=account.user, computer=computer, groups=groups)
+
+
+def _check_has_no_tracker(home: Path) -> None:
+    if has_tracker(home):
+        raise ConflictError(
+            "This home already has a tracker.",
+            code="has-tracker",
+            hint="Use the invite on another device. Two trackers on one device would fail together.",
+        )
+
+
+async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
+    """Wait up to `ADMITTED_SECONDS_MAX` for the cluster to admit the new tracker, and return its state."""
+    config = load_config(tracker_folder(options.home_folder), environment={})
+    status: StatusAnswer | None = None
+    async with tracker_client(options) as client:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ADMITTED_SECONDS_MAX):
+                while status is None or not status.ready:
+                    await asyncio.sleep(POLL_SECONDS)
+                    with suppress(TrackerError):
+                        status = await client.status(at=config.http)
+    return NewTracker(
+        tracker=config.node_id,
+        address=config.http,
+        raft=str(config.raft),
+        admitted=status is not None and status.ready,
+        health=health_in_words({node.id: node.reachable for node in status.nodes}) if status else "",
+    )

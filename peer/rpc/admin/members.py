@@ -1,0 +1,106 @@
+"""RPC handlers for the members of a group: join requests, roles, removals and bans."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Literal
+
+import msgspec
+
+from cluster.api import types as t
+from peer.home.account import stored_sign_in
+from peer.rpc.admin.groups import remove_member_or_request
+from peer.rpc.host import Host, performs
+from state_machine import commands as c
+from state_machine.schema.names import is_peer_id
+from trimaran import reports as r
+from trimaran.errors import NotFoundError, usage_error
+from trimaran.hints import command_line
+from trimaran.rpc.members import Members
+
+CONFIRM_PAUSES_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.5)  # Online peers confirm a removal within these pauses.
+
+
+@performs(Members.list)
+async def list_members(host: Host, group: str) -> r.MemberList:
+    async with host.account() as account:
+        shown = await account.trackers.show_group(group)
+        banned = (await account.trackers.list_quarantine(group)).peers if shown.role else []
+        is_admin = shown.role in ("owner", "admin")
+        requests = (await account.trackers.list_join_requests(group)).requests if is_admin else []
+    fields = msgspec.structs.asdict(shown) | {"requests": requests, "banned": banned}
+    return msgspec.convert(fields, r.MemberList, from_attributes=True)
+
+
+@performs(Members.accept)
+async def accept(host: Host, group: str, user: str, role: Literal["member", "reader"]) -> t.Done:
+    return await host.write(c.AcceptRequest(group, user, role=role))
+
+
+@performs(Members.remove)
+async def remove(host: Host, group: str, user: str) -> r.Removal:
+    if user == stored_sign_in(host.options).user:
+        raise usage_error(
+            "You cannot remove yourself. Nothing was changed.",
+            f"To leave the group: {command_line('group leave', group)}",
+        )
+    return await remove_member_or_request(host, c.KickMember(group, user), c.RejectRequest(group, user))
+
+
+@performs(Members.reject_all)
+async def reject_all(host: Host, group: str) -> t.Done:
+    return await host.write(c.RejectAllRequests(group))
+
+
+@performs(Members.unaware_peers)
+async def unaware_peers(host: Host, group: str, user: str) -> r.UnawarePeers:
+    return await unaware_peers_in(host, [group], user)
+
+
+async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnawarePeers:
+    """Return the peers of these groups that have not confirmed the revocation of the user's tokens."""
+    answers: dict[str, t.UnawareAnswer] = {}
+    async with host.account() as account:
+        for pause_seconds in CONFIRM_PAUSES_SECONDS:
+            await asyncio.sleep(pause_seconds)
+            for group in groups:
+                answers[group] = await account.trackers.list_unaware_peers(group, user)
+            groups = [group for group in groups if any(peer.running for peer in answers[group].peers)]
+            if not groups:
+                break
+    peers = {peer.peer_id: peer for answer in answers.values() for peer in answer.peers}
+    until = max((answer.until for answer in answers.values() if answer.until), default=None)
+    return msgspec.convert(
+        {"peers": list(peers.values()), "until": until}, r.UnawarePeers, from_attributes=True
+    )
+
+
+@performs(Members.unban)
+async def unban(host: Host, group: str, user: str) -> t.Done:
+    # A peer id never matches a user, because a banned member could have chosen another device's id as a user name.
+    if is_peer_id(user):
+        return await host.write(c.LiftQuarantine(group, user))
+    banned = (await host.read(t.ListQuarantine(group))).peers
+    results = [await unban(host, group, peer.peer_id) for peer in banned if peer.user == user]
+    if not results:
+        raise NotFoundError(
+            f"No device of {user} is banned in {group}.",
+            code="not-found",
+            hint=f"To list the banned devices: {command_line('member list', group)}",
+        )
+    return results[-1]
+
+
+@performs(Members.role)
+async def set_role(host: Host, group: str, user: str, role: r.Role) -> t.Done:
+    listed = await host.read(t.ListMembers(group))
+    current = next((member.role for member in listed.members if member.user == user), None)
+    if role == current:
+        return t.Done(revision=listed.revision)
+    if role == "owner":
+        return await host.write(c.TransferGroup(group, user))
+    if role == "admin":
+        return await host.write(c.PromoteMember(group, user))
+    if role == "member" and current in ("owner", "admin"):
+        return await host.write(c.DemoteMember(group, user))
+    return await host.write(c.SetRole(group, user, role))

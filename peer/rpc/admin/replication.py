@@ -1,0 +1,525 @@
+"""RPC handlers for replicas, the redundancy report, and restoring or purging deleted shares.
+
+A replica is a device that stores a group's files and their history. A group has redundancy if it tolerates the loss
+of any one device: two online replicas on different devices must hold every version, and the trackers must keep their
+Raft majority. This module also implements `share --wait`, which blocks until a version is replicated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import TrackerError
+from peer.errors import translated_errors
+from peer.home.records import GroupKey
+from peer.rpc.admin import groups
+from peer.rpc.folders import require_folder
+from peer.rpc.host import Host, performs
+from state_machine import commands as c
+from state_machine.schema.names import is_peer_id
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    NotFoundError,
+    TrimaranError,
+    UnavailableError,
+    UnfinishedError,
+    usage_error,
+)
+from trimaran.formatting import format_count, format_names, format_time
+from trimaran.hints import command_line
+from trimaran.home import has_tracker
+from trimaran.rpc.files import Files
+from trimaran.rpc.replicas import Replicas
+from trimaran.values import parse_shared_name
+
+WAIT_SECONDS: Final = 0.25  # The initial polling interval of `share --wait`.
+WAIT_SECONDS_MAX: Final = 2.0
+GROUPS_JUDGED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
+RISK_SECONDS_MAX: Final = 5.0
+NODE_SECONDS_MAX: Final = 2.0
+
+
+# --- the replica on this device -------------------------------------------------------------------
+
+
+@performs(Replicas.add)
+async def keep(
+    host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
+) -> r.KeepReport:
+    engine = await host.engine()
+    with translated_errors():
+        await engine.agent.ensure_token(group)
+    key = GroupKey(group, engine.agent.credentials.require_group_id(group))
+    folder = folder or engine.keepers.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
+    folder = Path(await asyncio.to_thread(os.path.realpath, folder))
+    await asyncio.to_thread(require_folder, folder)
+    await engine.keepers.check_folder(key, folder)
+    # Fail before the group relies on the replica.
+    await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
+    await host.write(c.PutKeeper(group, engine.peer_id))
+    if quota_bytes is None:
+        before = engine.keepers.by_group.get(group)
+        quota_bytes = before.keeping.room_bytes if before is not None else 0
+    return await engine.keepers.keep(key, folder, quota_bytes)
+
+
+@performs(Replicas.remove)
+async def remove_replica(host: Host, group: str, device: str | None) -> None:
+    if device is not None:
+        peer_id = await _find_replica(host, group, device)
+        await host.write(c.RemoveKeeper(group, peer_id))
+        return
+    engine = await host.engine()
+    if group not in engine.keepers.by_group:
+        raise NotFoundError(
+            f"This device has no replica of {group}.",
+            code="not-kept",
+            hint=f"To list its replicas: {command_line('replica list')}",
+        )
+    with suppress(NotFoundError, DeniedError):  # The trackers have already removed the replica.
+        await host.write(c.RemoveKeeper(group, engine.peer_id))
+    await engine.keepers.unkeep(group)
+
+
+@performs(Replicas.local)
+async def kept(host: Host) -> list[r.KeepReport]:
+    return await (await host.session()).kept()
+
+
+# --- the replicas of a group ----------------------------------------------------------------------
+
+
+@performs(Replicas.list)
+async def keepers(host: Host, group: str) -> t.KeepersAnswer:
+    return await host.read(t.ListKeepers(group))
+
+
+async def _find_replica(host: Host, group: str, typed: str) -> str:
+    """Return the peer id of the replica that matches an id, an id prefix, DEVICE or USER/DEVICE.
+
+    Device names are unique only per user, so an ambiguous name raises `UsageError`.
+    """
+    listed = (await keepers(host, group)).keepers
+    # A full id takes precedence, because a member could name their device after another device's id.
+    found = [replica for replica in listed if replica.peer_id == typed] or [
+        replica
+        for replica in listed
+        if typed in (replica.computer, f"{replica.user}/{replica.computer}")
+        or (len(typed) > 7 and replica.peer_id.startswith(typed))
+    ]
+    see = f"To list its replicas: {command_line('replica list', group)}"
+    if not found:
+        raise NotFoundError(f"{group} has no replica on {typed}.", code="not-found", hint=see)
+    if len(found) > 1:
+        raise usage_error(
+            f"{typed} matches several replicas of {group}. Nothing was changed.", f"Use USER/DEVICE. {see}"
+        )
+    return found[0].peer_id
+
+
+@performs(Replicas.approve)
+async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
+    peer_id = await _find_replica(host, group, device)
+    return await host.write(c.AcceptKeeper(group, peer_id))
+
+
+def _name(keeper: t.KeeperView | t.HolderView) -> str:
+    return f"{keeper.user}/{keeper.computer}"
+
+
+# --- redundancy -----------------------------------------------------------------------------------
+
+
+@performs(Replicas.last_copies)
+async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
+    if computer == "this":
+        computer = (await (await host.session()).status()).peer_id
+    elif computer != "all" and not is_peer_id(computer):
+        computer = await _find_replica(host, group, computer)
+    last = await host.read(t.CountLastCopies(group, None if computer == "all" else computer))
+    return r.LastCopies(
+        group=group,
+        files=last.files,
+        names=last.names,
+        earlier_versions=last.earlier_versions,
+        removed_files=last.removed_files,
+    )
+
+
+async def refuse_last_copy(host: Host, group: str, name: str) -> None:
+    """Raise `ConflictError` if this device has the last copy of a share. Passes if the trackers are unreachable."""
+    own, holders = (await host.engine()).peer_id, []
+    with suppress(TrimaranError):
+        async with host.account() as account:
+            holders = (await account.trackers.within(RISK_SECONDS_MAX).list_copies(group, name)).holders
+    is_shared_here = any(holder.peer_id == own and not holder.kept for holder in holders)
+    if is_shared_here and not any(holder.counts for holder in holders if holder.peer_id != own):
+        raise ConflictError(
+            f"This device has the last copy of {name} in {group}.",
+            code="last-copy",
+            hint="Nothing was changed. Download it on another device first, or pass `force`.",
+        )
+
+
+class _Fault(NamedTuple):
+    """Why there is no redundancy (a lowercase phrase), and how to fix that (a sentence)."""
+
+    reason: str
+    fix: str
+
+
+async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
+    """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
+    voters = [node for node in nodes if node.role not in ("learner", "removed")]
+    running = [node for node in voters if node.reachable]
+    computers = await _computers_of(host, running)
+    busiest = max(computers, key=computers.count, default="")
+    colocated = [node for node, computer in zip(running, computers, strict=True) if computer == busiest]
+    if len(running) - len(colocated) > len(voters) // 2:
+        return None
+    has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
+    where = "" if has_own else " on a device with a tracker"
+    invite = command_line("invite create", tracker=True)
+    if offline := next((node for node in voters if not node.reachable), None):
+        return _Fault(
+            f"tracker {offline.id} at {_host_of(offline)} is offline",
+            f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
+        )
+    if len(voters) < 3:
+        return _Fault(
+            f"{len(voters)} of 3 trackers",
+            f"Add one{where}: {invite}",
+        )
+    spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
+    return _Fault(
+        f"trackers {format_names([node.id for node in colocated])} run on the same device",
+        f"Run `{invite}`{where}, use the invite on another device, and then run: {command_line('cluster remove', spare.id)}",
+    )
+
+
+async def _computers_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
+    """Return the machine id of each node. A node that reports none is identified by the host in its address."""
+
+    async def ask(client: TrackerClient, node: t.NodeView) -> str:
+        with suppress(TrackerError):
+            return (await client.within(NODE_SECONDS_MAX).status(at=node.address)).machine
+        return ""
+
+    async with host.trackers() as client:
+        machines = await asyncio.gather(*(ask(client, node) for node in nodes))
+    pairs = list(zip(map(_host_of, nodes), machines, strict=True))
+    at_host = {address: machine for address, machine in pairs if machine}
+    return [machine or at_host.get(address, address) for address, machine in pairs]
+
+
+def _host_of(node: t.NodeView) -> str:
+    return urlsplit(node.address).hostname or node.address
+
+
+@performs(Replicas.redundancy)
+async def safety(host: Host, group: str) -> r.Safety:
+    async with host.account() as account:
+        trackers = account.trackers.within(RISK_SECONDS_MAX)
+        nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
+    return _redundancy(group, risk, await trackers_fault(host, nodes))
+
+
+async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
+    """Return the redundancy of each group. `of_trackers` is the result of `trackers_fault`."""
+    found = []
+    with suppress(TrimaranError):  # The rest of the status is useful without this report.
+        async with host.account() as account:
+            for group in names[:GROUPS_JUDGED_MAX]:
+                risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)
+                found.append(_redundancy(group, risk, of_trackers))
+    return found
+
+
+def _redundancy(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
+    """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
+    fault = _replication_problem(group, risk) or of_trackers
+    if fault:
+        sentence = f"{group}: none ({fault.reason}). {fault.fix}"
+    elif risk.lost:
+        lost = format_count(risk.lost, "earlier version")
+        sentence = f"{group}: tolerates the loss of one device ({lost} already lost)"
+    else:
+        sentence = f"{group}: tolerates the loss of one device"
+    return r.Safety(
+        group=group,
+        can_lose_computer=not fault,
+        files=risk.files,
+        at_risk=risk.at_risk,
+        sentence=sentence,
+        waiting_keepers=[_name(replica) for replica in risk.keepers if not replica.accepted],
+        reason=fault.reason if fault else "",
+        needs_keeper=bool(fault and fault.fix == _add_replica_hint(group, risk)),
+    )
+
+
+def _replication_problem(group: str, risk: t.RiskAnswer) -> _Fault | None:
+    """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
+    weak = risk.weakest
+    counting = [replica for replica in risk.keepers if replica.counts]
+    if weak and weak.is_claimed:
+        step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
+        return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
+    if weak and not weak.holder:
+        return _Fault(
+            f"no device has the latest version of {weak.name}",
+            f"Share it again, or {_give_up_hint(group, weak)}",
+        )
+    if len({replica.machine for replica in counting}) < 2:
+        if counting:
+            fault = f"1 of 2 replicas, on {_name(counting[0])}"
+        elif risk.keepers:
+            fault = "0 of 2 replicas active"
+        else:
+            fault = "0 of 2 replicas"
+        return _Fault(fault, _add_replica_hint(group, risk))
+    if risk.copies < 2:
+        return _Fault(
+            "the replication factor is 1",
+            f"An admin can raise it: {command_line('group config', group, 'replication_factor', '2')}",
+        )
+    running = {replica.machine for replica in counting if not replica.off_since}
+    if len(running) < 2:
+        off = [replica for replica in counting if replica.machine not in running]
+        return _Fault(f"{len(running)} of 2 replicas online", _start_or_remove_hint(group, off))
+    if not weak or not weak.holder:
+        return None
+    holder = weak.holder
+    what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
+    more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
+    fault = f"fewer than 2 online replicas have {what}{more}"
+    # The other replicas download the version from any online holder, unless they are waiting for an offline replica
+    # that still counts.
+    awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.off_since}
+    if off := [replica for replica in risk.keepers if replica.accepted and replica.peer_id in awaited]:
+        return _Fault(fault, _start_or_remove_hint(group, off))
+    if holder.off_since:
+        lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
+        names = format_names(sorted(map(_name, weak.off or [holder])))
+        return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
+    if len({replica.machine for replica in counting if not replica.full and not replica.off_since}) >= 2:
+        return _Fault(
+            fault,
+            f"Replication is in progress. If it stalls, run on each replica: {command_line('replica list')}",
+        )
+    if full := next((replica for replica in counting if replica.full), None):
+        raise_quota = command_line("replica add", group, quota="SIZE")
+        return _Fault(
+            fault, f"{_name(full)} is full. Free disk space there, or raise its quota: {raise_quota}"
+        )
+    return _Fault(fault, _add_replica_hint(group, risk))
+
+
+def _start_or_remove_hint(group: str, off: list[t.KeeperView]) -> str:
+    names = sorted(map(_name, off))
+    first = names[0] if len(names) > 1 else "it"
+    removal = command_line("replica remove", group, names[0])
+    return f"Start {format_names(names)}. If {first} is permanently lost, an admin can remove it: {removal}"
+
+
+def _give_up_hint(group: str, weak: t.WeakVersion) -> str:
+    """Return the step with which the group gives up a lost version, as the end of a sentence."""
+    shared = f"{group}/{weak.name}"
+    if not weak.is_current:
+        return f"remove that version: {command_line('rm', f'{shared}@{weak.version}')}"
+    if weak.last_held:
+        return f"restore an earlier version: {command_line('restore', f'{shared}@{weak.last_held}')}"
+    return f"remove the share: {command_line('rm', shared)}"
+
+
+def _add_replica_hint(group: str, risk: t.RiskAnswer) -> str:
+    """Return the step that gains a replica. A replica helps only on a device that has none yet."""
+    taken = {replica.machine for replica in risk.keepers if replica.counts}
+    for replica in risk.keepers:
+        if not replica.accepted and not replica.off_since and replica.machine not in taken:
+            return f"An admin can approve a pending one: {command_line('replica approve', group, _name(replica))}"
+    off = sorted(_name(replica) for replica in risk.keepers if replica.accepted and replica.off_since)
+    adding = command_line("replica add", group)
+    if off:
+        return f"Start {format_names(off)}, or add one on another device: {adding}"
+    if taken:
+        return f"Add one on another device: {adding}"
+    return f"Add one: {adding}"
+
+
+async def require_other_keeper(host: Host, group: str) -> None:
+    """Raise `TrimaranError` unless the group has an active replica on another device."""
+    machine = (await host.engine()).agent.announcer.machine
+    listed = [] if await groups.is_missing(host, group) else (await keepers(host, group)).keepers
+    if not any(replica.counts and replica.machine != machine for replica in listed):
+        raise ConflictError(
+            f"{group} has no replica on another device to wait for. Nothing was shared.",
+            code="no-keeper",
+            hint=f"Omit --wait, or first add a replica on another device: {command_line('replica add', group)}",
+        )
+
+
+async def wait_for_keepers(
+    host: Host, shared: r.ShareReport, timeout_seconds: float | None, on_progress: r.OnProgress
+) -> r.ShareReport:
+    """Poll the trackers until a version has reached the group's replication factor, and return the updated report.
+
+    If the share is queued because the trackers are offline, this first waits for its publication. Raises
+    `UnfinishedError` on timeout, and `ConflictError` if waiting cannot succeed.
+    """
+    engine = await host.engine()
+    group, name = shared.group, shared.name
+    pause_seconds = WAIT_SECONDS
+    published = engine.waiting_shares.task_of(group, name) if shared.is_waiting else None
+    waiting = r.Progress(
+        group=group,
+        name=name,
+        state=r.State.WAITING,
+        done_bytes=0,
+        size_bytes=0,
+        message="queued until a tracker is reachable" if published else "no tracker is reachable",
+    )
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_seconds):
+            if shared.is_waiting:
+                while published and not published.done():
+                    on_progress(waiting)
+                    # Cancelling this call does not cancel the share.
+                    await asyncio.wait({published}, timeout=WAIT_SECONDS)
+                shared = _published(shared, published)
+                waiting = msgspec.structs.replace(waiting, message="no replica has it yet")
+            while True:
+                with suppress(UnavailableError):
+                    answer = await host.read(t.ListCopies(group, name, version=shared.version))
+                    if _is_kept(shared, answer, engine.agent.announcer.machine):
+                        return msgspec.structs.replace(shared, keepers=answer.copies.kept)
+                    waiting = await _progress(host, shared, answer)
+                on_progress(waiting)
+                pause_seconds = min(pause_seconds * 1.1, WAIT_SECONDS_MAX)
+                await asyncio.sleep(pause_seconds)
+    if shared.is_waiting:
+        raise UnfinishedError(
+            f"{group}/{name} is not shared yet. It is queued until a tracker is reachable.",
+            code="timeout",
+            hint=f"Keep this device on and its daemon running: {command_line('start')}",
+        )
+    raise UnfinishedError(
+        f"{group}/{name} is shared, but the wait for replicas timed out: {waiting.message}.",
+        code="timeout",
+        hint=f"Keep this device on. To see the replicas' progress: {command_line('ls', f'{group}/{name}', peers=True)}",
+    )
+
+
+def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Exception] | None) -> r.ShareReport:
+    """Return the result of a queued share whose task has ended, or raise its error."""
+    if task is None or task.cancelled():
+        raise UnfinishedError(
+            f"Stopped waiting for {queued.group}/{queued.name}: another command shared or unshared it, or the daemon logged in again.",
+            code="unfinished",
+            hint=f"Keep this device on, and check what it shares: {command_line('transfer list')}",
+        )
+    if isinstance(outcome := task.result(), Exception):
+        raise outcome
+    return outcome
+
+
+def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> bool:
+    """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
+
+    `machine` is the machine id of this device.
+    """
+    name, copies = f"{shared.group}/{shared.name}", answer.copies
+    if not answer.holders:
+        raise ConflictError(
+            f"{name} changed before version {shared.version} was replicated.",
+            code="source-changed",
+            hint="Share it again with --replace and --wait while nothing writes to it.",
+        )
+    if copies.kept < copies.wanted:
+        return False
+    if not any(holder.kept and holder.machine != machine for holder in answer.holders):
+        raise ConflictError(
+            f"{name} is shared, but no replica on another device holds it.",
+            code="no-keeper",
+            hint=f"Keep this device on, and check the group's redundancy: {command_line('status')}",
+        )
+    return True
+
+
+async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -> r.Progress:
+    """Report how many replicas have the version, and which are offline or full.
+
+    Raises `ConflictError` if every replica has the version, but they report too few distinct devices.
+    """
+    group, name, copies = shared.group, shared.name, answer.copies
+    done = {holder.peer_id for holder in answer.holders if holder.kept}
+    others = [
+        replica
+        for replica in (await keepers(host, group)).keepers
+        if replica.counts and replica.peer_id not in done
+    ]
+    if not others and len(done) > copies.kept:
+        raise ConflictError(
+            f"{group}/{name} is shared, but some of its replicas report the same device, so they count as "
+            f"{copies.kept} of {copies.wanted}.",
+            code="same-device",
+            hint=f"Keep this device on, and leave one replica per device: {command_line('replica list', group)}",
+        )
+    has = "has" if copies.kept == 1 else "have"
+    notes = [f"{copies.kept} of {format_count(copies.wanted, 'replica')} {has} it"]
+    notes += [f"{_name(replica)} is full" for replica in others if replica.full]
+    notes += [
+        f"{_name(replica)} is offline since {format_time(replica.off_since)}"
+        for replica in others
+        if replica.off_since
+    ]
+    return r.Progress(
+        group=group,
+        name=name,
+        state=r.State.WAITING,
+        done_bytes=round(shared.size_bytes * copies.kept / copies.wanted),
+        size_bytes=shared.size_bytes,
+        message="; ".join(notes),
+    )
+
+
+# --- deleted shares -------------------------------------------------------------------------------
+
+
+@performs(Files.deleted)
+async def removed(host: Host, group: str) -> list[t.RemovedView]:
+    return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
+
+
+async def restore_deleted(
+    host: Host, group: str, name: str, file_id: int | None, orphaned: bool
+) -> t.FileView:
+    """Restore a deleted share. `orphaned` republishes one that only this device's replica still knows."""
+    if orphaned:
+        own = (await host.engine()).keepers
+        return await own.publish_forgotten(own.forgotten(group, name))
+    return (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
+
+
+@performs(Client.purge)
+async def purge(
+    host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
+) -> r.Done:
+    group, name = parse_shared_name(shared)
+    if orphaned:
+        own = (await host.engine()).keepers
+        await own.delete_forgotten(own.forgotten(group, name))
+        return r.Done(revision=None)
+    done = await host.write(c.PurgeFile(group, name, file_id=file_id))
+    return r.Done(revision=done.revision)

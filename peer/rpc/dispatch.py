@@ -1,0 +1,58 @@
+"""The RPC dispatcher, which validates a decoded call from a client or the web UI and runs its handler.
+
+Importing this module imports every handler module, and so registers the handlers.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, get_type_hints
+
+import msgspec
+
+from peer.rpc.errors import user_error
+from peer.rpc.host import PERFORMERS, Host, SendData
+from trimaran.errors import usage_error
+from trimaran.rpc.method import VERBS
+
+SendEvent = Callable[[str, Any], None]  # Takes the name of a callback and its argument.
+# `include_extras` keeps the limits that `Annotated` gives a number.
+_types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
+
+
+async def perform(
+    host: Host, name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None = None
+) -> Any:
+    """Validate the arguments of an RPC method, run its handler, and return the result. Raises only `TrimaranError`."""
+    try:
+        return await PERFORMERS[name](host, **_arguments(name, data, send_event, send_data))
+    except Exception as error:
+        raise user_error(error, host.options.home_folder) from None
+
+
+def _arguments(
+    name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None
+) -> dict[str, Any]:
+    """Apply the defaults, convert each argument to the handler's type, and add the `on_*` callbacks."""
+    types = _types_of(PERFORMERS[name])
+    callbacks = {
+        parameter: send_data if parameter == "on_data" else functools.partial(send_event, parameter)
+        for parameter in types
+        if parameter.startswith("on_")
+    }
+    try:
+        arguments = VERBS[name].bind(**data, **callbacks)
+    except TypeError as error:
+        raise usage_error(f"Invalid arguments for {name}: {error}. Nothing was done.") from None
+    for parameter in arguments.keys() - callbacks.keys():
+        try:
+            arguments[parameter] = msgspec.convert(arguments[parameter], types[parameter], dec_hook=_as_path)
+        except msgspec.ValidationError as error:
+            raise usage_error(f"Invalid argument `{parameter}`: {error}. Nothing was done.") from None
+    return arguments
+
+
+def _as_path(_type: type, text: Any) -> Path:
+    return Path(text).expanduser()

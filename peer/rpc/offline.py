@@ -1,0 +1,94 @@
+"""Offline fallback for RPC handlers: serves groups and files from the local cache while no tracker is reachable."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from cluster.api import types as t
+from peer.home.account import stored_sign_in
+from peer.home.state_db import StateDatabase
+from peer.rpc.host import Host
+from peer.swarm.authorization import Authorizer
+from peer.tracker.cache import TrackerCache
+from peer.tracker.saved_permissions import SavedRights
+from state_machine.schema.timestamps import rfc3339
+from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.reports import FileInfo
+
+A = TypeVar("A")
+
+
+class Known(NamedTuple):
+    """The cached tracker state and the saved tokens, presented in the types that the trackers return."""
+
+    cache: TrackerCache
+    rights: SavedRights
+
+    def groups(self) -> list[t.GroupView]:
+        return [group for group in self.cache.groups if group.name in self.rights.tokens]
+
+    def files(self, group: str) -> list[FileInfo]:
+        files = (self.file(group, name) for name in sorted(file.name for file in self.cache.files(group)))
+        return [file for file in files if file is not None]
+
+    def file(self, group: str, name: str) -> FileInfo | None:
+        file, heard_at_ms = self.cache.file(group, name), self.rights.heard_at_ms(group)
+        if file is None or heard_at_ms is None:
+            return None
+        peers = self.cache.swarm(file.manifest_id)
+        fields = msgspec.to_builtins(file) | {"peers": peers, "as_of": rfc3339(heard_at_ms)}
+        # Seeders may have joined since the file's counts were cached.
+        seeders = sum(peer.complete for peer in peers)
+        fields |= {"seeders": max(seeders, file.seeders), "leechers": len(peers) - seeders}
+        return msgspec.convert(fields, FileInfo, from_attributes=True)
+
+
+async def known(host: Host) -> Known:
+    """Return the cached state, from the engine or else from the state database. Does not lock the home."""
+    if engine := host.running_engine:
+        return Known(engine.agent.cache, engine.agent.rights)
+
+    def load() -> Known:
+        user = stored_sign_in(host.options).user
+        with closing(StateDatabase(host.home.state_file)) as database:
+            return Known(TrackerCache(database, user), SavedRights(database, user, Authorizer()))
+
+    return await asyncio.to_thread(load)
+
+
+async def are_trackers_away(host: Host) -> bool:
+    """Return whether no tracker with a quorum responds in time. Sends no probe while the engine is connected to one."""
+    agent = host.running_engine.agent if host.running_engine else None
+    if agent and not agent.trackers_unreachable:
+        return False
+    try:
+        seconds = host.settings.timings.tracker_probe_seconds
+        if agent and agent.are_trackers_away:
+            seconds /= 3  # An election would be over by now.
+        async with host.account() as account:
+            await account.trackers.within(seconds).list_signing_keys()
+    except TrimaranError as error:
+        return isinstance(error, UnavailableError)
+    return False
+
+
+async def ask_or_recall(
+    host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[Known], A | None]
+) -> A:
+    """Return `ask()`, or `recall` of the cached state if the trackers are unreachable.
+
+    Raises `UnavailableError` if they are unreachable and the cache has nothing.
+    """
+    if await are_trackers_away(host) and (recalled := recall(await known(host))):
+        return recalled
+    try:
+        return await ask()
+    except UnavailableError:
+        if recalled := recall(await known(host)):
+            return recalled
+        raise

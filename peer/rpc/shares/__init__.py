@@ -1,0 +1,1 @@
+"""RPC handlers that share, download, browse and sync files."""

@@ -1,0 +1,211 @@
+"""RPC handlers that list and stat the entries of a share without downloading it.
+
+They need only the manifest of the version. Lookups in large manifests are CPU-bound, so they run in a thread pool.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, Literal, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.listing import LOOP, Folder, Item, Listings, Order, Tree
+from peer.manifest import FileEntry, LinkEntry, Manifest
+from peer.rpc.host import Host, performs
+from peer.rpc.shares.files import Count
+from state_machine.schema.timestamps import rfc3339
+from trimaran import reports as r
+from trimaran.errors import ConflictError, NotFoundError, usage_error
+from trimaran.hints import command_line
+from trimaran.rpc.files import ENTRIES_MAX, Files
+from trimaran.values import parse_path_in_group, split_version
+
+T = TypeVar("T")
+
+# Search-as-you-type sends a call for every keystroke. Calls for one manifest are serialized, so that a folder is
+# sorted only once and a large manifest cannot occupy every thread. The pool is separate from the upload threads.
+_THREADS: Final = ThreadPoolExecutor(4, "browse")
+_MANIFEST_LOCKS: Final[WeakValueDictionary[Manifest, asyncio.Lock]] = WeakValueDictionary()
+_LISTINGS: Final = Listings()
+
+
+class Version(NamedTuple):
+    """A version of a share, together with the path in it that the caller asked for."""
+
+    file: t.FileView
+    group_id: int
+    manifest: Manifest
+    share: str  # GROUP/NAME[@N], as the user typed it.
+    path: str
+
+    async def stat(self) -> r.Entry:
+        """Return the entry at the path, without following a final symbolic link."""
+        if (file := self.manifest.find(self.path)) is not None:
+            return self._entry(file)
+        return await self._run_on_tree(
+            lambda tree: self._entry(tree.item(self._found(tree.row_at(self.path))))
+        )
+
+    async def find_file(self) -> r.Entry:
+        """Return the file at the path, following symbolic links. Raises `UsageError` for a folder."""
+        if (file := self.manifest.find(self.path)) is not None:
+            return self._entry(file)
+        if (
+            leaf := await self._run_on_tree(lambda tree: tree.leaf(self._found(tree.follow(self.path))))
+        ) is None:
+            raise usage_error(
+                f"{self._shown} is a folder.",
+                f"Specify a file in it. To list the files: {command_line('ls', self._shown)}",
+                code="is-folder",
+            )
+        return self._entry(leaf)
+
+    async def browse(
+        self,
+        recursive: bool,
+        search: str,
+        sort: Literal["name", "modified", "size"],
+        descending: bool,
+        offset: int,
+        limit: int | None,
+    ) -> r.Listing:
+        def listing(tree: Tree) -> r.Listing:
+            if tree.leaf(self._found(tree.row_at(self.path))) is not None:
+                raise usage_error(
+                    "Use `files.stat` instead.", "Describe it with `files.stat`.", code="not-a-folder"
+                )
+            rows = _LISTINGS.find(self.manifest, Order(self.path, recursive, sort, descending), search)
+            window = rows[offset : None if limit is None else offset + limit]
+            if len(window) > ENTRIES_MAX:
+                raise usage_error(
+                    f"{self._shown} has {len(rows)} matching entries, but a response holds at most {ENTRIES_MAX}.",
+                    "Paginate with `offset` and `limit`, or iterate with `files.entries`.",
+                    code="too-many-entries",
+                )
+            return r.Listing(entries=[self._entry(tree.item(row)) for row in window], total=len(rows))
+
+        return await self._run_on_tree(listing)
+
+    async def reach(self, depth: int | None, offset: int, limit: int) -> r.Reach:
+        """Return one page of the entries reachable from the path, following symbolic links, down to `depth`."""
+        if (file := self.manifest.find(self.path)) is not None:
+            return r.Reach(top=r.Step(self._entry(file)), steps=[], total=0)
+
+        def reach(tree: Tree) -> r.Reach:
+            # The entries are cached because many links may lead to the same folder.
+            entry = functools.cache(lambda row: self._entry(tree.item(row)))
+
+            def step(row: int, leads_to: int) -> r.Step:
+                has_target = leads_to >= 0 and leads_to != row
+                return r.Step(entry(row), entry(leads_to) if has_target else None)
+
+            top = self._found(tree.follow(self.path))
+            is_entered = depth != 0 and tree.leaf(top) is None
+            rows = _LISTINGS.reach(self.manifest, top, depth) if is_entered else ()
+            # `rows` is a flat list of pairs: an entry's row, and the row that the entry resolves to.
+            window = rows[2 * offset : 2 * (offset + min(limit, ENTRIES_MAX))]
+            return r.Reach(
+                top=step(tree.follow(self.path, is_last_followed=False), top),
+                steps=list(map(step, window[::2], window[1::2])),
+                total=len(rows) // 2,
+            )
+
+        return await self._run_on_tree(reach)
+
+    async def _run_on_tree(self, work: Callable[[Tree], T]) -> T:
+        async def in_thread() -> T:
+            return await asyncio.get_running_loop().run_in_executor(_THREADS, work, Tree(self.manifest))
+
+        async with _MANIFEST_LOCKS.setdefault(self.manifest, asyncio.Lock()):
+            return await finish_even_if_cancelled(in_thread())
+
+    @property
+    def _shown(self) -> str:
+        return f"{self.share}/{self.path}".removesuffix("/")
+
+    def _found(self, row: int) -> int:
+        """Return `row`, or raise the error that a negative row stands for."""
+        if row == LOOP:
+            raise ConflictError(
+                f"{self._shown} has too many levels of symbolic links.",
+                code="link-loop",
+                hint="Use the path of the target file.",
+            )
+        if row < 0:
+            raise NotFoundError(
+                f"{self.share} has no {self.path[:300]!r}.",
+                code="no-such-path",
+                hint=f"To list its contents: {command_line('ls', self.share)}",
+            )
+        return row
+
+    def _entry(self, item: Item) -> r.Entry:
+        file = self.file
+        kind: Literal["file", "folder", "link"] = "file"
+        if isinstance(item, LinkEntry):
+            kind = "link"
+        elif isinstance(item, Folder):
+            kind = "folder"
+        mtime_ns = None if isinstance(item, LinkEntry) else item.mtime_ns
+        return r.Entry(
+            group=file.group,
+            group_id=self.group_id,
+            name=file.name,
+            file_id=file.file_id,
+            version=file.version,
+            manifest_id=file.manifest_id,
+            path=item.path,
+            kind=kind,
+            size_bytes=0 if isinstance(item, LinkEntry) else item.size_bytes,
+            modified_at=file.shared_at if mtime_ns is None else rfc3339(mtime_ns // 1_000_000),
+            file_hash=item.file_hash.hex() if isinstance(item, FileEntry) else "",
+            target=item.target if isinstance(item, LinkEntry) else "",
+        )
+
+
+async def look(host: Host, shared: str, seconds_max: float | None = None) -> Version:
+    """Resolve GROUP/NAME[@N][/PATH] and fetch the version's manifest. Raises `TrimaranError`.
+
+    By default this waits for the manifest as long as `get` does. With `seconds_max`, it raises `still-fetching` after
+    that time.
+    """
+    group, typed, path = parse_path_in_group(shared)
+    engine = await host.engine()
+    name, version = split_version(typed)
+    file = await engine.downloads.find_file(group, name, version)
+    assert file is not None
+    group_id = engine.agent.credentials.require_group_id(group)
+    if seconds_max is None:
+        manifest = await engine.downloads.fetch_manifest(file, engine.timings.give_up_seconds)
+    else:
+        manifest = await engine.glances.manifest(file, seconds_max)
+    return Version(file, group_id, manifest, f"{group}/{typed}", path)
+
+
+@performs(Files.stat)
+async def stat(host: Host, shared: str) -> r.Entry:
+    return await (await look(host, shared)).stat()
+
+
+@performs(Files.browse)
+async def browse(
+    host: Host,
+    shared: str,
+    recursive: bool,
+    search: str,
+    sort: Literal["name", "modified", "size"],
+    descending: bool,
+    offset: Count,
+    limit: Count | None,
+) -> r.Listing:
+    return await (await look(host, shared)).browse(recursive, search, sort, descending, offset, limit)
+
+
+@performs(Files._reach)
+async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.Reach:
+    return await (await look(host, shared)).reach(depth, offset, limit)

@@ -1,0 +1,345 @@
+"""RPC handlers that share, list and download a group's files, control transfers, and manage public links.
+
+The handlers validate arguments and permissions, and leave the work to the engine's publisher and download manager.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import difflib
+import stat
+import time
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.client.errors import TrackerError
+from peer.download.manager import Wish
+from peer.home.records import Mode, Selection
+from peer.patterns import Patterns
+from peer.public_links.torrent_file import write_torrent
+from peer.rpc import offline
+from peer.rpc.admin import groups, replication
+from peer.rpc.host import Host, performs
+from peer.sharing.choices import Given
+from peer.sharing.waiting_shares import ShareRequest
+from peer.storage.secret_files import secrets_found, why_secret
+from state_machine import commands as c
+from state_machine.schema.names import is_key_user, message_fault
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import (
+    DeniedError,
+    IntegrityError,
+    NotFoundError,
+    TrimaranError,
+    UnavailableError,
+    usage_error,
+)
+from trimaran.hints import command_line
+from trimaran.rpc.files import Files, Links, Transfers
+from trimaran.values import parse_shared_name, split_version
+
+REVISION_SECONDS_MAX: Final = 1.0
+CONNECT_SECONDS: Final = 10.0  # How long an idle daemon waits for a resumed download to find peers.
+Count = Annotated[int, msgspec.Meta(ge=0)]
+
+
+@performs(Client.share)
+async def share(
+    host: Host,
+    path: Path,
+    group: str,
+    name: str | None,
+    replace: bool,
+    force: bool,
+    message: str,
+    exclude: tuple[str, ...],
+    allow_secrets: tuple[str, ...] | None,
+    watch: bool | None,
+    dereference: bool | None,
+    creates_group: bool,
+    wait: bool,
+    timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
+    on_progress: r.OnProgress,
+) -> r.ShareReport:
+    check_message(message)
+    status = await asyncio.to_thread(path.stat)  # This fails on a mistyped path before a group is created.
+    checks_secrets = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
+    if checks_secrets and stat.S_ISREG(status.st_mode):
+        reason = await asyncio.to_thread(why_secret, path, status)
+        if reason:
+            raise secrets_found(path, {path.name: reason})
+    is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
+    if is_group_new:
+        await groups.create(host, group)
+    given = Given(exclude=exclude, allow_secrets=allow_secrets or (), dereference=dereference, watch=watch)
+    request = ShareRequest(str(path), group, name, replace or force, force, message, given)
+    report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
+    if wait:
+        report = await replication.wait_for_keepers(host, report, timeout_seconds, on_progress)
+    return msgspec.structs.replace(report, is_group_new=is_group_new)
+
+
+async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool) -> tuple[bool, bool]:
+    """Reject a share that cannot succeed, before any file is hashed. Raises `TrimaranError`.
+
+    Returns whether the trackers are unreachable, and whether the group has to be created.
+    """
+    is_offline = await offline.are_trackers_away(host)
+    await groups.refuse_reader(host, group, is_offline=is_offline)
+    if wait and not is_offline:
+        with suppress(UnavailableError):  # The share is then queued, and the replicas are checked later.
+            await replication.require_other_keeper(host, group)
+    is_missing = not is_offline and await groups.is_missing(host, group)
+    if is_missing:
+        own = [view.name for view in await groups.list_groups(host, own=True) if view.role]
+        if own and not creates_group:
+            closest = ", ".join(difflib.get_close_matches(group, own, n=5, cutoff=0))
+            raise NotFoundError(
+                f"There is no group {group}. You are in: {closest}.",
+                code="new-group",
+                hint="To create it, add --yes.",
+            )
+    return is_offline, is_missing
+
+
+def check_message(message: str) -> None:
+    if fault := message_fault(message):
+        raise usage_error(f"{fault.capitalize()}. Nothing was changed.", "Write one short line.")
+
+
+@performs(Client.unshare)
+async def unshare(host: Host, shared: str, force: bool) -> r.Done:
+    engine = await host.engine()
+    group, name = parse_shared_name(shared)
+    if not force and engine.catalog.find(group, name):
+        await replication.refuse_last_copy(host, group, name)
+    if await engine.waiting_shares.drop(group, name) and not engine.catalog.find(group, name):
+        return r.Done(revision=None)
+    revision = await engine.publisher.unshare(group, name)
+    engine.guest_links.check()
+    return r.Done(revision=revision)
+
+
+@performs(Files.forget)
+async def forget(host: Host, group: str) -> int:
+    """Delete this device's records of groups with this name that the user is no longer in. Return how many."""
+    engine = await host.engine()
+    is_member = any(view.name == group and view.role for view in await groups.list_groups(host, own=True))
+    token = await host.read(t.IssueToken(group, engine.peer_id)) if is_member else None
+    count = await engine.forget(group, lambda group_id: token is None or group_id != token.group_id)
+    if not count:
+        raise usage_error(
+            f"You are still in {group}, or this device has no records of it. Nothing was changed.",
+            f"To stop sharing one file: {command_line('unshare', f'{group}/NAME')}",
+        )
+    return count
+
+
+async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
+    try:
+        return (await host.read(t.ShowFile(group, name))).file
+    except NotFoundError:
+        return None
+
+
+@performs(Client.rm)
+async def remove(host: Host, shared: str) -> t.Done:
+    group, typed = parse_shared_name(shared)
+    name, version = split_version(typed)
+    if version is None:
+        return await host.write(c.RemoveFile(group, name))
+    return await host.write(c.RemoveVersion(group, name, version))
+
+
+async def announce_all_versions(host: Host, group: str, name: str) -> None:
+    """If the engine is running, announce the old versions of a share whose files have reappeared on this device."""
+    engine = host.running_engine
+    if engine and engine.catalog.find(group, name):
+        for key in {copy.group for copy in engine.catalog.find(group, name)}:
+            await engine.catalog.refresh(key, name, is_thorough=True)
+        await engine.publisher.flush_announcements()
+
+
+@performs(Client.log)
+async def versions(host: Host, shared: str) -> list[t.FileView]:
+    group, name = parse_shared_name(shared)
+    await announce_all_versions(host, group, name)
+    return (await host.read(t.ListVersions(group, name, copies=True))).versions
+
+
+@performs(Client.ls)
+async def list_or_recall(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
+    return await offline.ask_or_recall(
+        host, lambda: list_files(host, group), lambda known: known.files(group)
+    )
+
+
+async def list_files(host: Host, group: str) -> list[t.FileView]:
+    async with host.account() as account:
+        return (await account.trackers.list_files(group, copies=True)).files
+
+
+async def show_file(host: Host, shared: str) -> t.FileView:
+    return (await host.read(t.ShowFile(*parse_shared_name(shared)))).file
+
+
+@performs(Files.info)
+async def info_or_recall(host: Host, shared: str) -> r.FileInfo:
+    group, name = parse_shared_name(shared)
+    return await offline.ask_or_recall(
+        host, lambda: info(host, shared), lambda known: known.file(group, name)
+    )
+
+
+async def info(host: Host, shared: str) -> r.FileInfo:
+    file = await show_file(host, shared)
+    peers = (await host.read(t.ShowSwarm(file.group, file.name))).peers
+    counted = await host.read(t.ListCopies(file.group, file.name))
+    found = msgspec.to_builtins(file) | {"peers": peers, "copies": counted.copies, "holders": counted.holders}
+    return msgspec.convert(found, r.FileInfo, from_attributes=True)
+
+
+# --- downloads ----------------------------------------------------------------------------------
+
+
+@performs(Client._get)
+async def get(
+    host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
+) -> r.GetReport:
+    r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
+    name, version = split_version(name)
+    wish = Wish(
+        version=version,
+        mode=Mode.REPLACE if choices.replace else Mode.ADD,
+        selection=Selection(tuple(choices.only)),
+        umask=choices.umask,
+        down_bytes_per_second=choices.down_bytes_per_second,
+        checksum=choices.checksum,
+        gives_up=not host.is_persistent,
+    )
+    return await _download(host, group, name, to, wish, on_progress)
+
+
+async def _download(
+    host: Host, group: str, name: str, to: Path, wish: Wish, on_progress: r.OnProgress
+) -> r.GetReport:
+    session, downloads = await host.session(), (await host.engine()).downloads
+    try:
+        return await downloads.get(group, name, to, wish, on_progress)
+    except asyncio.CancelledError:
+        # An interrupted call pauses the download. After a daemon shutdown, the download resumes at the next start.
+        if not session.is_closing:
+            await downloads.interrupt(group, name, to)
+        raise
+
+
+async def get_asking(
+    host: Host,
+    group: str,
+    name: str,
+    to: Path,
+    only: tuple[str, ...],
+    consent: str,
+    on_progress: r.OnProgress,
+) -> r.GetReport:
+    """Update a working copy to the current version, asking for consent before overwriting. Raises `TrimaranError`.
+
+    Pass an empty `consent` first. If that raises `ConsentError`, ask the user and repeat the call with the error's
+    `consent`.
+    """
+    wish = Wish(
+        mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
+    )
+    return await _download(host, group, name, to, wish, on_progress)
+
+
+@performs(Transfers.list)
+async def ps(host: Host) -> list[r.PsRow]:
+    return await (await host.session()).ps()
+
+
+@performs(Transfers.pause)
+async def pause(host: Host, shared: str) -> r.Done:
+    return await _done(host, (await host.engine()).downloads.pause(*parse_shared_name(shared)))
+
+
+@performs(Transfers.resume)
+async def resume(host: Host, shared: str) -> r.Done:
+    host.needed_until = max(host.needed_until, time.monotonic() + CONNECT_SECONDS)
+    return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
+
+
+@performs(Transfers.cancel)
+async def cancel(host: Host, shared: str) -> r.Done:
+    return await _done(host, (await host.engine()).downloads.cancel(*parse_shared_name(shared)))
+
+
+async def _done(host: Host, change: Awaitable[None]) -> r.Done:
+    """Apply a local change. The result has the trackers' revision if they respond in time."""
+    revision = None
+    with suppress(TrackerError):
+        async with host.trackers() as trackers:
+            revision = (await trackers.within(REVISION_SECONDS_MAX).status()).revision
+    await change
+    return r.Done(revision=revision)
+
+
+@performs(Client.verify)
+async def verify(host: Host, shared: str) -> r.PsRow:
+    engine = await host.engine()
+    await engine.keepers.verify(*parse_shared_name(shared))
+    row = await engine.downloads.verify(*parse_shared_name(shared))
+    if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
+        raise IntegrityError(
+            f"{shared} has changed on this device: {row.reason or row.state.value}.",
+            code="integrity",
+            hint="If the change is intended, share it again. Otherwise, repair it by downloading it with --replace.",
+        )
+    return row
+
+
+# --- public links ---------------------------------------------------------------------------------
+
+
+@performs(Links.create)
+async def create_link(
+    host: Host,
+    shared: str,
+    valid_seconds: t.ValidSeconds,
+    torrent: Path | None,
+    on_progress: r.OnProgress,
+) -> r.GuestLinkReport:
+    group, name = parse_shared_name(shared)
+    engine = await host.engine()
+    if is_key_user(engine.signed_in_as):
+        raise DeniedError(
+            "An access key cannot create public links.", code="denied", hint="Ask a member of the group."
+        )
+    await groups.refuse_reader(host, group)
+    link = await engine.guest_links.make(group, name, valid_seconds)
+    try:
+        await engine.guest_server.open()
+        if torrent is not None:
+            await write_torrent(engine, engine.guest_links, link, torrent, on_progress)
+    except BaseException:
+        with suppress(TrimaranError):
+            await engine.guest_links.end(link.link_id)
+        raise
+    return engine.guest_links.report(link)
+
+
+@performs(Links.list)
+async def list_links(host: Host) -> list[r.GuestLinkReport]:
+    return await (await host.session()).guest_links()
+
+
+@performs(Links.revoke)
+async def end_link(host: Host, link: str) -> r.GuestLinkReport:
+    links = (await host.engine()).guest_links
+    return links.report(await links.end(link))

@@ -1,0 +1,40 @@
+"""Range reads of a shared file without downloading all of it, for the streaming RPC methods and web UI previews."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from peer.errors import translate_system_error
+from peer.rpc.host import Host
+from trimaran import reports as r
+from trimaran.errors import UsageError
+
+
+async def read_range(
+    host: Host, entry: r.Entry, start: int, end: int, *, takes_all: bool = False
+) -> AsyncGenerator[bytes | memoryview]:
+    """Yield the verified bytes in `[start, end)` in order, in blocks of at most a few MiB. The caller closes the
+    generator.
+
+    `end` may be past the end of the file. A failed read raises `TrimaranError` and is never cut short silently.
+    `takes_all` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
+    """
+    if start < 0:
+        raise UsageError(
+            f"A read cannot start at byte {start}.", code="usage", hint="Use an offset of 0 or more."
+        )
+    try:
+        async with aclosing(
+            (await host.engine()).readings.read(entry, start, end, takes_all=takes_all)
+        ) as blocks:
+            async for block in blocks:
+                yield block
+    except OSError as error:
+        raise translate_system_error(error) or error from None
+
+
+def read_bytes_per_second(host: Host) -> int:
+    """Return the current download rate of range reads, which the transfer list does not include."""
+    engine = host.running_engine
+    return engine.readings.bytes_per_second() if engine else 0

@@ -1,0 +1,126 @@
+"""The `rollout` RPC handler, which reports how many of the devices that sync a group have a version.
+
+With `wait`, it polls the trackers until all of them have the version, the rollout fails, or the timeout expires.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, Final
+
+import msgspec
+
+from cluster.api import types as t
+from peer.rpc.host import Host, performs
+from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import ConflictError, NotFoundError, UnavailableError, UnfinishedError, usage_error
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
+from trimaran.values import parse_shared_name, split_version
+
+POLL_SECONDS: Final = 0.2  # The initial polling interval.
+POLL_SECONDS_MAX: Final = 2.0
+NAMED_MAX: Final = 10  # The most devices that an error lists.
+
+
+@performs(Client.rollout)
+async def rollout(
+    host: Host,
+    shared: str,
+    key: str,
+    wait: bool,
+    timeout_seconds: Annotated[float, msgspec.Meta(ge=0)] | None,
+    on_progress: Callable[[r.Rollout], None],
+) -> r.Rollout:
+    # The value may be the key's secret, so the error does not repeat it.
+    if key and not re.fullmatch(ACCESS_KEY_NAME_PATTERN, key):
+        raise usage_error(
+            "That is not the name of an access key.", "Pass the key's name, as in: --key servers"
+        )
+    group, typed = parse_shared_name(shared)
+    started_at = asyncio.get_running_loop().time()
+    name, version = split_version(typed)
+    report = await _ask(host, group, name, version, key)
+    if not wait:
+        return report
+    pause_seconds, is_stale = POLL_SECONDS, False
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(None if timeout_seconds is None else started_at + timeout_seconds):
+            while not _has_ended(report):
+                on_progress(report)
+                pause_seconds = min(pause_seconds * 1.1, POLL_SECONDS_MAX)
+                await asyncio.sleep(pause_seconds)
+                try:
+                    report = await _ask(host, group, name, report.version, key)
+                    is_stale = False
+                except UnavailableError:
+                    is_stale = True
+            return report
+    stale_note = " No tracker has been reachable since then." if is_stale else ""
+    raise UnfinishedError(
+        f"Timed out. {report.sentence}{stale_note}",
+        code="timeout",
+        details=_details(report),
+        hint=f"The rollout continues. To wait again: {_again(report, wait=True)}",
+    )
+
+
+async def _ask(host: Host, group: str, name: str, version: int | None, key: str) -> r.Rollout:
+    """Fetch the rollout status from the trackers. Raises `TrimaranError`."""
+    answer = await host.read(t.ShowRollout(group, name, version=version, key_name=key))
+    return msgspec.structs.replace(msgspec.convert(answer, r.Rollout, from_attributes=True), key=key)
+
+
+def _has_ended(report: r.Rollout) -> bool:
+    """Return whether the rollout has succeeded, or False while it is in progress. Raises `TrimaranError` if it
+    failed.
+
+    A device that went offline recently may be restarting, so it is waited for unless another device has failed.
+    """
+    if report.fetching:
+        return False
+    if report.failed:
+        names = [device.label for device in report.followers if device.standing == "failed"]
+        # The trackers count these devices, but do not list them.
+        names += [""] * (report.failed - len(names))
+        raise ConflictError(
+            f"The rollout failed on {format_names(names)}. {report.sentence}",
+            code="rollout-failed",
+            details=_details(report),
+            hint=f"Failed commands and downloads are retried. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
+        )
+    if report.off > report.long_off:
+        return False
+    if report.is_list_full:
+        raise ConflictError(
+            f"The result of the rollout is unknown. {report.sentence}",
+            code="list-full",
+            hint=f"An admin can find the key with too many devices and revoke it: {command_line('key list', report.group)}",
+        )
+    if not report.done:
+        raise NotFoundError(
+            f"No online device{report.key_words} syncs {report.group}/{report.name}.",
+            code="no-followers",
+            details=_details(report),
+            hint=report.how_to_follow,
+        )
+    return True
+
+
+def _details(report: r.Rollout) -> tuple[str, ...]:
+    behind = [device for device in report.followers if device.standing not in ("done", "unwanted")]
+    lines = [f"{device.label}: {device.words}" for device in behind[:NAMED_MAX]]
+    more = report.failed + report.fetching + report.off - len(lines)
+    return (*lines, f"and {more} more") if more else tuple(lines)
+
+
+def _again(report: r.Rollout, *, wait: bool = False) -> str:
+    version = f"{report.group}/{report.name}@{report.version}"
+    if wait:
+        return command_line("rollout", version, key=report.key or None, wait=True)
+    return command_line("rollout", version, key=report.key or None)

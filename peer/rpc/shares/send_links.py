@@ -1,0 +1,367 @@
+"""RPC handlers for transfers that need no cluster: send links and BitTorrent downloads.
+
+A send link lets anyone who has it download one file or folder directly from the sender. Each transfer runs its own
+engine, in a temporary home with a separate `Host`, so that it shares no keys or state with the user's groups.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import shutil
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+from urllib.parse import parse_qs
+
+from msgspec.structs import replace
+
+from cluster.api.invite_links import LinkError
+from cluster.api.types import ValidSeconds
+from peer.errors import path_as_utf8
+from peer.extras import install_command
+from peer.home.home import HomeInUseError
+from peer.rpc.host import Host, Port, SendData, performs
+from peer.rpc.shares import files, streams
+from peer.send_links.dht import PUBLIC_NODES, Dht
+from peer.send_links.discovery import MeetingPlace
+from peer.send_links.homes import (
+    FileLinkHome,
+    delete_unused_homes,
+    home_for_reading,
+    home_for_receiving,
+    home_for_sending,
+)
+from peer.send_links.link import FileLink, parse_file_link
+from peer.send_links.trackers import GROUP
+from peer.session.send_link import LinkSession
+from peer.settings import PeerSettings
+from peer.sharing.choices import Given
+from peer.sharing.source_watch import PAUSE_FACTOR
+from peer.torrent.messages import Download, Running
+from peer.torrent.process import download
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import ConflictError, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import command_line
+from trimaran.settings import HomeOptions
+from trimaran.values import parse_host_port
+
+POLL_SECONDS: Final = 0.2
+ARRIVAL_SECONDS: Final = 2.0  # Time for other peers to learn of a completed download and connect.
+
+
+async def _link_host(
+    host: Host, settings: PeerSettings, home: FileLinkHome, link: FileLink | None, places: list[MeetingPlace]
+) -> Host:
+    """Return a host for the temporary home of a send link. The sender passes no `link`. The caller closes the host."""
+    await asyncio.to_thread(delete_unused_homes, settings.home)
+    linked = host.other(HomeOptions(home=str(home.folder)))
+    linked.settings = replace(settings, home=home.folder, trackers=(), insecure=False)
+    linked.make_session = functools.partial(LinkSession, secret=home.secret, link=link, places=places)
+    return linked
+
+
+async def _link_session(linked: Host) -> LinkSession:
+    session = await linked.session()
+    assert isinstance(session, LinkSession)
+    return session
+
+
+def _without_trackers(host: Host, up_bytes_per_second: int = 0) -> PeerSettings:
+    entries = host.options.entries()
+    return PeerSettings(
+        home=host.options.home_folder,
+        trackers=(),
+        up_bytes_per_second=up_bytes_per_second or entries["limit_upload"].parse(),
+        down_bytes_per_second=entries["limit_download"].parse(),
+        compress=entries["compress"].parse(),
+    )
+
+
+def _places(
+    meeting: r.Meeting, on_note: r.OnNote, *, lan: bool = False, dht: bool = False
+) -> list[MeetingPlace]:
+    """Return the discovery methods that the user enabled (`meeting`) or the link asks for (`lan`, `dht`)."""
+    places: list[MeetingPlace] = []
+    no_zeroconf = "Local discovery needs zeroconf, which is not installed."
+    if (meeting.lan or lan) and find_spec("zeroconf") is not None:
+        from peer.send_links.lan import Lan  # noqa: PLC0415 - an optional extra
+
+        places.append(Lan())
+    elif meeting.lan:
+        raise usage_error(no_zeroconf, f"Install it: {install_command('lan')}")
+    elif lan:
+        on_note(f"{no_zeroconf} Install it: {install_command('lan')}")
+    if meeting.dht or dht:
+        places.append(
+            Dht([parse_host_port(node, "--dht-nodes") for node in meeting.dht_nodes] or PUBLIC_NODES)
+        )
+        on_note("Using the DHT to find peers. DHT nodes see this device's address, but not the file.")
+    return places
+
+
+# --- send links -----------------------------------------------------------------------------------
+
+
+@performs(Client.send)
+async def send(
+    host: Host,
+    path: Path,
+    on_ready: Callable[[r.SendReport], None],
+    name: str | None,
+    valid_seconds: ValidSeconds | None,
+    exclude: tuple[str, ...],
+    allow_secrets: tuple[str, ...],
+    dereference: bool,
+    new_link: bool,
+    port: Port | None,
+    addresses: tuple[str, ...],
+    map_port: bool,
+    up_bytes_per_second: files.Count,
+    meeting: r.Meeting,
+    on_progress: r.OnProgress,
+    on_note: r.OnNote,
+) -> None:
+    for address in addresses:
+        parse_host_port(address, "--address")
+    advertise = tuple(f"https://{address}" for address in addresses)
+    settings = replace(_without_trackers(host, up_bytes_per_second), advertise=advertise, map_port=map_port)
+    try:
+        home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
+        async with await _link_host(host, settings, home, None, _places(meeting, on_note)) as linked:
+            session = await _start_on_port(linked, home, port)
+            shared = await (await linked.engine()).publisher.share(
+                path,
+                GROUP,
+                name,
+                replace=False,
+                given=Given(exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None),
+                on_progress=on_progress,
+            )
+            for warning in shared.warnings:
+                on_note(warning)
+            link = session.link(shared.name, lan=meeting.lan, dht=meeting.dht)
+            if session.engine is not None and session.engine.port_mapping is not None:
+                on_note(session.engine.port_mapping.report)
+            on_ready(
+                r.SendReport(
+                    link=str(link),
+                    name=link.name,
+                    kind=link.kind,
+                    manifest_id=link.manifest_id,
+                    size_bytes=link.size_bytes,
+                    files=shared.files,
+                    addresses=link.addresses,
+                    left_out=shared.left_out,
+                    kept=shared.kept,
+                )
+            )
+            await session.serve()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(valid_seconds):
+                    await _report_receivers(session, link.size_bytes, on_progress, on_note)
+    except HomeInUseError:
+        raise ConflictError(
+            f"Another command is already sending {path}.",
+            code="sent-already",
+            hint="Use the link that it printed, or stop it to create a new link.",
+        ) from None
+
+
+async def _start_on_port(linked: Host, home: FileLinkHome, port: int | None) -> LinkSession:
+    """Start the sender's engine. Without `port`, reuse the previous port if it is free, so that the link stays valid."""
+    wanted = home.port if port is None else port
+    linked.settings = replace(linked.settings, listen=f"0.0.0.0:{wanted or 0}")
+    session = await _link_session(linked)
+    try:
+        await session.start_engine()
+    except TrimaranError as error:
+        if error.code != "cannot-listen" or port is not None or not wanted:
+            raise
+        await linked.close()
+        return await _start_on_port(linked, home, 0)
+    if session.port != home.port:
+        await asyncio.to_thread(replace(home, port=session.port).save)
+    return session
+
+
+async def _report_receivers(
+    session: LinkSession, size_bytes: int, on_progress: r.OnProgress, on_note: r.OnNote
+) -> None:
+    """Report each receiver's progress until cancelled. Raises `ConflictError` if the source file changes."""
+    fractions: dict[str, float] = {}  # The downloaded fraction, by the receiver's address.
+    loop, engine = asyncio.get_running_loop(), await session.start_engine()
+    inspect_at = 0.0
+    while True:
+        if (started_at := loop.time()) >= inspect_at:
+            await engine.source_watch.look()
+            inspect_at = loop.time() + max(1.0, PAUSE_FACTOR * (loop.time() - started_at))
+        for copy in engine.catalog.copies.values():
+            if copy.state in (r.State.CHANGED, r.State.MISSING):
+                raise ConflictError(
+                    f"{copy.reason.partition('; the rest')[0]}, so the link no longer works.",
+                    code="source-changed",
+                    hint=f"To create a link to the current content: {command_line('send', copy.path)}",
+                )
+        for receiver in session.receivers():
+            who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]
+            before = fractions.get(who)
+            fractions[who] = receiver.share
+            if receiver.share == 1 and before != 1:
+                on_note(f"{who} finished downloading.")
+            elif before is None:
+                on_note(f"{who} started downloading.")
+            state = r.State.COMPLETE if receiver.share == 1 else r.State.DOWNLOADING
+            done_bytes = round(receiver.share * size_bytes)
+            on_progress(
+                r.Progress(
+                    group="", name=who, state=state, done_bytes=done_bytes, size_bytes=size_bytes, peers=1
+                )
+            )
+        await asyncio.sleep(POLL_SECONDS)
+
+
+@performs(Client.receive)
+async def receive(
+    host: Host,
+    link: str,
+    to: Path,
+    choices: r.GetChoices,
+    seed: bool,
+    meeting: r.Meeting,
+    on_ready: Callable[[r.GetReport], None],
+    on_progress: r.OnProgress,
+    on_note: r.OnNote,
+) -> r.GetReport:
+    parsed = _parsed(link)
+    on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
+    settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
+    home = home_for_receiving(settings.home, parsed, to)
+    async with await _link_host(host, settings, home, parsed, places) as linked:
+        try:
+            session = await _link_session(linked)
+        except HomeInUseError:
+            raise ConflictError(
+                f"Another command is already downloading this link into {to}.",
+                code="receiving-already",
+                hint="Wait for that command, or stop it first.",
+            ) from None
+        report = await files.get(linked, GROUP, parsed.name, to, choices, on_progress)
+        on_ready(report)
+        if seed:
+            own = session.link(parsed.name, lan=parsed.lan, dht=parsed.dht)
+            on_note(f"Complete. Seeding until Ctrl-C. Link with this device's address: {own}")
+            await session.serve()
+            await asyncio.Event().wait()
+        await _serve_others(session, on_note)
+        return report
+
+
+@performs(Client.read_link)
+async def read_link(
+    host: Host, link: str, on_data: SendData, on_ready: Callable[[r.Entry], None], meeting: r.Meeting
+) -> None:
+    parsed = _parsed(link)
+    if parsed.kind == "folder":
+        raise usage_error(
+            f"The link is for a folder, {parsed.name}. Only a single file can be piped.",
+            f"Download it: {command_line('get', 'LINK')}",
+            code="is-folder",
+        )
+    settings = _without_trackers(host)
+    places = _places(meeting, lambda _: None, lan=parsed.lan, dht=parsed.dht)
+    home = await asyncio.to_thread(home_for_reading, settings.home, parsed)
+    try:
+        async with await _link_host(host, settings, home, parsed, places) as linked:
+            engine = await linked.engine()
+            await engine.agent.ensure_token(GROUP)
+            entry = r.Entry(
+                group=GROUP,
+                group_id=engine.agent.credentials.require_group_id(GROUP),
+                name=parsed.name,
+                version=0,
+                manifest_id=parsed.manifest_id,
+                path="",
+                kind="file",
+                size_bytes=parsed.size_bytes,
+                modified_at="",
+            )
+            on_ready(entry)
+            await streams.read(linked, entry, 0, entry.size_bytes, on_data)
+            await asyncio.sleep(ARRIVAL_SECONDS)  # Let the sender see that the download is complete.
+    finally:
+        await asyncio.to_thread(shutil.rmtree, home.folder, ignore_errors=True)
+
+
+def _parsed(link: str) -> FileLink:
+    try:
+        return parse_file_link(link)
+    except LinkError as error:
+        raise usage_error(error.message, error.hint) from error
+
+
+async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
+    """Seed until no connected peer is still downloading, because the sender may leave."""
+
+    def unfinished() -> int:
+        return sum(receiver.is_here and receiver.share < 1 for receiver in session.receivers())
+
+    await asyncio.sleep(ARRIVAL_SECONDS)
+    if count := unfinished():
+        on_note(
+            f"Complete. Seeding until {format_count(count, 'other peer')} can finish. Ctrl-C stops seeding and keeps the file."
+        )
+    while unfinished():  # noqa: ASYNC110
+        await asyncio.sleep(POLL_SECONDS)
+
+
+# --- BitTorrent ---------------------------------------------------------------------------------
+
+
+@performs(Client._get_torrent)
+async def get_torrent(
+    host: Host, source: str, to: Path, down_bytes_per_second: int, on_progress: r.OnProgress
+) -> r.TorrentReport:
+    is_magnet = source.startswith("magnet:")
+    if is_magnet:
+        name = parse_qs(source.partition("?")[2]).get("dn", ["magnet link"])[0]
+    else:
+        name = Path(source).name
+
+    def report_progress(running: Running) -> None:
+        rate, missing = running.rate_bytes_per_second, running.size_bytes - running.done_bytes
+        progress = r.Progress(
+            group="",
+            name=name,
+            state=running.state,
+            done_bytes=running.done_bytes,
+            size_bytes=running.size_bytes,
+            rate_bytes_per_second=rate,
+            seconds_left=missing / rate if rate else None,
+            peers=running.peers,
+            message=running.message,
+        )
+        on_progress(progress)
+
+    request = Download(
+        source=source,
+        folder=str(to),
+        home=path_as_utf8(host.options.home_folder),
+        down_bytes_per_second=down_bytes_per_second,
+        up_bytes_per_second=_without_trackers(host).up_bytes_per_second,
+    )
+    started = time.monotonic()
+    complete = await download(request, report_progress)
+    return r.TorrentReport(
+        path=complete.path,
+        size_bytes=complete.size_bytes,
+        verified=True,
+        seconds=time.monotonic() - started,
+        received_bytes=complete.received_bytes,
+        info_hash=complete.info_hash,
+    )

@@ -1,0 +1,148 @@
+"""Shares data that has no path: a file dropped on the web UI, or the standard input of `share -`.
+
+The data is first spooled to a file in `~/Trimaran/GROUP`. That file is shared, and then replaces the earlier working
+copy. Downloads started from the web UI go to the same folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+
+from peer.errors import translate_system_error
+from peer.paths import PathError, check_name, check_share_name
+from peer.rpc.admin import groups, replication
+from peer.rpc.host import Host, performs
+from peer.rpc.shares import files
+from peer.sharing.choices import Given
+from peer.sharing.file_rights import FileRights
+from peer.sharing.waiting_shares import ShareRequest
+from peer.storage.unsafe_paths import refuse_group_folder
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import (
+    DeniedError,
+    NoSpaceError,
+    UnavailableError,
+    UsageError,
+)
+from trimaran.hints import command_line
+from trimaran.spool import Spool
+
+DOWNLOADS_FOLDER: Final = "Trimaran"  # Relative to the user's home directory.
+
+
+def group_folder(group: str) -> Path:
+    """Create and return the default folder for a group's files. Raises `TrimaranError`."""
+    _check_name(group, check_name)
+    folder = Path("~", DOWNLOADS_FOLDER, group)
+    try:
+        folder = folder.expanduser()
+        refuse_group_folder(group, folder)
+        folder.mkdir(parents=True, exist_ok=True)
+    # `RuntimeError` means that the user has no home directory, as in some containers.
+    except (OSError, RuntimeError) as error:
+        raise DeniedError(
+            f"The folder {folder} cannot be created: {getattr(error, 'strerror', 'this user has no home folder')}.",
+            code="folder-unusable",
+            hint=f"Choose another folder in a terminal: {command_line('get', f'{group}/NAME', output='FOLDER')}",
+        ) from error
+    return folder
+
+
+async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
+    """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
+    _check_name(name)
+    folder = await asyncio.to_thread(group_folder, group)
+    try:
+        if size_bytes is not None and size_bytes > (await asyncio.to_thread(shutil.disk_usage, folder)).free:
+            raise NoSpaceError(
+                f"There is not enough space for {name} in {folder}. Nothing was copied.",
+                code="no-space",
+                hint=f"Share it without a copy, in a terminal: {command_line('share', 'FILE', group=group)}",
+            )
+        spool = await asyncio.to_thread(Spool, folder)
+        try:
+            async for data in content:
+                await asyncio.to_thread(spool.write, data)
+            return await asyncio.to_thread(spool.keep_as, name)
+        finally:
+            await asyncio.to_thread(spool.close)
+    except OSError as error:
+        if (known := translate_system_error(error)) is None:
+            raise
+        raise known from error
+
+
+@performs(Client._folder_for_copy)
+async def folder_for_copy(
+    host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
+) -> str:
+    """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
+    _check_name(name)
+    files.check_message(message)
+    engine = await host.engine()
+    is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
+    current = engine.agent.cache.file(group, name)
+    if is_group_new:
+        current = None
+    elif not is_offline or engine.agent.credentials.group_id(group) is None:
+        try:
+            current = await files.find_file(host, group, name)  # This also rejects non-members.
+        except UnavailableError:
+            # If the group is known, the share can be queued.
+            if engine.agent.credentials.group_id(group) is None:
+                raise
+    if current is not None:
+        user = engine.signed_in_as
+        rights = FileRights(user) if is_offline else await FileRights.ask(engine.client, group, user)
+        if not replace or not rights.may_replace(current):
+            raise rights.name_taken(current, "Nothing was read or shared.")
+    try:
+        return str(await asyncio.to_thread(group_folder, group))
+    except DeniedError as error:
+        error.hint = f"Write it to a file, and share that: {command_line('share', 'FILE', group=group)}"
+        raise
+
+
+@performs(Client._share_copy)
+async def share_copy(
+    host: Host,
+    path: Path,
+    group: str,
+    name: str,
+    replace: bool,
+    message: str,
+    wait: bool,
+    timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
+    on_progress: r.OnProgress,
+    on_shared: Callable[[r.ShareReport], None],
+) -> r.ShareReport:
+    """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
+    files.check_message(message)
+    engine = await host.engine()
+    is_offline, is_group_new = await files.check_group(host, group, creates_group=True, wait=False)
+    if is_group_new:
+        await groups.create(host, group)
+    request = ShareRequest(str(path), group, name, replace, replace, message, Given(), is_saved=True)
+    report = await engine.waiting_shares.share(request, on_progress, is_offline=is_offline)
+    on_shared(report)
+    done = await replication.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else report
+    warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
+    return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
+
+
+def _check_name(name: str, check: Callable[[str], None] = check_share_name) -> None:
+    try:
+        check(name)
+    except PathError as error:
+        raise UsageError(
+            f"{name[:300]!r} cannot be the name of a file or folder: {error.reason}. Nothing was done.",
+            code="bad-name",
+            hint="Rename it, and try again.",
+        ) from error

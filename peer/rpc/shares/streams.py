@@ -1,0 +1,34 @@
+"""RPC handlers that stream the bytes of a shared file to a client, for `open`, `cat` and fsspec."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+
+from peer.rpc.host import Host, SendData, performs
+from peer.rpc.shares import browse
+from peer.rpc.shares.files import Count
+from peer.rpc.shares.range_reads import read_range
+from trimaran import reports as r
+from trimaran.errors import NotFoundError
+from trimaran.rpc.files import Files
+
+
+@performs(Files._read)
+async def read(host: Host, entry: r.Entry, start: Count, end: Count, on_data: SendData) -> None:
+    async with aclosing(read_range(host, entry, start, end, takes_all=True)) as parts:
+        async for part in parts:
+            await on_data(part)
+
+
+@performs(Files._find_file)
+async def find_file(host: Host, shared: str) -> r.Entry:
+    return await (await browse.look(host, shared)).find_file()
+
+
+@performs(Files._follow)
+async def follow(host: Host, entry: r.Entry) -> r.Entry:
+    """Resolve a symbolic link to its target file, within the version that `entry` came from."""
+    version = await browse.look(host, entry.shared)
+    if (version.group_id, version.manifest.id) != (entry.group_id, entry.manifest_id):
+        raise NotFoundError(f"This version of {entry.group}/{entry.name} no longer exists.", code="not-found")
+    return await version.find_file()

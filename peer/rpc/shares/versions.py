@@ -1,0 +1,297 @@
+"""RPC handlers for the version history of a share (restore, rename, diff) and for the local trash."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.download.manager import Wish
+from peer.home.records import Copy, Mode, Selection
+from peer.manifest import Manifest
+from peer.paths import PathError, check_share_name
+from peer.rpc.admin import replication
+from peer.rpc.host import Host, performs
+from peer.rpc.shares.files import announce_all_versions, check_message
+from peer.session.engine import Engine
+from peer.sharing.publisher import other_version
+from peer.storage.index import TrashRow, is_file
+from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
+from state_machine import commands as c
+from state_machine.schema.timestamps import rfc3339
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
+from trimaran.hints import command_line
+from trimaran.rpc import files as declared
+from trimaran.values import parse_shared_name, split_version
+
+
+@performs(Client.restore)
+async def restore_share(
+    host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
+) -> t.FileView | r.RestoredFile:
+    group, typed = parse_shared_name(shared)
+    name, version = split_version(typed)
+    if version is None and not message:
+        return await replication.restore_deleted(host, group, name, file_id, orphaned)
+    if version is None or file_id is not None or orphaned:
+        raise usage_error(
+            "--message is for an earlier version (NAME@N). --file-id and --orphaned are for a deleted share (NAME).",
+            f"To list the versions: {command_line('log', f'{group}/{name}')}",
+        )
+    check_message(message)
+    await announce_all_versions(host, group, name)
+    answer = await host.write(c.RevertFile(group, name, version, message=message))
+    warnings = await _revert_watched_copies(host, answer.file)
+    return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
+
+
+async def _revert_watched_copies(host: Host, file: t.FileView) -> list[str]:
+    """Update the watched working copies to the restored version, and return warnings for the user.
+
+    A file watcher stops publishing while its working copy is behind the group's version.
+    """
+    engine = host.running_engine
+    if not engine:
+        return []
+    tasks = {}
+    for copy in engine.catalog.find(file.group, file.name):
+        if not copy.is_watched or copy.is_removed or engine.agent.credentials.is_earlier_group(*copy.group):
+            continue
+        is_current = copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id
+        if not is_current:
+            tasks[engine.run_in_background(_revert_copy(engine, copy, file))] = copy
+    if tasks:
+        await asyncio.wait(tasks, timeout=engine.timings.revert_wait_seconds)
+    warnings = []
+    for task, copy in tasks.items():
+        if not task.done() or task.cancelled():
+            warnings.append(
+                f"{copy.path} is still being restored. Wait before you edit it: {command_line('transfer list')}"
+            )
+        elif task.result():
+            warnings.append(task.result())
+    return warnings
+
+
+async def _revert_copy(engine: Engine, copy: Copy, file: t.FileView) -> str:
+    """Download `file` into a watched working copy. Return a warning if that fails, and otherwise "".
+
+    The empty consent makes the download fail rather than overwrite an unpublished edit or create an unsafe path.
+    """
+    wish = Wish(version=file.version, mode=Mode.REPLACE, consent="", gives_up=False)
+    why = "Some of its files were deleted or moved, or its disk is not connected."
+
+    def is_in_place() -> bool:
+        paths = (Path(copy.path), *(copy.folder / path for path in engine.store.index.rows(copy)))
+        return os.path.realpath(copy.path) == copy.path and all(map(os.path.lexists, paths))
+
+    try:
+        if await asyncio.to_thread(is_in_place):
+            await engine.downloads.get(file.group, file.name, copy.output, wish, lambda _: None)
+            copy.is_pinned = False  # The version was pinned only to keep out a later one by another member.
+            await engine.catalog.save_if_possible(copy)
+            return ""
+    except TrimaranError as error:
+        why = " ".join((error.message, *(f"{detail}." for detail in error.details)))
+    except OSError as error:
+        why = f"The disk reports: {error.strerror}."
+    return (
+        f"Stopped watching {copy.path}, because it cannot be restored. {why} {other_version(copy, file).hint}"
+    )
+
+
+@performs(Client.mv)
+async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
+    group, name = parse_shared_name(shared)
+    new_name = new_name.removeprefix(f"{group}/")
+    try:
+        check_share_name(new_name)
+    except PathError as error:
+        raise usage_error(
+            f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.",
+            "Choose another name.",
+            code="bad-name",
+        ) from error
+    before: list[t.FileView] = []
+    # The rename reports a missing share itself, unless it is a retry of a rename that succeeded.
+    with suppress(NotFoundError):
+        before = await _history(host, group, name)
+    answer = await host.write(c.RenameFile(group, name, new_name))
+    try:
+        after = await _history(host, group, new_name)
+    except TrimaranError:  # The rename took effect, so this call must not fail.
+        before, after = before[-1:], [answer.file]
+    renumbered = [
+        (old.version, new.version)
+        for old, new in zip(before, after, strict=False)
+        if old.manifest_id == new.manifest_id and old.version != new.version
+    ]
+    return replace(msgspec.convert(answer.file, r.RenamedFile, from_attributes=True), renumbered=renumbered)
+
+
+async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
+    answer = await host.read(t.ListVersions(group, name))
+    return sorted(answer.versions, key=lambda file: file.version)
+
+
+@performs(Client.diff)
+async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]:
+    return await compare(host, shared, other)
+
+
+async def compare(
+    host: Host, shared: str, other: str | None, seconds_max: float | None = None
+) -> list[r.Difference]:
+    """Compare `shared` with `other`, or with its current version.
+
+    With `seconds_max`, raises `still-fetching` if a manifest takes longer to fetch.
+    """
+    engine = await host.engine()
+    downloads = engine.downloads
+
+    async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
+        group, typed = parse_shared_name(text)
+        name, version = split_version(typed)
+        file = await downloads.find_file(group, name, None if is_current else version)
+        assert file is not None
+        if seconds_max is not None:
+            return await engine.glances.manifest(file, seconds_max)
+        return await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
+
+    name, version = split_version(parse_shared_name(shared)[1])
+    if other is None and version is None:
+        raise usage_error(
+            f"Specify the earlier version, as in {shared}@3.",
+            f"To list them: {command_line('log', shared)}",
+        )
+    old, new = await manifest_of(shared), await manifest_of(other or shared, is_current=other is None)
+    return await asyncio.to_thread(differences, old, new, name)
+
+
+def differences(old: Manifest, new: Manifest, name: str) -> list[r.Difference]:
+    """List the files and links that differ, ignoring timestamps and detecting renames by content.
+
+    `name` is the path to report if the share is a single file.
+    """
+
+    def leaves(manifest: Manifest) -> dict[str, Wanted]:
+        wanted = wanted_of(manifest, name, Selector(Selection()))
+        paths = {f"{name}/{path}".rstrip("/") for path in manifest.paths()}
+        return {path.partition("/")[2] or name: wanted[path] for path in paths}
+
+    def size(wanted: Wanted | None) -> int | None:
+        return wanted.size_bytes if wanted is not None and is_file(wanted.content) else None
+
+    before, after = leaves(old), leaves(new)
+    removed = before.keys() - after.keys()
+    moved = {before[path].content: path for path in sorted(removed, reverse=True) if before[path].size_bytes}
+    found = []
+    for path, now in sorted(after.items()):
+        was = before.get(path)
+        old_path = moved.pop(now.content, None) if was is None else None
+        if old_path is not None:
+            removed.remove(old_path)
+            found.append(
+                r.Difference(
+                    path=path, change="renamed", old_bytes=size(now), new_bytes=size(now), old_path=old_path
+                )
+            )
+        elif was is None or (was.content, was.executable) != (now.content, now.executable):
+            found.append(
+                r.Difference(
+                    path=path, change="changed" if was else "added", old_bytes=size(was), new_bytes=size(now)
+                )
+            )
+    found += [r.Difference(path=path, change="removed", old_bytes=size(before[path])) for path in removed]
+    return sorted(found, key=lambda difference: difference.path)
+
+
+# --- the trash ----------------------------------------------------------------------------------
+
+
+async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[TrashRow]]:
+    """Return the trash and its rows whose original path is at or below one of `paths`, or all rows if there are none."""
+    trash = (await host.engine()).trash
+
+    def find() -> list[TrashRow]:
+        real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
+        real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
+        rows = [row for row in trash.rows() if not row.reason.is_history]
+        return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
+
+    return trash, await asyncio.to_thread(find)
+
+
+def _report(row: TrashRow, stored_at: Path | None = None) -> r.Trashed:
+    return r.Trashed(
+        id=row.stored[:ID_CHARS],
+        group=row.group_key.rpartition("/")[0],
+        name=row.name,
+        version=row.version,
+        path=str(Path(row.folder, row.path)),
+        stored_at=str(stored_at or location(row)),
+        reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits the history of replicas.
+        size_bytes=row.size_bytes,
+        trashed_at=rfc3339(int(row.trashed_at * 1000)),
+    )
+
+
+@performs(declared.Trash.list)
+async def list_trash(host: Host, below: Path | None) -> list[r.Trashed]:
+    return [_report(row) for row in (await _trash(host, (below,) if below else ()))[1]]
+
+
+@performs(declared.Trash.restore)
+async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
+    """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
+    trash, rows = await _trash(host, ())
+    rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, (what,)))[1]
+    if not rows:
+        raise NotFoundError(
+            f"{what} is not in the trash.",
+            code="not-in-trash",
+            hint=f"To list the trash: {command_line('trash list')}",
+        )
+    newest = {Path(row.folder, row.path): row for row in rows}
+    # A symbolic link must keep its depth in the share, or its target could end up outside.
+    parents = (
+        Path(row.folder) if may_hold_links(location(row)) else path.parent for path, row in newest.items()
+    )
+    above = Path(os.path.commonpath(list(parents)))
+    restored, taken = [], []
+    for path, row in reversed(newest.items()):  # If two entries conflict, the newer one wins.
+        folder, inner = (Path(row.folder), row.path) if to is None else (to, str(path.relative_to(above)))
+        try:
+            await asyncio.to_thread(trash.restore, row, folder, inner)
+            restored.append(_report(row, folder / inner))
+        except FileExistsError:
+            taken.append(replace(_report(row), path=str(folder / inner), stays=True))
+        except OSError as error:
+            raise UsageError(
+                f"{folder / inner} cannot be written: {error.strerror}. It stays in the trash; {len(restored)} others were restored.",
+                code="not-all-written",
+                hint="Restore it into another folder, with --output.",
+            ) from error
+    if not restored:
+        raise ConflictError(
+            f"{taken[0].path} exists, or a file is in the place of its folder. Nothing was restored.",
+            code="target-exists",
+            hint=f"Restore it into another folder: {command_line('trash restore', what.name if len(rows) == 1 else what, output='restored')}",
+        )
+    return sorted(restored + taken, key=lambda entry: entry.path)
+
+
+@performs(declared.Trash.empty)
+async def empty(host: Host, below: Path | None) -> list[r.Trashed]:
+    trash, rows = await _trash(host, (below,) if below else ())
+    await asyncio.to_thread(trash.delete, rows)
+    return [_report(row) for row in rows]

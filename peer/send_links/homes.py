@@ -1,0 +1,110 @@
+"""The temporary homes of send links: a folder in `HOME/links` for each path sent and each link received.
+
+A separate home gives the transfer its own key and certificates, apart from the user's groups. It also makes transfers
+resumable: sending the same path again gives the same link and port, and a repeated download fetches only what is
+missing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import secrets
+import shutil
+import time
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from cluster.api.durable_files import write_durably
+from peer.home.home import Home, HomeInUseError
+from peer.send_links.link import SECRET_BYTES, FileLink
+
+UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
+# An unlocked home for piping that is older than this was left by a killed process.
+STARTING_SECONDS: Final = 60.0
+_FILE: Final = "link.json"
+
+
+class FileLinkHome(Struct, frozen=True, kw_only=True):
+    """The home of a send link, with the link's secret and the sender's listen port (0 until it has one)."""
+
+    folder: Path
+    secret: bytes
+    port: int = 0
+
+    def save(self) -> None:
+        """Write the secret and the port durably. Raises `OSError`."""
+        content = {"secret": self.secret, "port": self.port}
+        write_durably(self.folder / _FILE, msgspec.json.encode(content), mode=0o600)
+
+
+class _Content(Struct):
+    secret: bytes
+    port: int
+
+
+def home_for_sending(home: Path, path: Path, *, new_link: bool) -> FileLinkHome:
+    """Return the home for sending a path. It has a new secret if `new_link` is set or the path was not sent recently.
+
+    Raises `OSError`, and `HomeInUseError` if `new_link` is set while the earlier link is being served.
+    """
+    folder = _folder(home, "sent", _path_bytes(path))
+    if new_link:
+        _delete(folder)
+    with contextlib.suppress(OSError, msgspec.DecodeError):
+        saved = msgspec.json.decode((folder / _FILE).read_bytes(), type=_Content)
+        return FileLinkHome(folder=folder, secret=saved.secret, port=saved.port)
+    made = FileLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    made.save()
+    return made
+
+
+def home_for_receiving(home: Path, link: FileLink, target: Path) -> FileLinkHome:
+    """Return the home for a link whose file is downloaded into the folder `target`."""
+    what = link.secret + bytes.fromhex(link.manifest_id) + _path_bytes(target)
+    folder = _folder(home, "received", what)
+    return FileLinkHome(folder=folder, secret=link.secret)
+
+
+def home_for_reading(home: Path, link: FileLink) -> FileLinkHome:
+    """Return a new home for piping a link's file. A pipe cannot be resumed, so the caller deletes the home."""
+    return FileLinkHome(folder=_folder(home, "read", secrets.token_bytes(16)), secret=link.secret)
+
+
+def _path_bytes(path: Path) -> bytes:
+    return os.fsencode(path.expanduser().resolve())
+
+
+def _folder(home: Path, kind: str, what: bytes) -> Path:
+    """Return the path of a link's home. The parent is private, because the name would confirm a guess of what was
+    sent.
+    """
+    with contextlib.suppress(OSError):  # An unusable home is reported when it is opened.
+        for parent in (home, home / "links"):
+            parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / "links").chmod(0o700)
+    return home / "links" / f"{kind}-{hashlib.sha256(what).hexdigest()[:16]}"
+
+
+def delete_unused_homes(home: Path) -> None:
+    """Delete the homes that no command opened for `UNUSED_SECONDS`. Blocks."""
+    for folder in (home / "links").glob("*-*"):
+        oldest = time.time() - (STARTING_SECONDS if folder.name.startswith("read-") else UNUSED_SECONDS)
+        with contextlib.suppress(OSError, HomeInUseError):
+            if (folder / "lock").stat().st_mtime < oldest:
+                _delete(folder)
+
+
+def _delete(folder: Path) -> None:
+    if folder.exists():
+        home = Home(folder)
+        home.lock()
+        try:
+            shutil.rmtree(folder)
+        finally:
+            home.unlock()

@@ -1,0 +1,82 @@
+"""Local peer discovery for send links by multicast DNS and DNS-SD (RFC 6762, RFC 6763), enabled by `--lan`.
+
+A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
+and that it runs Trimaran. This module needs the optional `lan` extra.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from typing import Final
+
+from zeroconf import Error, ServiceStateChange
+from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
+
+from cluster.api.network.addresses import host_and_port
+from peer.send_links.discovery import Found
+from peer.send_links.keys import FileLinkKeys
+from peer.tracker.local_addresses import LocalAddresses, url_of
+
+log = logging.getLogger("trimaran.peer.lan")
+
+SERVICE: Final = "_trimaran._tcp.local."
+POLL_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 10.0
+ANSWER_MS: Final = 1000
+NAMES_MAX: Final = 256
+
+
+class Lan:
+    """Implements `DiscoveryMethod`."""
+
+    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+        while True:
+            try:
+                async with AsyncZeroconf() as mdns:
+                    await _visit_until_change(mdns, keys, own_addresses, found)
+            # `RuntimeError` means that the device has no network.
+            except (OSError, RuntimeError, Error) as error:
+                log.warning("local peer discovery failed: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _visit_until_change(
+    mdns: AsyncZeroconf, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found
+) -> None:
+    """Publish this peer and look for others, until the day or this peer's addresses change."""
+    daily_keys, urls = keys.meeting_places(), own_addresses()
+    prefixes = tuple(key[:16].hex() for key in daily_keys)
+    names: set[str] = set()  # The service names that have not been resolved yet.
+
+    def note(name: str, state_change: ServiceStateChange, **_: object) -> None:
+        if (
+            name.startswith(prefixes)
+            and state_change is not ServiceStateChange.Removed
+            and len(names) < NAMES_MAX
+        ):
+            names.add(name)
+
+    async with AsyncServiceBrowser(mdns.zeroconf, SERVICE, handlers=[note]):
+        if urls:
+            for prefix in prefixes:
+                # The name is random, so zeroconf can skip probing for conflicts.
+                await mdns.async_register_service(_service(prefix, urls[0]), cooperating_responders=True)
+        while (daily_keys, urls) == (keys.meeting_places(), own_addresses()):
+            while names:
+                other = await mdns.async_get_service_info(SERVICE, names.pop(), ANSWER_MS)
+                if other is not None and other.port:
+                    found([url_of("https", host, other.port) for host in other.parsed_addresses()])
+            await asyncio.sleep(POLL_SECONDS)
+
+
+def _service(prefix: str, own_url: str) -> AsyncServiceInfo:
+    """Describe this peer's service. It uses the device's local addresses, because `own_url` may be a router's."""
+    name = f"{prefix}-{secrets.token_hex(6)}"
+    _, port = host_and_port(own_url)
+    hosts = [host for host, _ in map(host_and_port, LocalAddresses("https", "", port, list).urls())]
+    return AsyncServiceInfo(
+        SERVICE, f"{name}.{SERVICE}", port=port, parsed_addresses=hosts, server=f"{name}.local."
+    )

@@ -1,0 +1,123 @@
+"""`LinkSession`, which sends or receives the file of a send link without an account or a cluster.
+
+It runs the same engine as a group does, but gives it `FileLinkTrackers` instead of a tracker client, and a CA that is
+derived from the link's secret.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.api import certificates
+from cluster.api.durable_files import write_durably
+from peer.bitfield import PieceSet
+from peer.home.home import Home
+from peer.home.identity import SignIn
+from peer.send_links.discovery import MeetingPlace
+from peer.send_links.keys import FileLinkKeys
+from peer.send_links.link import FileLink
+from peer.send_links.peer_search import user_of
+from peer.send_links.trackers import FileLinkTrackers
+from peer.session.engine import Engine
+from peer.session.local import LocalSession, SessionEvents
+from peer.settings import PeerSettings
+from peer.swarm.connection import SwarmConnection
+from peer.tracker.trackers import Trackers
+
+
+class Receiver(Struct, frozen=True, kw_only=True):
+    """Another peer in the link's swarm."""
+
+    peer_id: str
+    address: str  # Empty if the peer has announced no address.
+    share: float  # The fraction of the pieces that the peer has, from 0 to 1.
+    is_here: bool  # Whether the peer is connected now.
+
+
+class LinkSession(LocalSession):
+    """A session in the temporary home of a send link. `link` is None for the sender, who has yet to create it."""
+
+    def __init__(
+        self,
+        settings: PeerSettings,
+        home: Home,
+        events: SessionEvents,
+        *,
+        secret: bytes,
+        link: FileLink | None,
+        places: Sequence[MeetingPlace],
+    ) -> None:
+        keys = FileLinkKeys(secret)
+        ca = home.folder / "ca.pem"
+        write_durably(ca, keys.authority.pem.encode())
+        super().__init__(replace(settings, ca=ca), home, events)
+        self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
+
+        def context() -> ssl.SSLContext:
+            return certificates.mutual_context(
+                ssl.PROTOCOL_TLS_CLIENT, ca, home.certificate_file, home.key_file
+            )
+
+        self._secret = secret
+        # The latest connection and its swarm's piece count, by peer id.
+        self._connections: dict[str, tuple[SwarmConnection, int]] = {}
+        # The pieces that were sent to each peer. One that streams the file to a pipe never announces what it has.
+        self._sent: dict[str, PieceSet] = {}
+        self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, link, places)
+
+    def _trackers_for_engine(self) -> Trackers:
+        return self._link_trackers
+
+    async def start_engine(self, *, resume: bool = False) -> Engine:
+        engine = await super().start_engine(resume=resume)
+        engine.server.on_piece_sent = self._record_piece
+        return engine
+
+    def _record_piece(self, peer_id: str, index: int) -> None:
+        self._sent[peer_id] = self._sent.get(peer_id, 0) | 1 << index
+
+    async def close(self) -> None:
+        await super().close()
+        await self._link_trackers.close()
+
+    @property
+    def port(self) -> int:
+        """The port on which this peer accepts connections."""
+        assert self.listen_address is not None
+        return int(self.listen_address.rpartition(":")[2])
+
+    def link(self, name: str, *, lan: bool = False, dht: bool = False) -> FileLink:
+        """Return the link to the shared or downloaded file, with this peer's addresses. The engine must be running."""
+        file, engine = self._link_trackers.files.get(name), self.engine
+        assert file is not None and engine is not None, "share or get the file first"
+        return FileLink(
+            name=file.name,
+            kind=file.kind,
+            size_bytes=file.size_bytes,
+            manifest_id=file.manifest_id,
+            secret=self._secret,
+            lan=lan,
+            dht=dht,
+            # Without a network, the link still works on this device.
+            addresses=tuple(engine.agent.announcer.addresses) or (f"https://127.0.0.1:{self.port}",),
+        )
+
+    def receivers(self) -> list[Receiver]:
+        """Return every peer that was connected during this or an earlier call of this method."""
+        assert self.engine is not None
+        for swarm in self.engine.swarms:
+            for connection in swarm.connections.values():
+                self._connections[connection.peer_id] = connection, swarm.pieces
+        return [
+            Receiver(
+                peer_id=connection.peer_id,
+                address=next(iter(connection.addresses), ""),
+                share=(connection.have or self._sent.get(connection.peer_id, 0)).bit_count() / max(1, pieces),
+                is_here=not connection.is_closed,
+            )
+            for connection, pieces in self._connections.values()
+        ]

@@ -1,0 +1,233 @@
+"""Dispatch of the web UI's actions, the requests that its buttons and forms send.
+
+`WebUiServer` passes the name and JSON arguments of each request to `Actions`. An action is either an RPC
+method that is marked for the web UI, or a handler that only the web UI has. This layer also enforces the
+limits of a web UI token: it cannot configure shell commands or mirrors, add a tracker, or write to an
+unsafe location.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from cluster.api.invite_links import LinkError, parse_link
+from peer.rpc.dispatch import perform
+from peer.rpc.errors import user_error
+from peer.rpc.host import Host
+from peer.rpc.shares import conflicts, sync, working_copies
+from peer.rpc.shares.spooling import DOWNLOADS_FOLDER
+from peer.web import browsing
+from peer.web.clusters import ClusterDocuments
+from peer.web.documents import Board
+from peer.web.downloads import Agree, Downloads, Get
+from peer.web.local_files import LocalFiles
+from peer.web.previews import Previews
+from peer.web.write_locations import check_directory, check_share_path
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.hints import command_line
+from trimaran.rpc.method import VERBS
+from trimaran.values import parse_shared_name, split_version
+
+S = TypeVar("S")
+# A stolen browser token must not be able to weaken revocation or redundancy.
+_WEB_UI_GROUP_SETTINGS = frozenset({"editors", "public_links"})
+
+
+class FileArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    shared: str
+
+
+class CopyArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    name: str
+    path: str  # Where `save_copy` stored the upload.
+    replace: bool
+
+
+class LinkArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    shared: str
+    valid_seconds: int
+
+
+class ShareArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    path: str
+
+
+class AddressArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    address: str
+
+
+class ClusterArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    home: str
+
+
+class Actions:
+    """Validates and executes the actions of all browser tabs. Use it only on the event loop."""
+
+    def __init__(
+        self, store: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
+    ) -> None:
+        self._host = host
+        self._other_clusters = other_clusters
+        self._previews = previews
+        self._local = LocalFiles(host)
+        self.copies: set[str] = set()  # Paths of uploaded files that are not shared yet.
+        self._downloads = Downloads(store, host)
+
+    async def stop(self) -> None:
+        """Cancel the downloads that were started from the web UI."""
+        await self._downloads.stop()
+
+    async def do(self, action: str, arguments: dict[str, Any], token: str) -> Any:
+        """Execute an action and return its JSON-serializable result. Raises TrimaranError.
+
+        `token` is the caller's bearer token, which the server has already validated. Preview URLs expire
+        with it.
+        """
+        if (local := self._local.actions.get(action)) is not None:
+            argument_type, handler = local
+            try:
+                return await handler(_parse(arguments, argument_type))
+            except OSError as error:
+                raise user_error(error, self._host.home.folder) from None
+        match action:
+            case "page.get":
+                return await self._downloads.start(_parse(arguments, Get))
+            case "page.agree":
+                return await self._downloads.agree(_parse(arguments, Agree))
+            case "page.browse":
+                return await browsing.list_shared(self._host, _parse(arguments, browsing.BrowseArguments))
+            case "client.diff":
+                return await browsing.diff(self._host, _parse(arguments, browsing.DiffArguments))
+            case "files.stat":
+                return await browsing.stat(self._host, _parse(arguments, FileArguments).shared)
+            case "page.list_local":
+                return await asyncio.to_thread(
+                    browsing.list_local, _parse(arguments, browsing.LocalArguments)
+                )
+            case "page.name_for":
+                chosen = _parse(arguments, ShareArguments)
+                return await working_copies.name_for(self._host, chosen.group, Path(chosen.path))
+            case "page.share_copy":
+                return await self._share_copy(_parse(arguments, CopyArguments))
+            case "page.guest_link":
+                # The RPC method can also write a torrent file, so its arguments are limited.
+                link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
+                return await perform(self._host, "links.create", link, lambda callback, value: None)
+            case "page.dismiss":
+                return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
+            case "page.open_cluster":
+                return await self._other_clusters.open_page(_parse(arguments, ClusterArguments).home)
+            case "page.preview":
+                return await self._previews.grant(_parse(arguments, FileArguments).shared, token)
+            case "page.preview_problem":
+                return self._previews.problem(_parse(arguments, AddressArguments).address)
+            case "page.get_instead":
+                get = _parse(arguments, Get)
+                return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
+            case "transfers.cancel":
+                return await self._downloads.cancel(_parse(arguments, FileArguments).shared)
+            case "client.join":
+                _reject_tracker_link(_parse(arguments.get("link"), str))
+                report = await self._call_rpc(action, arguments)
+                await self._other_clusters.read()
+                return report
+        return await self._call_rpc(action, arguments)
+
+    async def _call_rpc(self, name: str, arguments: dict[str, Any]) -> Any:
+        """Call an RPC method, provided that the web UI may use it with these arguments."""
+        if name not in VERBS or not VERBS[name].is_for_page:
+            raise usage_error(
+                f"The web UI has no action {name!r}. Nothing was changed.",
+                "Reload the page. The daemon may have been upgraded.",
+                code="no-such-action",
+            )
+        if name in ("sync.add", "sync.remove"):
+            await self._reject_command_and_mirror(arguments)
+        if name == "groups.config":
+            changes = _converted(arguments.get("changes") or {}, dict[str, Any])
+            if changes.keys() - _WEB_UI_GROUP_SETTINGS:
+                raise usage_error(
+                    "The web UI cannot change this setting. Nothing was done.", "Use a terminal."
+                )
+        arguments = await self._check_destination(name, arguments)
+        return await perform(self._host, name, arguments, lambda callback, value: None)
+
+    async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Check where an RPC method will write, and return its arguments with that path resolved."""
+        match name:
+            case "sync.add":
+                if arguments.get("path") is not None:
+                    directory = _parse(arguments["path"], str)
+                else:
+                    group = _parse(arguments.get("shared"), str)
+                    followed = await conflicts.followed(self._host, group)
+                    directory = followed.folder if followed else f"~/{DOWNLOADS_FOLDER}/{group}"
+                return arguments | {"path": str(await check_directory(directory))}
+            case "replicas.add" if arguments.get("folder") is not None:
+                return arguments | {"folder": str(await check_directory(_parse(arguments["folder"], str)))}
+            case "client.restore":  # A revert also updates the watched working copies.
+                group, typed = parse_shared_name(_parse(arguments.get("shared"), str))
+                share_name, _ = split_version(typed)
+                for copy in (await self._host.engine()).catalog.find(group, share_name):
+                    if copy.is_watched:
+                        await check_share_path(Path(copy.path))
+        return arguments
+
+    async def _reject_command_and_mirror(self, arguments: dict[str, Any]) -> None:
+        """Reject a change to a synced folder that has or would get a command or a mode.
+
+        The web UI cannot set these options. It may not remove them either, because it could not restore
+        them.
+        """
+        groups = [
+            folder.group
+            for folder in await sync.list_folders(self._host)
+            if folder.command or folder.mode == "mirror"
+        ]
+        if "command" in arguments or "mode" in arguments or arguments.get("shared") in groups:
+            raise usage_error(
+                "The web UI cannot manage a synced folder that runs a command or is a mirror. Nothing was changed.",
+                "Use the command line.",
+            )
+
+    async def _share_copy(self, upload: CopyArguments) -> None:
+        """Share an uploaded file.
+
+        If sharing definitely failed, delete the upload; the user has the original.
+        """
+        if upload.path not in self.copies:
+            raise usage_error("This file was not uploaded. Nothing was changed.", "Upload it again.")
+        self.copies.remove(upload.path)
+        arguments = msgspec.structs.asdict(upload)
+        try:
+            await perform(self._host, "client.share_copy", arguments, lambda callback, value: None)
+        except TrimaranError as error:
+            if error.outcome == "definite":
+                await asyncio.to_thread(Path(upload.path).unlink, missing_ok=True)
+            raise
+
+
+def _reject_tracker_link(link: str) -> None:
+    with suppress(LinkError):  # `join` reports a malformed invite.
+        if parse_link(link).type == "tracker":
+            raise usage_error(
+                "This link adds a tracker, which the web UI cannot do.",
+                f"Run in a terminal: {command_line('join')}",
+            )
+
+
+def _parse(arguments: Any, argument_type: type[S]) -> S:
+    try:
+        return msgspec.convert(arguments, argument_type)
+    except msgspec.ValidationError as error:
+        raise usage_error(
+            f"The web UI sent invalid arguments: {error}. Nothing was changed.", "Reload the page."
+        ) from error

@@ -1,0 +1,120 @@
+"""Directory listings that the web UI requests on demand, for shared folders and for local folders.
+
+Listing a shared folder needs its manifest, which may have to be fetched from another peer. These handlers
+wait only briefly, and then raise the error `still-fetching` so that the browser can retry. The local
+listing serves the file picker, and reveals only names. `Actions` calls all of them.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+from msgspec.structs import asdict
+
+from peer.errors import translated_errors
+from peer.rpc.host import Host
+from peer.rpc.shares import browse, versions, working_copies
+from trimaran.errors import NotFoundError
+from trimaran.reports import Difference, Entry
+
+WAIT_SECONDS_MAX: Final = 5.0  # The wait for a manifest is short, because the user sees an empty list.
+LISTED_MAX: Final = 500  # Entries per response.
+READ_MAX: Final = 50_000  # Entries of a local folder that are scanned.
+
+
+class BrowseArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    shared: str
+    recursive: bool = False
+    search: str = ""
+    sort: Literal["name", "modified", "size"] = "name"
+    descending: bool = False
+    offset: Annotated[int, Meta(ge=0)] = 0
+    limit: Annotated[int, Meta(ge=0, le=LISTED_MAX)] = LISTED_MAX
+
+
+class DiffArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    shared: str
+    other: str | None = None
+
+
+class LocalArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    path: str = ""  # Absolute, or relative to the user's home directory.
+    search: str = ""
+    with_files: bool = False
+
+
+class LocalEntry(Struct, frozen=True):
+    name: str
+    path: str
+    kind: Literal["file", "folder"]
+
+
+async def stat(host: Host, shared: str) -> Entry:
+    """Like the RPC method `files.stat`, but with a short wait for the manifest. Raises TrimaranError."""
+    with translated_errors():
+        return await (await browse.look(host, shared, WAIT_SECONDS_MAX)).stat()
+
+
+async def diff(host: Host, arguments: DiffArguments) -> list[Difference]:
+    """Like the RPC method `client.diff`, but with a short wait for the manifests. Raises TrimaranError."""
+    with translated_errors():
+        return await versions.compare(host, arguments.shared, arguments.other, WAIT_SECONDS_MAX)
+
+
+async def list_shared(host: Host, arguments: BrowseArguments) -> object:
+    """Return one page of a shared folder as `{entries, total, marks}`. Raises TrimaranError.
+
+    `marks` is parallel to `entries`, and gives the local state of each entry.
+    """
+    options = asdict(arguments)
+    with translated_errors():
+        listing = await (await browse.look(host, options.pop("shared"), WAIT_SECONDS_MAX)).browse(**options)
+    marks = await working_copies.marks(host, listing.entries)
+    return {"entries": listing.entries, "total": listing.total, "marks": marks}
+
+
+def list_local(arguments: LocalArguments) -> object:
+    """List a local folder, without hidden entries. Blocks. Raises NotFoundError if it cannot be read.
+
+    The result has `entries` (folders first), `above` (the breadcrumb from the root to this folder),
+    `is_cut` (whether the listing is truncated) and `has_home` (whether the folder is or contains the home
+    directory).
+    """
+    home, search = Path.home(), arguments.search.casefold()
+    folder, found = home / arguments.path, []
+    try:
+        with os.scandir(folder) as names:
+            scanned = list(itertools.islice(names, READ_MAX))
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise NotFoundError(
+            f"The folder {str(folder)!r} cannot be read: {reason}.",
+            code="folder-unusable",
+            hint="Choose another folder.",
+        ) from error
+    for entry in scanned:
+        if entry.name.startswith(".") or not _is_text(entry.name) or search not in entry.name.casefold():
+            continue
+        with suppress(OSError):
+            if entry.is_dir():
+                found.append(LocalEntry(entry.name, entry.path, "folder"))
+            elif arguments.with_files and entry.is_file():
+                found.append(LocalEntry(entry.name, entry.path, "file"))
+    found.sort(key=lambda entry: (entry.kind != "folder", entry.name.casefold()))
+    above = [*reversed(folder.parents), folder]
+    return {
+        "above": [LocalEntry(path.name or "This device", str(path), "folder") for path in above],
+        "entries": found[:LISTED_MAX],
+        "is_cut": len(found) > LISTED_MAX or len(scanned) == READ_MAX,
+        "has_home": home.is_relative_to(folder),  # The picker does not let the user select such a folder.
+    }
+
+
+def _is_text(name: str) -> bool:
+    """Return whether a file name is valid Unicode. Other names can be neither shared nor sent as JSON."""
+    return name.encode(errors="replace").decode() == name

@@ -1,0 +1,175 @@
+"""A queue for the downloads that are started from the web UI.
+
+The downloads run as tasks of the daemon, so they continue after the tab is closed. A working copy can have
+only one download at a time, and a new download would replace the running one. Each share therefore has a
+FIFO queue, in which every job adds files to the working copy.
+
+The queue reports to the browser through these documents:
+
+    start/GROUP/NAME     The state of the running job, which may not be in the transfer list yet.
+    problem/GROUP/NAME   An error. With `consent` it is a confirmation prompt, and with `is_notice` it
+                         lists the local changes that were moved to the trash.
+    gets/GROUP/NAME      The number of finished jobs. A small download can start and finish between two
+                         polls of the transfer list.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.api.tasks import cancel_and_wait
+from peer.errors import ConsentError
+from peer.rpc.errors import user_error
+from peer.rpc.host import Host
+from peer.rpc.shares import conflicts, files, working_copies
+from peer.rpc.shares.spooling import group_folder
+from peer.web.documents import Board
+from peer.web.write_locations import check_share_path
+from trimaran.errors import ConflictError, ErrorDocument, NotFoundError, TrimaranError
+from trimaran.formatting import format_names
+from trimaran.reports import GetReport, Progress
+from trimaran.values import parse_shared_name
+
+WAITING_MAX: Final = 100  # Jobs per share, including the running one.
+POLL_SECONDS: Final = 0.5  # How often a job checks whether an earlier download has finished.
+# The transfer list already shows these errors, for example as "paused".
+_SHOWN_BY_THE_TRANSFER: Final = frozenset({"cancelled", "unfinished", "peer-stopped"})
+
+
+class Get(Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to download the share `GROUP/NAME`."""
+
+    shared: str
+    only: tuple[str, ...] = ()  # Patterns that select files of a folder. Empty means all files.
+
+
+class Agree(Struct, frozen=True, forbid_unknown_fields=True):
+    """The user's confirmation of a prompt."""
+
+    shared: str
+    consent: str  # Identifies the prompt that the user saw.
+
+
+class _Job(Struct, frozen=True):
+    only: tuple[str, ...]
+    followed: Path | None  # The synced folder to download into, if any.
+    consent: str = ""
+
+
+class Downloads:
+    """The download queues of all shares. Use it only on the event loop."""
+
+    def __init__(self, store: Board, host: Host) -> None:
+        self._store = store
+        self._host = host
+        # These three are keyed by GROUP/NAME. A share has a task exactly as long as it has a queue.
+        self._queues: dict[str, list[_Job]] = {}  # The first job is the running one.
+        self._awaiting_consent: dict[str, _Job] = {}  # The job whose prompt is displayed.
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+
+    async def stop(self) -> None:
+        await cancel_and_wait(*self._tasks.values())
+
+    async def start(self, get: Get, followed: Path | None = None) -> None:
+        """Queue a download, and return without waiting for it. Raises TrimaranError.
+
+        The destination is the synced folder `followed` if given, else an existing working copy, else the
+        group's default folder. The job asks for confirmation before it replaces a user's file or writes an
+        unsafe path.
+        """
+        await self._enqueue(*parse_shared_name(get.shared), _Job(get.only, followed))
+
+    async def agree(self, reply: Agree) -> None:
+        """Queue the job that asked for confirmation again, with the user's consent. Raises TrimaranError."""
+        if (job := self._awaiting_consent.pop(reply.shared, None)) is None:
+            raise NotFoundError(
+                "This prompt has expired. Nothing was changed.", code="no-question", hint="Download it again."
+            )
+        self._store.remove(f"problem/{reply.shared}")
+        await self._enqueue(*parse_shared_name(reply.shared), replace(job, consent=reply.consent))
+
+    def dismiss(self, shared: str) -> None:
+        """Remove the error or prompt of a share."""
+        self._store.remove(f"problem/{shared}")
+        self._awaiting_consent.pop(shared, None)
+
+    async def _enqueue(self, group: str, name: str, job: _Job) -> None:
+        await working_copies.resume_paused(self._host, group, name)
+        shared = f"{group}/{name}"
+        queue = self._queues.setdefault(shared, [])
+        if len(queue) >= WAITING_MAX:
+            raise ConflictError(
+                f"{len(queue)} downloads of {name} are already queued. This one was not added.",
+                code="too-many-downloads",
+                hint="Wait for them to finish, or select several files at once.",
+            )
+        if job not in queue:
+            queue.append(job)
+        if shared not in self._tasks:
+            self.dismiss(shared)
+            self._tasks[shared] = asyncio.create_task(self._drain_queue(group, name))
+
+    async def cancel(self, shared: str) -> None:
+        """Cancel the running and queued downloads of a share. Raises TrimaranError."""
+        if (task := self._tasks.get(shared)) is None:
+            await files.cancel(self._host, shared)
+            return
+        await cancel_and_wait(task)
+        if self._tasks.get(shared) is task:  # A task that never started has not run its cleanup.
+            del self._tasks[shared], self._queues[shared]
+        with suppress(NotFoundError):  # The transfer is not listed until a peer has responded.
+            await files.cancel(self._host, shared)
+
+    async def _drain_queue(self, group: str, name: str) -> None:
+        shared = f"{group}/{name}"
+        queue = self._queues[shared]
+        try:
+            while queue:
+                try:
+                    self._publish_trashed(shared, await self._get(group, name, queue[0]))
+                except (TrimaranError, OSError) as error:
+                    self._publish_error(shared, queue[0], user_error(error, self._host.home.folder))
+                del queue[0]
+                self._store.put(f"gets/{shared}", (self._store[f"gets/{shared}"] or 0) + 1)
+        finally:
+            del self._tasks[shared], self._queues[shared]
+            self._store.remove(f"start/{shared}")
+
+    async def _get(self, group: str, name: str, job: _Job) -> GetReport:
+        def publish_progress(progress: Progress) -> None:
+            self._store.put(f"start/{group}/{name}", {"state": progress.state, "reason": progress.message})
+
+        # A paused download can last for days, and no event signals its end.
+        while await working_copies.gets_others(self._host, group, name, job.only):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        to = job.followed or await working_copies.earlier_copy(self._host, group, name)
+        if to is None:
+            to = await asyncio.to_thread(group_folder, group)
+        await check_share_path((await self._host.engine()).downloads.target(group, name, to))
+        report = await files.get_asking(self._host, group, name, to, job.only, job.consent, publish_progress)
+        if job.followed:
+            await conflicts.look_again(self._host, group, name)
+        return report
+
+    def _publish_error(self, shared: str, job: _Job, error: TrimaranError) -> None:
+        if error.code in _SHOWN_BY_THE_TRANSFER:
+            return
+        problem = msgspec.to_builtins(ErrorDocument.of(error))
+        if isinstance(error, ConsentError):
+            problem["consent"] = error.consent
+            self._awaiting_consent[shared] = job
+        elif error.code == "target-exists":  # This job joined a download from the command line, which failed.
+            problem["hint"] = "Download it again."
+        self._store.put(f"problem/{shared}", problem)
+
+    def _publish_trashed(self, shared: str, report: GetReport) -> None:
+        if report.trashed_changes:
+            message = f"Moved your version of {format_names(report.trashed_changes)} to the trash."
+            self._store.put(f"problem/{shared}", {"message": message, "is_notice": True})

@@ -1,0 +1,132 @@
+"""Web UI actions on local files: the trash, sync conflicts, and "Show in folder".
+
+The browser identifies a share, a conflict or a trash entry, and never supplies an absolute path. A stolen
+token therefore cannot use these actions to move a file to an arbitrary location or to probe the disk.
+`Actions` dispatches to the handlers in `LocalFiles`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from msgspec import Struct
+
+from peer.rpc.host import Host
+from peer.rpc.shares import conflicts, files, versions, working_copies
+from peer.web import file_manager
+from peer.web.write_locations import check_share_path
+from trimaran.errors import NotFoundError
+from trimaran.reports import Trashed
+from trimaran.values import parse_shared_name
+
+LISTED_MAX: Final = 200
+
+
+class ListArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    search: str = ""
+
+
+class TrashedArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    id: str
+    beside: bool = False  # Restore into a new folder next to the share instead of the original path.
+
+
+class PathArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    name: str
+    path: str = ""  # Relative to the share.
+
+
+class SettleArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    group: str
+    name: str
+    path: str  # Relative to the synced folder, as in the `followed/GROUP` document.
+    keep: Literal["mine", "group"]
+
+
+class LocalFiles:
+    """The handlers for local files. They raise TrimaranError and OSError."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._file_manager_lock = asyncio.Lock()  # Each launch can occupy a thread for seconds.
+        # Maps an action's name to its argument type and its handler.
+        self.actions: dict[str, tuple[type, Callable[[Any], Awaitable[object]]]] = {
+            "page.settle": (SettleArguments, self._resolve_conflict),
+            "page.trash": (ListArguments, self._list_trash),
+            "page.restore": (TrashedArguments, self._restore),
+            "page.is_here": (PathArguments, self._is_here),
+            "page.show_in_folder": (PathArguments, self._show_copy),
+            "page.show_trashed": (TrashedArguments, self._show_trashed),
+        }
+
+    async def _resolve_conflict(self, arguments: SettleArguments) -> None:
+        if (followed := await conflicts.followed(self._host, arguments.group)) is not None:
+            await check_share_path(Path(followed.folder, arguments.path.partition("/")[0]))
+        await conflicts.settle(self._host, arguments.group, arguments.name, arguments.path, arguments.keep)
+
+    async def folder_to_replace_in(self, shared: str) -> Path:
+        """Return the synced folder in which the share `GROUP/NAME` is blocked until the user confirms it.
+
+        Raises NotFoundError if the share is not blocked in that way.
+        """
+        group, name = parse_shared_name(shared)
+        if (report := await conflicts.followed(self._host, group)) is not None:
+            found = await conflicts.obstacles(self._host, report)
+            if any(obstacle.name == name and obstacle.remedy == "replace" for obstacle in found):
+                return Path(report.folder)
+        raise NotFoundError(f"{name} has no conflict. Nothing was changed.", code="no-conflict")
+
+    async def _list_trash(self, arguments: ListArguments) -> object:
+        rows, search = await versions.list_trash(self._host, None), arguments.search.casefold()
+        found = [
+            row for row in reversed(rows) if row.group == arguments.group and search in row.path.casefold()
+        ]
+        return {"rows": found[:LISTED_MAX], "total": len(found)}
+
+    async def _find_in_trash(self, trashed_id: str) -> Trashed:
+        for row in await versions.list_trash(self._host, None):
+            if row.id == trashed_id:
+                return row
+        raise NotFoundError("This file is no longer in the trash.", code="not-in-trash")
+
+    async def _restore(self, arguments: TrashedArguments) -> Trashed:
+        row = await self._find_in_trash(arguments.id)
+        folder = Path(row.stored_at).parents[2]  # The folder that contains `.trimaran/trash`.
+        to = folder / f"restored-{row.id}" if arguments.beside else None
+        await check_share_path(to or folder / Path(row.path).relative_to(folder).parts[0])
+        return (await versions.restore(self._host, Path(row.id), to))[0]
+
+    async def _show_trashed(self, arguments: TrashedArguments) -> file_manager.Shown:
+        stored = Path((await self._find_in_trash(arguments.id)).stored_at)
+        return await self._show(stored.parent, stored.name)
+
+    async def _find_working_copy(self, arguments: PathArguments) -> tuple[Path, str] | None:
+        """Find the newest working copy that has the path.
+
+        Return its parent folder and the path from there.
+        """
+        own = working_copies.own_rows(self._host, await files.ps(self._host))
+        rows = [row for row in own if (row.group, row.name) == (arguments.group, arguments.name)]
+        for row in sorted(rows, key=lambda row: (row.is_removed, -row.version)):
+            copy = Path(row.path)
+            path = f"{copy.name}/{arguments.path}".removesuffix("/")
+            if await asyncio.to_thread(file_manager.is_below, copy.parent, path):
+                return copy.parent, path
+        return None
+
+    async def _is_here(self, arguments: PathArguments) -> bool:
+        return await self._find_working_copy(arguments) is not None
+
+    async def _show_copy(self, arguments: PathArguments) -> file_manager.Shown:
+        if (found := await self._find_working_copy(arguments)) is None:
+            raise file_manager.not_here()
+        return await self._show(*found)
+
+    async def _show(self, folder: Path, path: str) -> file_manager.Shown:
+        async with self._file_manager_lock:
+            return await asyncio.to_thread(file_manager.show, folder, path)

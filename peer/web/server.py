@@ -1,0 +1,198 @@
+"""The web UI's HTTP server. It listens on 127.0.0.1, and the daemon starts it on the first `trimaran ui`.
+
+    GET  /                       The HTML document and the other static files.
+    POST /api/enter              Exchanges {"code"} for {"token"}.
+    GET  /api/events             Server-sent events: all documents, and then their changes.
+    POST /api/do/ACTION          Executes an action with JSON arguments, and returns {"result"}.
+    PUT  /api/files/GROUP/NAME   Saves an upload, and returns {"result": {"path"}}.
+    GET  /preview/SECRET         A shared file's content. The action `page.preview` returns this URL.
+
+An error response is {"error": ErrorDocument}, as the command line prints it with `--json`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+import orjson
+from aiohttp import web
+
+from peer.rpc.host import Host
+from peer.rpc.shares.spooling import group_folder, save_copy
+from peer.web.access import PageAccess
+from peer.web.actions import Actions
+from peer.web.clusters import ClusterDocuments
+from peer.web.documents import Board
+from peer.web.groups import GroupDocuments
+from peer.web.previews import Previews
+from peer.web.site import HEADERS, PREVIEWS, json_answer, json_body, local_site, refuse, site_runner, token_of
+from peer.web.transfers import keep_reading_followed, keep_reading_transfers
+from peer.web.write_locations import check_directory
+from trimaran.errors import ConflictError
+from trimaran.hints import command_line
+
+log = logging.getLogger("trimaran.peer.web")
+
+PORT_FIRST: Final = 7080
+PORTS: Final = 20  # The number of preferred ports, starting at PORT_FIRST.
+HEARTBEAT_SECONDS: Final = 5.0  # The browser reconnects if the event stream stays silent.
+RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
+Reader = Callable[[], Awaitable[None]]  # Keeps some documents current until it is cancelled.
+
+
+class PageServer:
+    """Owns the listener, the document store and the tasks that update it. Use it only on the event loop."""
+
+    def __init__(self, host: Host) -> None:
+        self._access = PageAccess()
+        self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
+        self._port = 0
+        self._start_lock = asyncio.Lock()
+        self._store = Board()
+        other_clusters = ClusterDocuments(self._store, host)
+        self._previews = Previews(host, self._access.is_valid)
+        self._actions = Actions(self._store, host, other_clusters, self._previews)
+        self._readers: tuple[Reader, ...] = (
+            partial(keep_reading_transfers, self._store, host),
+            GroupDocuments(self._store, host).keep_reading,
+            partial(keep_reading_followed, self._store, host),
+            other_clusters.keep_reading,
+        )
+        self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
+        self._runner: web.AppRunner | None = None
+
+    @property
+    def has_tabs(self) -> bool:
+        """Whether any browser tab is connected to the event stream."""
+        return self._store.has_tabs
+
+    # --- start and stop -------------------------------------------------------------------------
+
+    async def open(self) -> str:
+        """Start the server if necessary, and return its URL with a new login code. Raises TrimaranError."""
+        async with self._start_lock:
+            if self._runner is None:
+                await self._start()
+        return f"http://127.0.0.1:{self._port}/#{self._access.new_code()}"
+
+    async def _start(self) -> None:
+        app = local_site("index.html", self._access.is_valid)
+        app.router.add_post("/api/enter", self._log_in)
+        app.router.add_get("/api/events", self._send_events)
+        app.router.add_post("/api/do/{action}", self._run_action)
+        app.router.add_put(
+            "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
+        )  # The default pattern excludes braces.
+        app.router.add_get(PREVIEWS + "{secret}", self._previews.answer)
+        runner = site_runner(app, shutdown_seconds=0.1)
+        await runner.setup()
+        try:
+            self._port = await _listen(runner)
+        except BaseException:
+            await runner.cleanup()
+            raise
+        self._runner = runner
+
+    def end_access(self) -> None:
+        """Revoke all codes and tokens, and disconnect the tabs. Call it when the user's session ends."""
+        self._access.end_all()
+        for stream in self._streams:
+            stream.force_close()
+
+    async def stop(self) -> None:
+        await self._actions.stop()
+        tasks = list(self._reader_tasks)
+        self._stop_readers()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        runner, self._runner = self._runner, None
+        if runner is not None:
+            await runner.cleanup()
+
+    # --- authentication -------------------------------------------------------------------------
+
+    async def _log_in(self, request: web.Request) -> web.Response:
+        code = (await json_body(request)).get("code")
+        token = self._access.enter(code) if isinstance(code, str) else None
+        if token is None:
+            hint = f"Open the web UI again: {command_line('ui')}"
+            return refuse(403, "code-used", "This login link has expired or was already used.", hint)
+        return json_answer({"token": token})
+
+    # --- handlers -------------------------------------------------------------------------------
+
+    async def _run_action(self, request: web.Request) -> web.Response:
+        result = await self._actions.do(
+            request.match_info["action"], await json_body(request), token_of(request)
+        )
+        return json_answer({"result": result})
+
+    async def _save_upload(self, request: web.Request) -> web.Response:
+        group, name = request.match_info["group"], request.match_info["name"]
+        await check_directory(await asyncio.to_thread(group_folder, group))
+        path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
+        self._actions.copies.add(str(path))
+        return json_answer({"result": {"path": str(path)}})
+
+    async def _send_events(self, request: web.Request) -> web.StreamResponse:
+        """Stream the documents to one tab. The first tab starts the readers, and the last one stops them."""
+        response = web.StreamResponse(headers=HEADERS | {"Content-Type": "text/event-stream; charset=utf-8"})
+        await response.prepare(request)
+        if not self._reader_tasks:
+            self._reader_tasks = [asyncio.create_task(_run_reader(reader)) for reader in self._readers]
+        tab = self._store.open_tab()
+        self._streams.add(request.protocol)
+        try:
+            while True:
+                try:
+                    async with asyncio.timeout(HEARTBEAT_SECONDS):
+                        changes = await tab.next_changes()
+                except TimeoutError:
+                    await response.write(b": still there\n\n")
+                else:
+                    await response.write(b"data: %b\n\n" % orjson.dumps(changes, default=msgspec.to_builtins))
+        except ConnectionError:
+            return response  # The tab was closed.
+        finally:
+            self._streams.discard(request.protocol)
+            self._store.close_tab(tab)
+            if not self._store.has_tabs:
+                self._stop_readers()
+
+    def _stop_readers(self) -> None:
+        for task in self._reader_tasks:
+            task.cancel()
+        self._reader_tasks.clear()
+
+
+async def _run_reader(reader: Reader) -> None:
+    while True:
+        try:
+            await reader()
+        except Exception:  # One unexpected error must not freeze the web UI.
+            log.exception("failed to update the web UI")
+            await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _listen(runner: web.AppRunner) -> int:
+    """Listen on the first free preferred port, or else on an ephemeral port. Return the port."""
+    preferred = range(PORT_FIRST, PORT_FIRST + PORTS)
+    for port in (*preferred, 0):
+        site = web.TCPSite(runner, "127.0.0.1", port)
+        try:
+            await site.start()
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            continue
+        return int(runner.addresses[0][1])
+    raise ConflictError(
+        "No free port is available for the web UI.",
+        code="cannot-listen",
+        hint="Stop a program that listens on many ports.",
+    )

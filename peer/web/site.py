@@ -1,0 +1,159 @@
+"""The aiohttp application that the web UI and the welcome page build on: static files and request checks.
+
+Any website that the user visits, and any local user, can send requests to 127.0.0.1. A middleware
+therefore checks, in this order:
+
+    1. The client's socket belongs to the same OS user.
+    2. The Host header is a loopback name, which prevents DNS rebinding.
+    3. API and preview requests are same-origin, which prevents cross-site request forgery.
+    4. API requests other than the login have a valid bearer token.
+
+The middleware also turns errors into JSON responses and adds the security headers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
+from importlib import resources
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import msgspec
+import orjson
+from aiohttp import web
+
+from cluster.api.network.server_log import server_log
+from peer.web.access import is_of_this_user
+from trimaran.errors import ErrorDocument, Exit, TrimaranError
+from trimaran.hints import command_line
+
+BODY_BYTES_MAX: Final = 64 << 10
+PREVIEWS: Final = "/preview/"  # The rest of the path is a secret, which replaces the bearer token.
+_LOOPBACK_HOSTS: Final = frozenset({"127.0.0.1", "localhost", "::1"})
+_MEDIA_TYPES: Final = {
+    "html": "text/html",
+    "css": "text/css",
+    "svg": "image/svg+xml",
+    "js": "text/javascript",
+}
+HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    "img-src 'self'; media-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'",
+    "Cache-Control": "no-store",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+_HTTP_STATUS: Final = {
+    Exit.USAGE: 400,
+    Exit.NOT_FOUND: 404,
+    Exit.DENIED: 403,
+    Exit.CONFLICT: 409,
+    Exit.CLUSTER_UNAVAILABLE: 503,
+    Exit.NO_SPACE: 507,
+}
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+
+def local_site(index_file: str, is_valid: Callable[[str], bool]) -> web.Application:
+    """Return an application that serves the static files, with `index_file` at `/`.
+
+    The caller adds its own routes. Routes below `/api/` require a bearer token that `is_valid` accepts.
+    """
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        rejection = await _check_request(request, is_valid)
+        if rejection is None:
+            try:
+                response = await handler(request)
+            except TrimaranError as error:
+                response = json_answer(
+                    {"error": ErrorDocument.of(error)}, _HTTP_STATUS.get(error.exit_code, 500)
+                )
+            except web.HTTPException as error:
+                response = refuse(error.status, "refused", error.reason)
+        else:
+            response = rejection
+        if not response.prepared:
+            response.headers.update(HEADERS)
+        return response
+
+    async def send_file(request: web.Request) -> web.Response:
+        name = request.match_info["file"] or index_file
+        media_type = _MEDIA_TYPES.get(name.rpartition(".")[2])
+        file = resources.files("peer.web") / "static" / name
+        if media_type is None or not await asyncio.to_thread(file.is_file):
+            raise web.HTTPNotFound
+        return web.Response(
+            body=await asyncio.to_thread(file.read_bytes), content_type=media_type, charset="utf-8"
+        )
+
+    app = web.Application(middlewares=[guard], client_max_size=BODY_BYTES_MAX)
+    app.router.add_get("/{file:[a-z._]{0,64}}", send_file)
+    return app
+
+
+def site_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunner:
+    """Return a runner for `app`. On shutdown, running requests get `shutdown_seconds` to finish."""
+    logger = server_log("trimaran.peer.web")
+    return web.AppRunner(
+        app, logger=logger, access_log=None, auto_decompress=False, shutdown_timeout=shutdown_seconds
+    )
+
+
+async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
+    """Return an error response if the request is not allowed, and otherwise None."""
+    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    if not (client and server and await asyncio.to_thread(is_of_this_user, client, server)):
+        return refuse(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
+    host = request.headers.get("Host", "")
+    try:
+        is_local = urlsplit(f"//{host}").hostname in _LOOPBACK_HOSTS
+    except ValueError:
+        is_local = False
+    if not is_local:
+        return refuse(421, "other-host", "The web UI is available only at 127.0.0.1 and localhost.")
+    if not request.path.startswith(("/api/", PREVIEWS)):
+        return None
+    origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
+    if origin not in (None, f"http://{host}") or site not in ("same-origin", "none"):
+        return refuse(403, "other-site", "Cross-site requests are not allowed.")
+    needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
+    if needs_token and not is_valid(token_of(request)):
+        return refuse(
+            401, "not-entered", "This browser is not logged in.", f"Run in a terminal: {command_line('ui')}"
+        )
+    return None
+
+
+def token_of(request: web.Request) -> str:
+    """Return the request's bearer token, or an empty string."""
+    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+    return token if scheme == "Bearer" else ""
+
+
+async def json_body(request: web.Request) -> dict[str, Any]:
+    """Return the request's body as a JSON object. Raises HTTPBadRequest for any other body."""
+    with contextlib.suppress(orjson.JSONDecodeError):
+        body = orjson.loads(await request.read())
+        if isinstance(body, dict):
+            return body
+    raise web.HTTPBadRequest(reason="The body is not a JSON object.")
+
+
+def json_answer(document: object, status: int = 200) -> web.Response:
+    return web.Response(
+        body=orjson.dumps(document, default=msgspec.to_builtins),
+        status=status,
+        content_type="application/json",
+    )
+
+
+def refuse(status: int, code: str, message: str, hint: str = "") -> web.Response:
+    """Return the JSON error response for a request that had no effect."""
+    return json_answer({"error": ErrorDocument(code, message, "definite", hint)}, status)

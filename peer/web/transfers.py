@@ -1,0 +1,71 @@
+"""Web UI documents about this device: its transfers, transfer rates, bandwidth limits and synced folders.
+
+    transfer/GROUP/NAME/MANIFEST_ID   A row of the transfer list. Replicas are left out.
+    copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
+    speed                             The total `down` and `up` rates, in bytes per second.
+    limits                            The bandwidth limits.
+    followed/GROUP                    A synced folder's status, with its first `obstacles` (conflicts and
+                                      blocked files) and their total `obstacle_count`.
+
+`WebUiServer` runs both polling loops while a tab is open.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+
+from peer.rpc.host import Host
+from peer.rpc.shares import conflicts, files, working_copies
+from peer.rpc.shares.range_reads import read_bytes_per_second
+from peer.web.documents import Board
+
+TRANSFERS_SECONDS: Final = 1.0
+FOLLOWED_SECONDS: Final = 2.0
+OBSTACLES_MAX: Final = 200
+TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
+
+
+async def keep_reading_transfers(store: Board, host: Host) -> None:
+    """Update the transfer, copy, speed and limits documents until cancelled."""
+    async for _ in _ticks(TRANSFERS_SECONDS):
+        rows = await files.ps(host)
+        store.replace_all(
+            "transfer/",
+            {
+                f"transfer/{row.group}/{row.name}/{row.manifest_id}": row
+                for row in working_copies.own_rows(host, rows)
+            },
+        )
+        store.replace_all(
+            "copy/", {f"copy/{shared}": state for shared, state in working_copies.unusual(host).items()}
+        )
+        # Count each manifest once, because several groups can share the same content.
+        up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
+        down = sum(row.rate_bytes_per_second for row in rows) + read_bytes_per_second(host)
+        store.put("speed", {"down": round(down), "up": sum(up.values())})
+        store.put("limits", host.settings.limits)
+
+
+async def keep_reading_followed(store: Board, host: Host) -> None:
+    """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
+    async for _ in _ticks(FOLLOWED_SECONDS):
+        documents = {}
+        for report in await (await host.session()).followed():
+            found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
+            extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
+            documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | extra
+        store.replace_all("followed/", documents)
+
+
+async def _ticks(seconds_min: float) -> AsyncIterator[None]:
+    """Yield at most once every `seconds_min`, and less often if the caller's loop body is slow."""
+    while True:
+        started_at = time.monotonic()
+        yield
+        seconds = time.monotonic() - started_at
+        await asyncio.sleep(max(seconds_min - seconds, seconds / TIME_FRACTION_MAX))

@@ -1,0 +1,49 @@
+"""The first-run page of the web UI. It asks for a user name and an invite, and then redirects to the web
+UI.
+
+`trimaran ui` serves this page itself, because the daemon cannot start until the home has an account.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+
+from aiohttp import web
+
+from peer.web.site import json_answer, json_body, local_site, site_runner
+
+
+async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str], Awaitable[str]]) -> None:
+    """Serve the welcome page until `begin` has succeeded once.
+
+    `on_address` receives the page's URL, which contains its secret. `begin(name, link)` creates the
+    account and returns the web UI's URL; `link` is an invite or an empty string. If `begin` raises
+    TrimaranError, the page displays the error and the user can try again.
+    """
+    code = secrets.token_urlsafe(16)
+    is_done, lock = asyncio.Event(), asyncio.Lock()
+
+    async def handle_begin(request: web.Request) -> web.Response:
+        body = await json_body(request)
+        name, link = body.get("name"), body.get("link")
+        if not (isinstance(name, str) and name and isinstance(link, str)):
+            raise web.HTTPBadRequest(reason="A name is required.")
+        async with lock:
+            if is_done.is_set():
+                raise web.HTTPForbidden(reason="This login link was already used.")
+            address = await begin(name, link)
+            is_done.set()
+        return json_answer({"address": address})
+
+    app = local_site("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
+    app.router.add_post("/api/begin", handle_begin)
+    runner = site_runner(app, shutdown_seconds=2.0)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        on_address(f"http://127.0.0.1:{runner.addresses[0][1]}/#{code}")
+        await is_done.wait()
+    finally:
+        await runner.cleanup()

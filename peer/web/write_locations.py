@@ -1,0 +1,118 @@
+"""The policy for where the web UI may write.
+
+The holder of a web UI token can also publish files to a group. If the token could direct those files to `~/.ssh`,
+`~/bin` or an autostart directory, it would give code execution. So every action that writes to the disk checks its
+destination here. The command line and the library are not restricted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from peer.paths import canonical_name
+from peer.storage.unsafe_paths import first_obeyed
+from trimaran.errors import DeniedError
+
+# These directories in the user's home directory hold programs or their settings, although they are not hidden.
+_PROGRAM_DIRECTORIES: Final = ("Applications", "bin", "lib", "Library", "public_html", "sbin", "snap")
+# Top-level directories of Linux and macOS, including those with the home directories of other users.
+_SYSTEM_DIRECTORIES: Final = frozenset(
+    {
+        "bin",
+        "boot",
+        "dev",
+        "etc",
+        "home",
+        "lib",
+        "lib32",
+        "lib64",
+        "libx32",
+        "nix",
+        "opt",
+        "proc",
+        "root",
+        "run",
+    }
+    | {"sbin", "snap", "sys", "usr", "var", "applications", "library", "private", "system", "users"}
+)
+_REMOVABLE_MEDIA: Final = Path("/run/media")
+
+
+async def check_directory(directory: str | Path) -> Path:
+    """Check a directory in which files with any name may be created, and return its resolved path.
+
+    The directory need not exist. Raises DeniedError with the code `unsafe-location`.
+    """
+    try:
+        resolved = await asyncio.to_thread(lambda: Path(directory).expanduser().resolve())
+    except (OSError, RuntimeError, ValueError):
+        raise _rejection(directory, "it is not a valid path") from None
+    if reason := await asyncio.to_thread(_why_unsafe, resolved):
+        raise _rejection(resolved, reason)
+    return resolved
+
+
+async def check_share_path(path: Path) -> None:
+    """Check the path of one shared file or folder. Raises DeniedError with the code `unsafe-location`.
+
+    Any name is allowed in a safe directory. Elsewhere the path itself must be safe, as `~/notes.txt` is.
+    """
+    try:
+        await check_directory(path.parent)
+    except DeniedError:
+        await check_directory(path)
+
+
+def _why_unsafe(resolved: Path) -> str | None:
+    """Return why the web UI may not write at or below a path without symbolic links, or None. Blocks."""
+    path, home = _canonical(resolved), _canonical(Path("~"))
+    if home.is_relative_to(path):
+        return "it is or contains your home directory"
+    for directory in map(_canonical, _program_directories()):
+        overlaps = path.is_relative_to(directory) or directory.is_relative_to(path)
+        # An entry such as the home directory on PATH must not rule out every location.
+        if overlaps and not home.is_relative_to(directory):
+            return "programs or their settings are loaded from there"
+    names = path.parts[1:]
+    for root in (home, _canonical(Path(tempfile.gettempdir())), _REMOVABLE_MEDIA):
+        if root in path.parents and root != root.parent:
+            names = path.relative_to(root).parts
+            break
+    else:
+        if names[0] in _SYSTEM_DIRECTORIES:
+            return "it is a system directory"
+    # A mounted Windows disk has its autostart directory in AppData.
+    if any(name == "appdata" or first_obeyed(name) for name in names):
+        return "it is hidden, or other programs read their settings from there"
+    return None
+
+
+def _program_directories() -> list[Path]:
+    """Return the directories from which programs are known to load code or settings. Blocks."""
+    directories = [Path("~", name) for name in _PROGRAM_DIRECTORIES]
+    directories.append(Path(sys.prefix))
+    directories += [Path(entry) for entry in os.get_exec_path() if entry.startswith("/")]
+    # Dotfile managers link `~/.config` and the like to directories that are not hidden.
+    with suppress(OSError, RuntimeError):
+        directories += [entry for entry in Path.home().glob(".*") if entry.is_symlink()]
+    return directories
+
+
+def _canonical(path: Path) -> Path:
+    """Resolve symbolic links, and normalize the names so that case-insensitive file systems compare correctly."""
+    resolved = os.path.realpath(os.path.expanduser(path))  # noqa: PTH111 - tolerates a missing home directory
+    return Path(*map(canonical_name, Path(resolved).parts))
+
+
+def _rejection(path: str | Path, reason: str) -> DeniedError:
+    return DeniedError(
+        f"The web UI does not write to {str(path)!r}: {reason}. Nothing was changed.",
+        code="unsafe-location",
+        hint="Choose another folder, or use the command line.",
+    )

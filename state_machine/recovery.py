@@ -1,0 +1,86 @@
+"""Disaster recovery: prepares a state from a data directory or a snapshot as the start of a new cluster.
+
+The old cluster may have continued after the state was saved. The new cluster therefore skips ahead in
+revisions and version numbers, and revokes the old tokens. Node recovery calls these functions before the new
+cluster has a log, so they change the state directly rather than through commands.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from .cluster_version import LEVEL
+from .state.rows import Operator, Revocation, revocation_key
+from .state.state import State
+
+REVISIONS_AHEAD: Final = 1_000_000_000
+"""More revisions than the old cluster can have committed after the recovered state, so that no revision is reused.
+"""
+
+NUMBERS_AHEAD_MIN: Final = 1_000_000
+"""More version numbers than the old cluster can have assigned to one file name after the recovered state."""
+_NUMBERS_SINCE_MS: Final = 1_767_225_600_000  # 2026-01-01T00:00:00Z
+
+
+def replace_operators_of_nodes(state: State, new_key: str, new: Operator) -> None:
+    """Add the first node's operator, and revoke the operators whose keys were stored on the old nodes.
+
+    A lost disk may have been stolen.
+    """
+    for key, operator in list(state.operators.items()):
+        if operator.node_id and not operator.revoked_ms:
+            state.operators.put(key, replace(operator, revoked_ms=new.added_ms))
+    state.operators.put(new_key, new)
+
+
+def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
+    """Advance the revision, revoke all tokens, and assign the old signing keys to the first node, `node_id`.
+
+    The old cluster may have revoked permissions after the state was saved, and its tokens are valid until
+    `tokens_end_ms`. Members get new tokens. Sessions stay valid: the leader retires the signing keys of
+    former nodes within minutes, but keeps those of a current node until the last session has expired.
+    """
+    state.revision += REVISIONS_AHEAD
+    state.level = LEVEL  # The only node runs this release.
+    # These invites may have been used or revoked since the state was saved.
+    for invite in state.all_invites("tracker", "account", "device"):
+        state.invites.drop(invite.scope, invite.secret_hash)
+    # This exceeds the epoch of every old token.
+    first_epoch = state.revision - state.revision % REVISIONS_AHEAD
+    for group, _ in list(state.groups.items()):
+        for user, member in list(state.members.rows(group).items()):
+            state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
+        # Removed files are keyed by revision, and the keys are compared with the members' epochs.
+        removed = list(state.removed_files.rows(group).items())
+        for revision, _ in removed:
+            state.removed_files.drop(group, revision)
+        for revision, file in removed:
+            state.removed_files.put(group, str(int(revision) + REVISIONS_AHEAD), file)
+        state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
+    _skip_version_numbers(state, tokens_end_ms)
+    # Every peer must send a full announcement again.
+    for peer_id, peer in list(state.peers.items()):
+        state.peers.put(peer_id, replace(peer, whole=False))
+    # Clients must accept the first node's CA, even if it is not the latest CA of the old cluster.
+    state.new_cas.drop_where(lambda _key, _noted_ms: True)
+    for key_id, key in list(state.signing_keys.items()):
+        state.signing_keys.put(key_id, replace(key, node_id=node_id))
+
+
+def _skip_version_numbers(state: State, at_ms: int) -> None:
+    """Make new versions skip the numbers that the old cluster may have assigned to other content.
+
+    The step grows by one per second, so two clusters that are recovered from the same state also use
+    different numbers.
+    """
+    step = NUMBERS_AHEAD_MIN + max(0, at_ms - _NUMBERS_SINCE_MS) // 1000
+    for name, group in list(state.groups.items()):
+        highest = max(
+            group.number_floor,
+            group.restored_floor,
+            *state.last_numbers.rows(name).values(),
+            *(file.number for file in state.files.rows(name).values()),
+        )
+        state.groups.put(name, replace(group, restored_floor=highest + step))

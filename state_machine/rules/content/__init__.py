@@ -1,0 +1,1 @@
+"""Rules for shares and their version histories."""

@@ -1,0 +1,109 @@
+"""Rules for soft-deleted files: an admin can restore a removed file from the replicas, or purge it.
+
+`remove_file` creates the record of a removed file, and `prune` drops the record after 30 days.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from state_machine.commands import ChangeClaims, PurgeFile, RestoreFile
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.audit_log import log_action
+from state_machine.rules.permissions import require_admin
+from state_machine.rules.registry import rule
+from state_machine.rules.swarms import emit_keepers_changed
+from state_machine.state.rows import RemovedFile
+from state_machine.state.state import State
+
+from . import files, history
+
+
+def may_see(state: State, group: str, user: str, key: str, row: RemovedFile) -> bool:
+    """Return whether a member may see a removed file.
+
+    The name itself may be sensitive, so members who joined after the removal see the file only if they are
+    admins or store it.
+    """
+    member = state.members.get(group, user)
+    assert member is not None
+    if member.is_admin or member.epoch <= int(key):
+        return True
+    own_peers = state.peers_by_user.get(user, ())
+    return any(holder in own_peers for holder in row.holders)
+
+
+def note_holder(state: State, command: ChangeClaims, revision: int, *, is_held: bool) -> None:
+    """Record whether a replica stores the file that was removed at this revision."""
+    group, key = command.group, str(revision)
+    row = state.removed_files.get(group, key)
+    if row is None or not may_see(state, group, command.actor, key, row):
+        return
+    if is_held != (command.peer_id in row.holders):
+        holders = set(state.keepers_of_removed(group, row)) - {command.peer_id}
+        if is_held:
+            holders.add(command.peer_id)
+        state.removed_files.put(group, key, replace(row, holders=tuple(sorted(holders))))
+
+
+def _find(state: State, group: str, name: str, file_id: int | None) -> list[tuple[str, RemovedFile]]:
+    """Return (key, row) for the unpurged removed files with a name, oldest first.
+
+    Raises `RuleError` if none match.
+    """
+    rows = state.removed_files.rows(group).items()
+    found = [(key, row) for key, row in rows if row.name == name and not row.is_purged]
+    found = [(key, row) for key, row in found if file_id in (None, row.file_id)]
+    if not found:
+        raise RuleError(Error.REMOVED_FILE_NOT_FOUND, group=group, name=name)
+    return sorted(found, key=lambda item: int(item[0]))
+
+
+@rule
+def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
+    """Restore a file with its id and history. Its versions are renumbered if the name was used in the meantime."""
+    group, name = command.group, command.name
+    actor = require_admin(state, group, command.actor)
+    key, row = _find(state, group, name, command.file_id)[-1]
+    if not state.keepers_of_removed(group, row):
+        raise RuleError(Error.REMOVED_FILE_UNAVAILABLE, group=group, name=name)
+    if state.files.get(group, name) is not None:
+        raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
+    files.check_file_count(state, group, command.actor, actor)
+
+    last = history.last_number(state, group, name)
+    step = 0 if last == row.versions[-1].number else max(0, last + 1 - row.versions[0].number)
+    *earlier, current = (
+        replace(version, number=version.number + step, renamed_revision=draft.revision)
+        for version in row.versions
+    )
+    state.removed_files.drop(group, key)
+    history.take_name(state, group, name)
+    for version in earlier:
+        state.put_version(group, name, version)
+        files.allow_again(state, group, version.manifest_id)
+    value = files.put_current(state, group, name, current)
+    value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
+    draft.emit("file.published", files.path_of(group, name), value)
+    log_action(state, draft, group, command.at_ms, command.actor, "restore_file", name=name)
+    return {"file": asdict(files.file_info(state, group, name, current))}
+
+
+@rule
+def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
+    """Mark a removed file as purged.
+
+    The row stays until it expires, so that offline replicas learn of the purge.
+    """
+    group = command.group
+    require_admin(state, group, command.actor)
+    (key, row), *others = _find(state, group, command.name, command.file_id)
+    # Any member can remove a decoy with the same name, so the admin must choose.
+    if others and command.file_id is None:
+        raise RuleError(Error.REMOVED_FILE_AMBIGUOUS, group=group, name=command.name)
+    state.removed_files.put(group, key, replace(row, is_purged=True))
+    emit_keepers_changed(draft, group)
+    log_action(state, draft, group, command.at_ms, command.actor, "purge_file", name=command.name)

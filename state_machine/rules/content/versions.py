@@ -1,0 +1,186 @@
+"""Rules that publish, revert to and remove a version, and rename a file with its history."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, RevertFile
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.audit_log import log_action
+from state_machine.rules.permissions import require_writer, require_writing_person
+from state_machine.rules.registry import rule
+from state_machine.schema.names import message_fault
+from state_machine.state.rows import File, Member, swarm_key
+from state_machine.state.state import State
+
+from . import files, history
+
+
+@rule
+def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
+    """Publish a version. Publishing the current content again succeeds without a change."""
+    group, name = command.group, command.name
+    actor = require_writer(state, group, command.actor)
+    files.check_form(command)
+    _check_message(command.message)
+    before = state.files.get(group, name)
+    if before is not None and before.manifest_id == command.manifest_id:
+        return {"manifest_id": before.manifest_id, "changed": False, "version": before.number}
+    if before is not None:
+        _check_replace(state, command, before, actor)
+    elif command.replaces is not None:
+        raise RuleError(Error.FILE_GONE, group=group, name=name)
+    else:
+        files.check_file_count(state, group, command.actor, actor)
+
+    new = _add_version(state, draft, group, name, files.new_file(command, draft.revision), actor)
+    return {"manifest_id": new.manifest_id, "changed": True, "version": new.number}
+
+
+def _check_message(message: str) -> None:
+    if message_fault(message):
+        raise RuleError(Error.INVALID_MESSAGE, message=message)
+
+
+def _check_replace(state: State, command: PublishVersion, before: File, actor: Member) -> None:
+    group, name = command.group, command.name
+    may_replace = _may_replace(state, group, before, command.actor, actor)
+    if not command.replace and command.replaces is None:
+        raise RuleError(
+            Error.FILE_EXISTS, group=group, name=name, author=before.shared_by, may_replace=may_replace
+        )
+    if not may_replace:
+        raise RuleError(Error.CANNOT_REPLACE_FILE, group=group, name=name, owner=before.owner)
+    if command.replaces not in (None, before.number):
+        raise RuleError(
+            Error.FILE_CHANGED, group=group, name=name, author=before.shared_by, version=before.number
+        )
+
+
+def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
+    editors = history.group_row(state, group).settings.editors
+    return editors == "all" or _is_maintainer(state, group, file, user, member)
+
+
+def _is_maintainer(state: State, group: str, file: File, user: str, member: Member) -> bool:
+    """Return whether the user is the file's owner, an admin or an access key.
+
+    A key with write access may replace any file, so that a rotated key can continue the files of its
+    predecessor.
+    """
+    return files.manages(file, user, member) or member.is_key
+
+
+def _add_version(state: State, draft: Draft, group: str, name: str, new: File, actor: Member) -> File:
+    """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
+    before = state.files.get(group, name)
+    new = replace(new, number=history.last_number(state, group, name) + 1)
+    if before is None:
+        history.take_name(state, group, name)
+        draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
+        return new
+    manages = _is_maintainer(state, group, before, new.shared_by, actor)
+    pruned = history.plan_room(state, group, name, new, manages=manages)
+
+    new = replace(
+        new,
+        first_revision=before.first_revision,
+        first_shared_by=before.owner,
+        renamed_revision=before.renamed_revision,
+    )
+    state.put_version(group, name, before)
+    value = files.put_current(state, group, name, new)
+    value["replaced_manifest_id"] = before.manifest_id
+    value["unlisted_manifest_ids"] = history.unlist(state, group, name, pruned)
+    draft.emit("file.replaced", files.path_of(group, name), value)
+    return new
+
+
+@rule
+def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
+    """Revert a file and return its view. Reverting to the current content changes nothing."""
+    group, name = command.group, command.name
+    actor = require_writer(state, group, command.actor)
+    _check_message(command.message)
+    current = files.find_file(state, group, name)
+    if not _may_replace(state, group, current, command.actor, actor):
+        raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
+    version = files.find_version(state, group, name, command.version)
+    if version.manifest_id == current.manifest_id:
+        return {"file": asdict(files.file_info(state, group, name, current))}
+    if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
+        raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
+
+    new = replace(
+        version,
+        shared_by=command.actor,
+        shared_ms=command.at_ms,
+        revision=draft.revision,
+        message=command.message,
+        is_watch=False,
+    )
+    new = _add_version(state, draft, group, name, new, actor)
+    log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)
+    return {"file": asdict(files.file_info(state, group, name, new))}
+
+
+@rule
+def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
+    group, name = command.group, command.name
+    actor = require_writing_person(state, group, command.actor)
+    current = files.find_file(state, group, name)
+    version = files.find_version(state, group, name, command.version)
+    if command.actor != version.shared_by and not files.manages(current, command.actor, actor):
+        raise RuleError(Error.VERSION_AUTHOR_REQUIRED, owner=current.owner)
+    if version.number == current.number:
+        raise RuleError(
+            Error.VERSION_IS_CURRENT,
+            name=name,
+            version=version.number,
+            may_remove=files.manages(current, command.actor, actor),
+            may_replace=_may_replace(state, group, current, command.actor, actor),
+        )
+    files.reserve_revocations(state, group, command.actor, actor, 1)
+
+    unlisted = history.unlist(state, group, name, [version])
+    value = {
+        "version": version.number,
+        "manifest_id": version.manifest_id,
+        "epoch": draft.revision,
+        "unlisted_manifest_ids": unlisted,
+        "revoked_manifest_ids": files.revoke_unshared(state, draft, command, unlisted),
+    }
+    draft.emit("version.removed", files.path_of(group, name), value)
+    log_action(
+        state, draft, group, command.at_ms, command.actor, "remove_version", name=name, version=version.number
+    )
+
+
+@rule
+def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
+    """Rename a file and return its view.
+
+    Versions are renumbered only to avoid numbers that the new name has had.
+    """
+    group, name, new_name = command.group, command.name, command.new_name
+    actor = require_writing_person(state, group, command.actor)
+    files.check_file_name(new_name, "new_name")
+    current = files.find_file(state, group, name)
+    files.require_manager(name, current, command.actor, actor)
+    if state.files.get(group, new_name) is not None:
+        raise RuleError(Error.FILE_NAME_TAKEN, group=group, name=new_name)
+
+    number, renumbered = history.last_number(state, group, new_name), []
+    for version in state.history(group, name):
+        number = max(number + 1, version.number)
+        renumbered.append(replace(version, number=number, renamed_revision=draft.revision))
+    state.move_file(group, name, new_name, renumbered)
+    history.take_name(state, group, new_name)
+    history.free_name(state, group, name, current.number)
+    value = asdict(files.file_info(state, group, new_name, renumbered[-1]))
+    draft.emit("file.renamed", files.path_of(group, new_name), {**value, "old_name": name})
+    log_action(state, draft, group, command.at_ms, command.actor, "rename", name=name, new_name=new_name)
+    return {"file": value}

@@ -1,0 +1,1 @@
+"""Rules for peers, access keys, swarm announcements, replicas and sync reports."""

@@ -1,0 +1,123 @@
+"""Rules for the peers that sign in with an access key, such as the machines of a fleet.
+
+An access key is a member of one group under its own name (`Invite.key_user`). It has no account, so every
+rule that requires a user rejects it. Its peers are ephemeral: they are added at sign-in and removed after
+some time offline, without events.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from state_machine import limits
+from state_machine.commands import ForgetKeyPeers, PutKeyPeer
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.registry import rule
+from state_machine.rules.swarms import forget_peer
+from state_machine.rules.validation import check_name, check_peer_id
+from state_machine.state.rows import KeyPeer, Peer
+from state_machine.state.state import State
+
+# At the limit, one peer in this many is evicted at once, so that the scan of all peers is rare.
+_EVICTION_DIVISOR: Final = 100
+
+
+@rule
+def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
+    """Bind a peer to an access key, or move it from another key.
+
+    The tracker has already verified that the caller has the peer's private key.
+    """
+    peer_id, user = command.peer_id, command.user
+    key, before = state.key_of(user), state.peers.get(peer_id)
+    if key is None:
+        raise RuleError(Error.KEY_REVOKED)
+    check_peer_id(peer_id)
+    check_name(command.name, "device", "name", limits.COMPUTER_NAME_CHARS_MAX)
+    if before is not None and before.user == user:
+        return
+    if before is not None and peer_id not in state.key_peers:
+        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
+    if (candidates := rivals_of(state, user, peer_id)) is not None:
+        _evict_peers(state, draft, candidates)
+    if before is not None:
+        _remove_key_peer(state, draft, peer_id)
+    state.key_peers.put(peer_id, KeyPeer(key.grant.group, key.made_by))
+    state.peers.put(peer_id, Peer(user, (), False, command.at_ms, draft.revision, name=command.name))
+
+
+def rivals_of(state: State, user: str, peer_id: str = "") -> Collection[str] | None:
+    """Return the peers of which one must be evicted before a key can add `peer_id`, or None below the limits."""
+    own = state.peers_by_user.get(user, ())
+    if len(own) >= limits.PEERS_PER_KEY_MAX:
+        return own
+    creator_peers = state.key_peers_by_maker.get(state.maker_of(user), ())
+    is_full = (
+        len(creator_peers) >= limits.KEY_PEERS_PER_MAKER_MAX or len(state.key_peers) >= limits.KEY_PEERS_MAX
+    )
+    return creator_peers if is_full and peer_id not in creator_peers else None
+
+
+def spare_peers(state: State, peer_ids: Collection[str]) -> Iterator[str]:
+    """Yield the offline peers that may be evicted early.
+
+    A peer with a sync status is exempt, because new devices could otherwise hide it from a rollout.
+    """
+    for peer_id in peer_ids:
+        if peer_id not in state.leases:
+            row = state.key_peers.get(peer_id)
+            assert row is not None
+            if state.followers.get(row.group, peer_id) is None:
+                yield peer_id
+
+
+def _evict_peers(state: State, draft: Draft, candidates: Collection[str]) -> None:
+    offline = ((_off_since_ms(state, peer_id), peer_id) for peer_id in spare_peers(state, candidates))
+    longest_offline = heapq.nsmallest(max(1, len(candidates) // _EVICTION_DIVISOR), offline)
+    if not longest_offline:
+        raise RuleError(Error.TOO_MANY_KEY_PEERS)
+    for _, peer_id in longest_offline:
+        _remove_key_peer(state, draft, peer_id)
+
+
+def _off_since_ms(state: State, peer_id: str) -> int:
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    return peer.off_since_ms or peer.bound_ms
+
+
+def is_due(state: State, peer_id: str, now_ms: int) -> bool:
+    """Return whether an offline peer of an access key should be removed: it has expired, or its key is revoked."""
+    if peer_id in state.leases or peer_id not in state.key_peers:
+        return False
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    return (
+        _off_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms or state.key_of(peer.user) is None
+    )
+
+
+@rule
+def forget_key_peers(state: State, command: ForgetKeyPeers, draft: Draft) -> None:
+    for peer_id in command.peer_ids:
+        if is_due(state, peer_id, command.at_ms):
+            _remove_key_peer(state, draft, peer_id)
+
+
+def _remove_key_peer(state: State, draft: Draft, peer_id: str) -> None:
+    """Remove every row that refers to the peer. That includes its ban, which a new peer id would evade anyway."""
+    row = state.key_peers.get(peer_id)
+    assert row is not None
+    group = row.group
+    # If the peer has too many swarm entries for this command, they are tombstoned and swept later.
+    if peer_id not in state.leases and draft.removals.take(len(state.swarms_of(peer_id))):
+        for key in sorted(state.swarms_of(peer_id)):
+            state.holdings.drop(key, peer_id)
+    forget_peer(state, draft, peer_id)
+    state.witnesses.discard(group, peer_id)
+    if state.quarantines.get(group, peer_id) is not None:
+        state.quarantines.drop(group, peer_id)
+        draft.emit("peer.lifted", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})

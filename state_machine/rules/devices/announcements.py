@@ -1,0 +1,311 @@
+"""Rules for announcements, in which a peer reports its addresses and the versions that it has.
+
+`plan_announcement` is read-only, and returns the response and the changes. `announce_peers` applies the
+changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
+changes needs no log entry. Most of the logic enforces the quotas on swarm entries.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Set
+from typing import Any, Final
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import Announcement, AnnouncePeers, Fact
+from state_machine.draft import Draft, WorkBudget
+from state_machine.outcomes import AnnounceValue, DropReason, FactDropped
+from state_machine.rules.registry import rule
+from state_machine.rules.swarms import end_lease
+from state_machine.state.meter import metered
+from state_machine.state.rows import Holding, Peer, file_key, swarm_key
+from state_machine.state.state import State
+
+from .swarm_events import FEW_PEERS_MAX, count_few, tell_of_offers, tell_of_return
+
+_EXCHANGED_VERSIONS_MAX: Final = 16  # The number of recent versions that `_swarm_to_leave` examines.
+_NO_SWARMS: Final[dict[str, None]] = {}
+
+
+class Plan(Struct):
+    """The changes that one announcement makes. A plan is falsy if it is empty, and a field of None is unchanged."""
+
+    begins_lease: bool = False
+    ends_lease: bool = False  # If set, the plan has no other changes.
+    addresses: tuple[str, ...] | None = None
+    whole: bool | None = None
+    machine: str | None = None
+    holdings: dict[str, Holding] = field(default_factory=dict)  # New and changed entries, by swarm key.
+    left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
+
+    def __bool__(self) -> bool:
+        return bool(
+            self.begins_lease
+            or self.ends_lease
+            or self.addresses is not None
+            or self.whole is not None
+            or self.machine is not None
+            or self.holdings
+            or self.left_swarms
+        )
+
+
+def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceValue, Plan]:
+    """Return the response to an announcement and the changes that it would make. Does not modify the state."""
+    plan = Plan()
+    peer = state.peers.get(announcement.peer_id)
+    if peer is None or peer.user != announcement.user:
+        return AnnounceValue(known=False, whole_wanted=True), plan
+    has_lease = announcement.peer_id in state.leases
+    if announcement.leaving:
+        plan.ends_lease = has_lease
+        return AnnounceValue(known=True, whole_wanted=False), plan
+
+    plan.begins_lease = not has_lease
+    dropped: list[FactDropped] = []
+    _plan_addresses(plan, peer, announcement, dropped)
+    whole = announcement.whole or announcement.ends_list or (peer.whole and has_lease)
+    # Items that must wait for a sweep are not lost, because the peer is asked for a full announcement again.
+    whole = whole and not any(_must_wait(state, announcement, fact) for fact in announcement.facts)
+    if whole != peer.whole:
+        plan.whole = whole
+    if announcement.machine not in ("", peer.machine):
+        plan.machine = announcement.machine
+    _plan_holdings(state, plan, announcement, dropped)
+    return AnnounceValue(True, not whole, tuple(dropped)), plan
+
+
+def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
+    """Return whether the user has rejoined a group before the peer's tombstoned entries there were swept."""
+    is_void = state.is_void(fact.group, announcement.peer_id)
+    return is_void and state.members.get(fact.group, announcement.user) is not None
+
+
+def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped: list[FactDropped]) -> None:
+    """Plan new addresses. An announcement without addresses leaves them unchanged."""
+    addresses = announcement.addresses
+    if not addresses or addresses == peer.addresses:
+        return
+    has_invalid_length = any(not 0 < len(address) <= limits.ADDRESS_CHARS_MAX for address in addresses)
+    if len(addresses) > limits.ADDRESSES_PER_PEER_MAX or has_invalid_length:
+        dropped.append(FactDropped("", "", "", DropReason.INVALID_ADDRESSES))
+    else:
+        plan.addresses = addresses
+
+
+def _plan_holdings(state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]) -> None:
+    """Plan the difference between the announced items and the peer's current swarm entries."""
+    peer_id = announcement.peer_id
+    joined = state.swarms_by_peer.get(peer_id, _NO_SWARMS).keys()
+    announced = _announced_holdings(state, announcement, joined, dropped)
+    for key, holding in announced.items():
+        if holding is None:
+            if key in joined:
+                plan.left_swarms.append(key)
+        elif key not in joined or _differs(state.holdings.get(key, peer_id), holding):
+            plan.holdings[key] = holding
+    if announcement.whole:
+        plan.left_swarms.extend(sorted(joined - announced.keys()))
+        return
+    # The peer is reachable again, so unhide it also in the swarms that it did not mention.
+    keys = state.hidden_swarms_by_peer.get(peer_id, _NO_SWARMS)
+    for key in heapq.nsmallest(limits.HOLDINGS_PER_COMMAND_MAX, metered(keys)):
+        if key not in announced:
+            hidden = state.holdings.get(key, peer_id)
+            assert hidden is not None
+            plan.holdings[key] = Holding(hidden.complete, kept=hidden.kept)
+
+
+def _differs(current: Holding | None, announced: Holding) -> bool:
+    """Return whether an announcement changes a swarm entry. Unhiding is a change, but pending reports are not."""
+    return (
+        current is None
+        or current.hidden
+        or (current.complete, current.kept) != (announced.complete, announced.kept)
+    )
+
+
+def _announced_holdings(
+    state: State, announcement: Announcement, joined: Set[str], dropped: list[FactDropped]
+) -> dict[str, Holding | None]:
+    """Return the announced entries by swarm key. A value of None means that the peer leaves the swarm.
+
+    Invalid items are appended to `dropped` instead. Items over a quota are omitted silently, unless the peer
+    is a replica.
+    """
+    announced: dict[str, Holding | None] = {}
+    # Swarms that are left in exchange for newer versions. They override other items.
+    given_up: dict[str, None] = {}
+    added, budget = 0, WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
+    for index, fact in enumerate(announcement.facts):
+        key = swarm_key(fact.group, fact.name, fact.manifest_id)
+        is_new = not fact.gone and key not in joined and announced.get(key) is None
+        reason = _item_drop_reason(state, announcement.user, fact, index)
+        if reason is None and state.is_void(fact.group, announcement.peer_id):
+            continue
+        if reason is None and is_new:
+            reason = _quota_drop_reason(state, announcement, fact, key, added, budget)
+            if reason is not None and (old_key := _swarm_to_leave(state, announcement, fact)) is not None:
+                given_up[old_key], reason = None, None
+            if reason is not None and not _is_replica(state, announcement, fact):
+                # A peer stops serving dropped items. An unlisted item can still be found by peer exchange.
+                continue
+        if reason is not None:
+            dropped.append(FactDropped(fact.group, fact.name, fact.manifest_id, reason))
+            continue
+        if is_new:
+            added += 1
+        announced[key] = None if fact.gone else Holding(fact.complete, kept=fact.kept and fact.complete)
+    return announced | given_up
+
+
+def _item_drop_reason(state: State, user: str, fact: Fact, index: int) -> DropReason | None:
+    """Return why the item at `index` of an announcement is invalid, or None."""
+    if index >= limits.FACTS_PER_ANNOUNCE_MAX:
+        return DropReason.TOO_MANY_FACTS
+    if state.members.get(fact.group, user) is None:
+        return DropReason.NOT_A_MEMBER
+    if state.version_with(fact.group, fact.name, fact.manifest_id) is None:
+        return DropReason.VERSION_NOT_LISTED
+    return None
+
+
+def _quota_drop_reason(
+    state: State, announcement: Announcement, fact: Fact, key: str, added: int, budget: WorkBudget
+) -> DropReason | None:
+    """Return which quota prevents a peer from joining a swarm, or None.
+
+    `added` is the number of swarms that the peer has already joined in this announcement.
+    """
+    swarms = len(state.swarms_of(announcement.peer_id)) + added
+    version = state.version_with(fact.group, fact.name, fact.manifest_id)
+    is_publisher = version is not None and version.shared_by == announcement.user
+    is_replica = _is_replica(state, announcement, fact)
+    user_entries = state.holdings_used(announcement.user) + added
+    file_entries = state.holdings_by_file.get(file_key(fact.group, fact.name), 0)
+    if file_entries >= limits.HOLDINGS_PER_FILE_MAX:
+        return DropReason.FILE_QUOTA
+    # Readers and access keys get half of the quota, which reserves entries for trusted copies. The last
+    # quarter of a quota is reserved for swarms with few peers.
+    is_trusted = state.is_writing_person(fact.group, announcement.user)
+    file_quota = limits.HOLDINGS_PER_FILE_FREE // (1 if is_trusted else 2)
+    if file_entries >= file_quota and not is_replica:
+        reason = DropReason.FILE_QUOTA
+    elif swarms >= limits.HOLDINGS_PER_PEER_MAX:
+        reason = DropReason.PEER_QUOTA
+    elif user_entries >= limits.HOLDINGS_PER_USER_MAX:
+        reason = DropReason.USER_QUOTA
+    elif (
+        (user_entries >= limits.HOLDINGS_PER_USER_FREE or 4 * file_entries >= 3 * file_quota)
+        and not is_replica
+        and _has_enough_peers(state, key, budget, only_seeders=fact.complete)
+    ):
+        reason = DropReason.ENOUGH_PEERS
+    else:
+        return None
+    if is_publisher and fact.complete and _lacks_seeder_of(state, key, announcement.user, budget):
+        return None
+    return reason
+
+
+def _has_enough_peers(state: State, key: str, budget: WorkBudget, *, only_seeders: bool) -> bool:
+    """Return whether a swarm has enough online peers. Assume so if the swarm is too large for the budget."""
+    swarm = state.holdings.rows(key)
+    if len(swarm) < FEW_PEERS_MAX:
+        return False
+    if not budget.take(len(swarm)):
+        return True
+    return count_few(state, key, swarm.newest_first(), only_seeders=only_seeders) >= FEW_PEERS_MAX
+
+
+def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str | None:
+    """Return the swarm of an earlier version that the peer can leave to join the current version's, or None.
+
+    Syncing devices offer old versions from their trash, which would otherwise use up the quota that the fleet
+    needs for the current version. Trusted copies are never exchanged, and neither are the last few peers of a
+    swarm.
+    """
+    group, name = fact.group, fact.name
+    file = state.files.get(group, name)
+    if file is None or file.manifest_id != fact.manifest_id:
+        return None
+    if state.is_writing_person(group, announcement.user):
+        return None
+    for number in range(file.number - _EXCHANGED_VERSIONS_MAX, file.number):
+        if (version := state.version(group, name, number)) is not None:
+            key = swarm_key(group, name, version.manifest_id)
+            peers = state.holdings.rows(key)
+            if announcement.peer_id in peers and len(peers) > FEW_PEERS_MAX:
+                return key
+    return None
+
+
+def _is_replica(state: State, announcement: Announcement, fact: Fact) -> bool:
+    keeper = state.keepers.get(fact.group, announcement.peer_id)
+    return keeper is not None and keeper.is_accepted
+
+
+def _lacks_seeder_of(state: State, key: str, user: str, budget: WorkBudget) -> bool:
+    """Return whether the user has no seeder and at most a few leechers in the swarm.
+
+    The limit on leechers prevents a user from bypassing the quota by repeatedly turning a new seeder into a
+    leecher.
+    """
+    swarm, own_peers = state.holdings.rows(key), state.peers_by_user.get(user, {})
+    candidates = swarm if len(swarm) < len(own_peers) else own_peers
+    if len(candidates) > FEW_PEERS_MAX and not budget.take(len(candidates)):
+        return False
+    group = key.partition("/")[0]
+    own = [
+        holding
+        for peer_id, holding in swarm.select(candidates).items()
+        if peer_id in own_peers and not state.is_void(group, peer_id)
+    ]
+    return len(own) <= FEW_PEERS_MAX and not any(holding.complete for holding in own)
+
+
+@rule
+def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
+    """Return one `AnnounceValue` for each announcement."""
+    values = []
+    for announcement in command.announcements:
+        value, plan = plan_announcement(state, announcement)
+        if plan:
+            _apply_plan(state, draft, announcement.peer_id, plan, command.at_ms)
+        values.append(value)
+    return tuple(values)
+
+
+def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int) -> None:
+    if plan.ends_lease:
+        end_lease(state, peer_id, at_ms)
+        return
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    if plan.addresses is not None or plan.whole is not None or plan.machine is not None:
+        peer = replace(
+            peer,
+            addresses=peer.addresses if plan.addresses is None else plan.addresses,
+            whole=peer.whole if plan.whole is None else plan.whole,
+            machine=plan.machine or peer.machine,
+        )
+        state.peers.put(peer_id, peer)
+    state.leases.put(peer_id, draft.revision)
+    for key in plan.left_swarms:
+        state.holdings.drop(key, peer_id)
+    offers = []
+    for key, planned in plan.holdings.items():
+        before = state.holdings.get(key, peer_id)
+        holding = planned
+        if before is not None and before.ignored:
+            holding = replace(planned, ignored=before.ignored, ignored_until_ms=before.ignored_until_ms)
+        state.holdings.put(key, peer_id, holding)
+        if before is None or before.hidden or (holding.complete and not before.complete):
+            offers.append(key)
+    if plan.addresses is not None or plan.begins_lease:
+        tell_of_return(state, draft, peer_id)
+    else:
+        tell_of_offers(state, draft, peer_id, offers)

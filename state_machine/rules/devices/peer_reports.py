@@ -1,0 +1,116 @@
+"""Rules for members' reports about misbehaving peers, and for lifting bans.
+
+- Corrupt pieces: reports by `BAN_REPORTERS` members ban the peer in the group until an admin lifts the ban.
+  Only reports by admins count against an admin's peer. The audit log names the reporters.
+- Unreachable or stalled: reports by `UNREACHABLE_REPORTERS` members hide the peer in one swarm until it
+  announces again.
+
+Reports by the peer's own user, by readers, by access keys and by former members are ignored. After a peer is
+hidden or its ban is lifted, reports by the same members are ignored for `REPORTERS_IGNORED_MS`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import LiftQuarantine, ReportPeer
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.audit_log import log_action
+from state_machine.rules.permissions import require_admin, require_member
+from state_machine.rules.registry import rule
+from state_machine.state.rows import Holding, Quarantine, Witnesses, swarm_key
+from state_machine.state.state import State
+
+
+@rule
+def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
+    group, name, manifest_id = command.group, command.name, command.manifest_id
+    require_member(state, group, command.actor)
+    key = swarm_key(group, name, manifest_id)
+    holding = state.holding(key, command.peer_id)
+    peer = state.peers.get(command.peer_id)
+    if holding is None or peer is None or state.version_with(group, name, manifest_id) is None:
+        raise RuleError(Error.PEER_NOT_IN_SWARM, group=group, name=name)
+    if peer.user != command.actor and state.is_writing_person(group, command.actor):
+        if command.fault == "bad_piece":
+            _record_bad_piece(state, command, draft)
+        else:
+            _record_unreachable(state, command, draft, key, holding)
+    return {
+        "quarantined": state.quarantines.get(group, command.peer_id) is not None,
+        "hidden": not state.is_shown(command.peer_id, state.holding(key, command.peer_id) or holding),
+    }
+
+
+def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
+    group, peer_id, actor = command.group, command.peer_id, command.actor
+    if state.quarantines.get(group, peer_id) is not None:
+        return
+    before = state.witnesses.get(group, peer_id) or Witnesses(())
+    is_ignored = actor in before.ignored and command.at_ms < before.ignored_until_ms
+    if is_ignored or not _report_counts(state, command, actor):
+        return
+    # Roles may have changed since the earlier reports.
+    users = tuple(user for user in before.users if _report_counts(state, command, user))
+    if actor not in users:
+        users = (*users, actor)
+    elif users == before.users:
+        return
+    if len(users) < limits.QUARANTINE_WITNESSES:
+        state.witnesses.put(group, peer_id, replace(before, users=users))
+        return
+    state.witnesses.discard(group, peer_id)
+    state.quarantines.put(group, peer_id, Quarantine(command.at_ms, draft.revision, users))
+    draft.emit("peer.quarantined", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
+    for user in users:
+        log_action(state, draft, group, command.at_ms, user, "report_bad_piece", peer_id=peer_id)
+    log_action(state, draft, group, command.at_ms, "", "ban", peer_id=peer_id)
+
+
+def _report_counts(state: State, command: ReportPeer, user: str) -> bool:
+    """Return whether this user's report of a corrupt piece counts. Only admins count against an admin's peer."""
+    if not state.is_writing_person(command.group, user):
+        return False
+    peer = state.peers.get(command.peer_id)
+    accused = state.members.get(command.group, peer.user) if peer is not None else None
+    return accused is None or not accused.is_admin or state.members.rows(command.group)[user].is_admin
+
+
+def _record_unreachable(state: State, command: ReportPeer, draft: Draft, key: str, holding: Holding) -> None:
+    if not state.is_shown(command.peer_id, holding) or command.actor in holding.witnesses:
+        return
+    if command.actor in holding.ignored and command.at_ms < holding.ignored_until_ms:
+        return
+    users = (*_trusted_among(state, command.group, holding.witnesses), command.actor)
+    hidden = len(users) >= limits.UNREACHABLE_WITNESSES
+    if hidden:
+        until_ms = command.at_ms + limits.WITNESSES_IGNORED_MS
+        changed = replace(holding, hidden=True, witnesses=(), ignored=users, ignored_until_ms=until_ms)
+    else:
+        changed = replace(holding, hidden=False, witnesses=users)
+    state.holdings.put(key, command.peer_id, changed)
+    if hidden and (peer := state.peers.get(command.peer_id)) is not None:
+        draft.emit("peer.unreachable", f"/users/{peer.user}/peers/{command.peer_id}", {})
+
+
+def _trusted_among(state: State, group: str, users: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(user for user in users if state.is_writing_person(group, user))
+
+
+@rule
+def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> None:
+    group, peer_id = command.group, command.peer_id
+    require_admin(state, group, command.actor)
+    quarantine = state.quarantines.get(group, peer_id)
+    if quarantine is None:
+        raise RuleError(Error.PEER_NOT_BANNED, group=group)
+    state.quarantines.drop(group, peer_id)
+    if quarantine.witnesses:
+        until_ms = command.at_ms + limits.WITNESSES_IGNORED_MS
+        state.witnesses.put(group, peer_id, Witnesses((), quarantine.witnesses, until_ms))
+    draft.emit("peer.lifted", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
+    log_action(state, draft, group, command.at_ms, command.actor, "unban", peer_id=peer_id)

@@ -1,0 +1,198 @@
+"""Rules for peers and their leases.
+
+A peer belongs to one user until it is removed. Its first announcement starts a lease, and the peer is online
+while it has the lease. The lease ends when the peer shuts down, or when the leader has received no heartbeat
+for too long (`ExpirePeers`).
+
+A lease is stored as a renewal counter: the revision of the latest renewal. Revisions only increase, so a
+value never repeats, even across leases. `ExpirePeers` carries the value that the leader saw, like a
+compare-and-swap, and therefore cannot expire a lease that was renewed in the meantime.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, count
+from typing import Any
+
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import ClaimRun, ExpirePeers, NoteHeard, PutPeer, RemovePeer, RenewPeers
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.permissions import revoke_tokens_of_user
+from state_machine.rules.registry import rule
+from state_machine.rules.swarms import end_lease, forget_peer
+from state_machine.rules.users import end_session, find_user
+from state_machine.rules.validation import check_name, check_peer_id
+from state_machine.schema.invites import DeviceGrant
+from state_machine.state.rows import NO_PASSWORD, Peer
+from state_machine.state.state import State
+
+
+@rule
+def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
+    """Bind a peer to a user. At the limit, evict and sign out the user's oldest evictable peer."""
+    peer_id, user = command.peer_id, command.user
+    check_peer_id(peer_id)
+    find_user(state, user)
+    session_id = command.session_id
+    existing = state.peers.get(peer_id)
+    # A device keeps its name, so that an attacker cannot disguise a stolen device as another.
+    name = (existing and existing.name) or _unique_name(state, user, command.name)
+    if existing is not None:
+        if existing.user == user:
+            changed = replace(
+                existing, session_id=session_id or existing.session_id, name=name, is_locked_out=False
+            )
+            state.peers.put(peer_id, changed)
+            return
+        raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
+    users_peers = state.peers_by_user.get(user, ())
+    if len(users_peers) >= limits.PEERS_PER_USER_MAX:
+        oldest_first = sorted(users_peers, key=lambda other: (_bound_revision(state, other), other))
+        unused = next((other for other in oldest_first if _is_evictable(state, other)), None)
+        if unused is None:
+            raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
+        _evict_peer(state, draft, unused, command)
+    state.peers.put(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id, name))
+
+
+def _evict_peer(state: State, draft: Draft, peer_id: str, command: PutPeer) -> None:
+    """Remove a peer to stay within the limit.
+
+    Revoke its session now, because it cannot be revoked by device later.
+    """
+    peer = find_own_peer(state, peer_id, command.user)
+    if peer.session_id and command.session_expiry_ms:
+        end_session(state, draft, peer.user, peer.session_id, command.session_expiry_ms)
+        revoke_tokens_of_user(state, draft, peer.user, command.token_expiry_ms, is_logout=True)
+    forget_peer(state, draft, peer_id)
+    _reparent_children(state, peer_id, peer)
+
+
+def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
+    """Pass a removed peer's origin on to the peers and invites that it created.
+
+    An attacker therefore cannot hide where a device came from by removing the device that invited it.
+    """
+    origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
+    for other_id, other in state.peers_of(peer.user).items():
+        if other.added_by == peer_id:
+            state.peers.put(other_id, replace(other, **origin))
+    for invite in list(state.invites_of(DeviceGrant, peer.user).values()):
+        if invite.grant.added_by == peer_id:
+            state.put_invite(replace(invite, grant=replace(invite.grant, **origin)))
+
+
+def _unique_name(state: State, user: str, wanted: str) -> str:
+    """Return the requested device name, with a numeric suffix if another peer of the user has that name."""
+    if not wanted:
+        return ""
+    check_name(wanted, "device", "name", limits.COMPUTER_NAME_CHARS_MAX)
+    taken = {peer.name for peer in state.peers_of(user).values()}
+    numbered = (f"{wanted}-{number}" for number in count(2))
+    return next(name for name in chain([wanted], numbered) if name not in taken)
+
+
+def find_own_peer(state: State, peer_id: str, user: str) -> Peer:
+    peer = state.peers.get(peer_id)
+    if peer is None or peer.user != user:
+        raise RuleError(Error.PEER_NOT_FOUND, user=user, peer_id=peer_id)
+    return peer
+
+
+@rule
+def remove_peer(state: State, command: RemovePeer, draft: Draft) -> None:
+    peer_id, user = command.peer_id, command.actor
+    find_user(state, user)  # An access key has peers too, but is not a user.
+    peer = find_own_peer(state, peer_id, user)
+    if peer.session_id:
+        end_session(state, draft, user, peer.session_id, command.session_expiry_ms)
+    _remove_with_clones(state, draft, peer_id, command)
+    # All device invites are revoked, because an attacker can create one in the name of another device.
+    state.invites.drop_all(DeviceGrant.scope(user))
+    revoke_tokens_of_user(state, draft, user, command.token_expiry_ms)
+
+
+def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: RemovePeer) -> None:
+    """Remove a peer and, recursively, its clones. Revoking a password that they store also revokes its sessions."""
+    peer, user = state.peers.get(peer_id), state.users.get(command.actor)
+    assert peer is not None and user is not None
+    forget_peer(state, draft, peer_id)
+    _reparent_children(state, peer_id, peer)
+    if peer.keeps_account_password:
+        state.users.put(peer.user, replace(user, password_hash=NO_PASSWORD))
+    for clone_id, clone in state.peers_of(peer.user).items():
+        if clone.copy_of != peer_id:
+            continue
+        if clone.session_id and clone.session_id == command.session_id:
+            state.peers.put(clone_id, replace(clone, copy_of=""))
+            continue
+        if clone.session_id:
+            end_session(state, draft, peer.user, clone.session_id, command.session_expiry_ms)
+        _remove_with_clones(state, draft, clone_id, command)
+
+
+@rule
+def note_heard(state: State, command: NoteHeard, draft: Draft) -> None:
+    peer = state.peers.get(command.peer_id)
+    is_new = (state.heard_epochs.get(command.peer_id) or 0) < command.epoch <= state.revision
+    if is_new and peer is not None and peer.user == command.user:
+        state.heard_epochs.put(command.peer_id, command.epoch)
+
+
+@rule
+def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
+    """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory."""
+    peer = find_own_peer(state, command.peer_id, command.actor)
+    if not command.run:
+        peer = replace(peer, run=draft.revision)
+    elif command.run < command.later_run == peer.run:
+        peer = replace(peer, run=command.run, copy_run=max(peer.copy_run, command.later_run))
+    else:
+        # The request is outdated, and its run may have ended.
+        return peer.run
+    state.peers.put(command.peer_id, peer)
+    return peer.run
+
+
+def _is_evictable(state: State, peer_id: str) -> bool:
+    """Return whether a peer is offline, is not a replica, and stores no password.
+
+    A device with a password must stay listed, so that its user can remove it after a theft.
+    """
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    if peer_id in state.leases or peer.password_hash or peer.keeps_account_password:
+        return False
+    return not any(state.keepers.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
+
+
+def _bound_revision(state: State, peer_id: str) -> int:
+    peer = state.peers.get(peer_id)
+    assert peer is not None
+    return peer.bound_revision
+
+
+@rule
+def renew_peers(state: State, command: RenewPeers, draft: Draft) -> Any:
+    """Renew leases. Return the ids of the peers without a lease, which must send a full announcement."""
+    without_lease = []
+    for peer_id in command.peer_ids:
+        if state.leases.get(peer_id) is None:
+            without_lease.append(peer_id)
+        else:
+            state.leases.put(peer_id, draft.revision)
+    return tuple(without_lease)
+
+
+@rule
+def expire_peers(state: State, command: ExpirePeers, draft: Draft) -> Any:
+    """End the leases that were not renewed in the meantime. Return the ids of their peers."""
+    expired = []
+    for peer_id, counter in command.peers:
+        if state.leases.get(peer_id) == counter:
+            end_lease(state, peer_id, command.at_ms)
+            expired.append(peer_id)
+    return tuple(expired)

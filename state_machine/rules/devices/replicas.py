@@ -1,0 +1,161 @@
+"""Rules that add, accept and remove replicas, and grant their claims to files.
+
+There is no central scheduler. Each replica claims the under-replicated files that it finds (see
+`CopyCounter`), and these rules grant only as many claims as are needed. The log also serializes releases,
+so two replicas can never both delete a file in reliance on the other's copy.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from state_machine import limits
+from state_machine.commands import AcceptKeeper, ChangeClaims, PutKeeper, RemoveKeeper
+from state_machine.copies import Census
+from state_machine.draft import Draft, WorkBudget
+from state_machine.errors import Error, RuleError
+from state_machine.rules.audit_log import log_action
+from state_machine.rules.content.history import group_row
+from state_machine.rules.content.removed_files import note_holder
+from state_machine.rules.permissions import require_admin, require_member, require_writing_person
+from state_machine.rules.registry import rule
+from state_machine.rules.swarms import drop_keeper, emit_keepers_changed, remove_from_group_swarms
+from state_machine.state.rows import Claim, Keeper, file_key, keeper_key, swarm_key
+from state_machine.state.state import State
+
+# Looking up a version's swarm costs as much as reading this many swarm entries.
+_ROWS_PER_VERSION: Final = 8
+
+
+@rule
+def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
+    group, peer_id, user = command.group, command.peer_id, command.actor
+    is_admin = require_writing_person(state, group, user).is_admin
+    require_own_peer(state, peer_id, user)
+    before = state.keepers.get(group, peer_id)
+    if before is None and len(state.keepers.rows(group)) >= 2 * limits.KEEPERS_PER_GROUP_MAX:
+        # Replicas that lose their acceptance become pending without a check, so the total needs a limit too.
+        raise RuleError(Error.TOO_MANY_PENDING_REPLICAS, group=group)
+    if is_admin:
+        _accept(state, draft, command, before or Keeper(user))
+    elif before is None:
+        pending_users = [
+            replica.user for replica in state.keepers.rows(group).values() if not replica.is_accepted
+        ]
+        if (
+            len(pending_users) >= limits.KEEPERS_PER_GROUP_MAX
+            or pending_users.count(user) >= limits.WAITING_KEEPERS_PER_USER_MAX
+        ):
+            raise RuleError(Error.TOO_MANY_PENDING_REPLICAS, group=group)
+        state.keepers.put(group, peer_id, Keeper(user))
+        emit_keepers_changed(draft, group)
+
+
+@rule
+def accept_keeper(state: State, command: AcceptKeeper, draft: Draft) -> None:
+    require_admin(state, command.group, command.actor)
+    _accept(state, draft, command, _find_replica(state, command.group, command.peer_id))
+
+
+def _accept(state: State, draft: Draft, command: PutKeeper | AcceptKeeper, keeper: Keeper) -> None:
+    group = command.group
+    if keeper.is_accepted:
+        return
+    if (
+        sum(replica.is_accepted for replica in state.keepers.rows(group).values())
+        >= limits.KEEPERS_PER_GROUP_MAX
+    ):
+        raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.KEEPERS_PER_GROUP_MAX)
+    state.keepers.put(group, command.peer_id, replace(keeper, accepted_by=command.actor))
+    if not (row := group_row(state, group)).kept_since_ms:
+        state.groups.put(group, replace(row, kept_since_ms=command.at_ms))
+    emit_keepers_changed(draft, group)
+    log_action(state, draft, group, command.at_ms, command.actor, "accept_replica", peer_id=command.peer_id)
+
+
+@rule
+def remove_keeper(state: State, command: RemoveKeeper, draft: Draft) -> None:
+    group, peer_id = command.group, command.peer_id
+    require_member(state, group, command.actor)
+    keeper = _find_replica(state, group, peer_id)
+    if keeper.user != command.actor:
+        require_admin(state, group, command.actor)
+    drop_keeper(state, draft, group, peer_id)
+    if keeper.is_accepted:
+        # An offline replica is assumed to be gone. If it returns, it announces its copies again.
+        if peer_id not in state.leases:
+            remove_from_group_swarms(state, draft, group, peer_id)
+        log_action(state, draft, group, command.at_ms, command.actor, "remove_replica", peer_id=peer_id)
+
+
+@rule
+def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
+    """Return the names of the files whose claim or release was granted, and the names that were deferred.
+
+    A name is deferred when the command's work budget is exhausted, and the replica then asks again. The first
+    name is never deferred.
+    """
+    group, peer_id = command.group, command.peer_id
+    require_member(state, group, command.actor)
+    require_own_peer(state, peer_id, command.actor)
+    keeper = _find_replica(state, group, peer_id)
+    census = Census(state, group, command.at_ms, command.silence_ms)
+    if peer_id not in census.keepers:
+        raise RuleError(Error.REPLICA_INACTIVE, group=group)
+    state.keepers.put(group, peer_id, replace(keeper, is_full=command.is_full))
+    key = keeper_key(group, peer_id)
+    claimed: list[str] = []
+    released: list[str] = []
+    budget = WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
+    deferred: list[str] = []
+
+    def reserve_or_defer(name: str, rows: int) -> bool:
+        if budget.take(min(rows, limits.ROWS_SCANNED_PER_COMMAND_MAX)):
+            return True
+        deferred.append(name)
+        return False
+
+    for name, number in dict(command.claims).items():
+        if (version := state.version(group, name, number)) is None:
+            continue
+        swarm = state.holdings.rows(swarm_key(group, name, version.manifest_id))
+        rows = _rows_of_history(state, group, name, 0) + len(census.keepers) + len(swarm)
+        if not reserve_or_defer(name, rows):
+            continue
+        before = census.claim(peer_id, name)
+        first = min(version.revision, before.first_revision) if before else version.revision
+        is_renewal = before is not None and first == before.first_revision
+        if is_renewal or census.has(peer_id, name, version) or census.needs(peer_id, name, version):
+            state.claims.put(key, name, Claim(first, command.at_ms))
+            claimed.append(name)
+    for name in dict.fromkeys(command.releases):
+        if state.claims.get(key, name) is None:
+            continue
+        rows = _rows_of_history(state, group, name, len(census.keepers))
+        if not reserve_or_defer(name, rows):
+            continue
+        if census.is_surplus(peer_id, name):
+            state.claims.drop(key, name)
+            released.append(name)
+    for revision, is_held in command.removed:
+        note_holder(state, command, revision, is_held=is_held)
+    return {"claimed": claimed, "released": released, "deferred": deferred}
+
+
+def _rows_of_history(state: State, group: str, name: str, replica_count: int) -> int:
+    """Return an upper bound on the rows that are read to check every version of a file against the replicas."""
+    versions = len(state.versions.rows(file_key(group, name))) + 1
+    return versions * (_ROWS_PER_VERSION + replica_count)
+
+
+def require_own_peer(state: State, peer_id: str, user: str) -> None:
+    if (peer := state.peers.get(peer_id)) is None or peer.user != user:
+        raise RuleError(Error.NOT_YOUR_PEER, user=user, peer_id=peer_id)
+
+
+def _find_replica(state: State, group: str, peer_id: str) -> Keeper:
+    if (keeper := state.keepers.get(group, peer_id)) is None:
+        raise RuleError(Error.REPLICA_NOT_FOUND, group=group)
+    return keeper

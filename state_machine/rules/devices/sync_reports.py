@@ -1,0 +1,63 @@
+"""The rule that stores the sync status of a device. Rollout reports are computed from these rows.
+
+The rule emits no event, because other peers do not need the status.
+"""
+
+from __future__ import annotations
+
+from state_machine import limits
+from state_machine.commands import PutFollower
+from state_machine.draft import Draft
+from state_machine.errors import Error, RuleError
+from state_machine.rules.permissions import require_member
+from state_machine.rules.registry import rule
+from state_machine.rules.validation import check_range
+from state_machine.schema.names import message_fault, name_fault
+from state_machine.schema.sync_reports import notes_bytes
+from state_machine.state.rows import FollowerRow
+from state_machine.state.state import State
+
+from .replicas import require_own_peer
+
+
+@rule
+def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
+    """Store or remove a report. Return False, and change nothing, if the row was written after `after_revision`.
+
+    This check prevents a delayed report from overwriting a newer report.
+    """
+    group, peer_id, report = command.group, command.peer_id, command.report
+    require_member(state, group, command.actor)
+    require_own_peer(state, peer_id, command.actor)
+    before = state.followers.get(group, peer_id)
+    if before is not None and before.revision > command.after_revision:
+        return False
+    if report is None:
+        state.followers.discard(group, peer_id)
+        return True
+    check_range(report.seen_revision, "seen_revision", 0, state.revision)
+    reasons = [report.why, *(note.why for note in report.notes)]
+    if len(report.notes) > limits.FOLLOWER_NOTES_MAX or any(message_fault(reason) for reason in reasons):
+        raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
+    if len(report.spans) > limits.FOLLOWER_SPANS_MAX:
+        raise RuleError(Error.INVALID_SYNC_STATUS, field="spans")
+    if notes_bytes((note.name, note.why) for note in report.notes) > limits.FOLLOWER_NOTES_BYTES_MAX:
+        raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
+    for note in report.notes:
+        if name_fault(note.name, "file name"):
+            raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
+    if before is None:
+        _check_limits(state, command)
+    state.followers.put(group, peer_id, FollowerRow(report, draft.revision))
+    return True
+
+
+def _check_limits(state: State, command: PutFollower) -> None:
+    if len(state.followers.rows(command.group)) >= limits.FOLLOWERS_PER_GROUP_MAX:
+        raise RuleError(
+            Error.TOO_MANY_SYNCING_PEERS, group=command.group, limit=limits.FOLLOWERS_PER_GROUP_MAX
+        )
+    groups = state.role_groups_by_peer.get(command.peer_id, ())
+    synced_groups = sum(state.followers.get(group, command.peer_id) is not None for group in groups)
+    if synced_groups >= limits.FOLLOWED_PER_PEER_MAX:
+        raise RuleError(Error.TOO_MANY_SYNCED_GROUPS, limit=limits.FOLLOWED_PER_PEER_MAX)

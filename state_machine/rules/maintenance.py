@@ -1,0 +1,143 @@
+"""Maintenance rules: pruning expired rows, recording a new CA, and raising the cluster version.
+
+The nodes propose these commands themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+from math import inf
+from operator import attrgetter
+from typing import Any
+
+from state_machine import limits
+from state_machine.cluster_version import LEVEL, NewerLogError
+from state_machine.commands import ALL_PARTITIONS, NoteCa, Prune, RaiseLevel
+from state_machine.draft import Draft
+from state_machine.rules.registry import rule
+from state_machine.state.state import State
+from state_machine.state.tables import NestedTable, V
+
+from .invites import prune_invites
+from .swarms import forget_copies
+from .users import raise_session_floor
+from .validation import check_hash
+
+
+def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[Prune]:
+    """Return commands that prune all partitions. The larger the state is, the fewer partitions each command has."""
+    tables: tuple[Sized, ...] = (
+        state.ended_keys,
+        state.invited_readers,
+        state.invites,
+        state.peers,
+        state.rejections,
+        state.removed_files,
+        state.requests.forgotten,
+        state.revocations,
+        state.revoked_sessions,
+    )
+    count = min(limits.PARTITIONS, sum(map(len, tables)) // limits.ROWS_PER_PRUNE + 1)
+    return [Prune(before_ms, is_clock_new, ALL_PARTITIONS[first::count]) for first in range(count)]
+
+
+@rule
+def prune(state: State, command: Prune, draft: Draft) -> Any:
+    """Remove what has expired in some partitions. Return the number of rows."""
+    before_ms, partitions = command.before_ms, frozenset(command.partitions)
+    pruned = _prune_credentials(state, command, partitions)
+    pruned += prune_invites(state, draft, before_ms, partitions, is_clock_new=command.is_clock_new)
+    if not command.is_clock_new:
+        pruned += _prune_removed_files(state, before_ms, partitions)
+        pruned += _prune_offline_peers(state, draft, before_ms, partitions)
+        state.requests.prune(before_ms, partitions)
+    return {"pruned": pruned}
+
+
+def _prune_credentials(state: State, command: Prune, partitions: frozenset[int]) -> int:
+    """Remove expired revocations, revoked sessions, rejections and retired keys. Return the number of rows.
+
+    The leader's clock may be ahead, and be corrected later. Pruning a revoked session therefore raises the
+    user's session floor to the session's expiry, which keeps the session revoked. With a correct clock, all
+    sessions below the floor have expired anyway.
+
+    With `is_clock_new`, only tables that are at least half full are pruned. They cannot wait, because a
+    leader on a laptop may never run long enough to trust its clock.
+    """
+    before_ms = command.before_ms
+
+    def is_due(table: Sized, rows_max: float) -> bool:
+        return not command.is_clock_new or 2 * len(table) >= rows_max
+
+    def drop_expired(
+        table: NestedTable[V], end_ms: Callable[[V], int], rows_max: float = inf, all_rows_max: float = inf
+    ) -> list[tuple[str, V]]:
+        """Remove expired rows, and return (outer key, row) for each. `rows_max` is the limit per outer key."""
+        expired = [
+            (outer, inner)
+            for outer, rows in table.items_in(partitions)
+            if is_due(rows, rows_max) or is_due(table, all_rows_max)
+            for inner, row in rows.items()
+            if end_ms(row) < before_ms
+        ]
+        return [(outer, table.drop(outer, inner)) for outer, inner in expired]
+
+    expires_ms = attrgetter("expires_ms")
+    sessions = drop_expired(state.revoked_sessions, expires_ms)
+    for user, session in sessions:
+        raise_session_floor(state, user, session.expires_ms)
+    revocations = drop_expired(
+        state.revocations, expires_ms, limits.REVOCATIONS_PER_GROUP_MAX, limits.REVOCATIONS_MAX
+    )
+    rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
+    pruned = len(sessions) + len(revocations) + len(rejections)
+    pruned += len(drop_expired(state.invited_readers, int))
+    pruned += len(drop_expired(state.ended_keys, int, limits.ENDED_KEYS_PER_MAKER_MAX))
+    if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
+        for key_id, key in state.signing_keys.items_in(partitions):
+            if key.valid_until_ms is not None and key.valid_until_ms < before_ms:
+                state.signing_keys.drop(key_id)
+                pruned += 1
+    return pruned
+
+
+def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int]) -> int:
+    """Drop the records of old removed files. A replica checks its own clock before it deletes the data."""
+    removed = [
+        (group, key)
+        for group, rows in state.removed_files.items_in(partitions)
+        for key, row in rows.items()
+        if row.removed_ms + limits.REMOVED_KEPT_MS < before_ms
+    ]
+    for group, key in removed:
+        state.removed_files.drop(group, key)
+    return len(removed)
+
+
+def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions: frozenset[int]) -> int:
+    """Remove the swarm entries of peers that have long been offline. A returning peer announces them again."""
+    gone = [
+        peer_id
+        for peer_id, peer in state.peers.items_in(partitions)
+        if 0 < peer.off_since_ms < before_ms - limits.COPIES_KEPT_MS
+        and peer_id in state.swarms_by_peer
+        and peer_id not in state.leases
+    ]
+    for peer_id in sorted(gone):
+        forget_copies(state, draft, peer_id)
+    return len(gone)
+
+
+@rule
+def note_ca(state: State, command: NoteCa, draft: Draft) -> None:
+    check_hash(command.key, "key")
+    if command.key not in state.new_cas:
+        state.new_cas.put(command.key, command.at_ms)
+
+
+@rule
+def raise_level(state: State, command: RaiseLevel, draft: Draft) -> None:
+    if command.level > LEVEL:
+        raise NewerLogError(command.level)
+    if command.level > state.level:
+        state.level = command.level

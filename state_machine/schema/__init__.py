@@ -1,0 +1,1 @@
+"""Plain types that commands, rules and API responses share. Nothing here reads the state."""

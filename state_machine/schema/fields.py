@@ -1,0 +1,69 @@
+"""Field types that several operations share, with the constraints that the API enforces."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, NamedTuple
+
+from msgspec import Meta
+
+from state_machine import limits
+
+from .names import MESSAGE_SCHEMA, NAME_SCHEMA
+
+
+class InRequest(NamedTuple):
+    """Gives a command's field a stricter type in requests than in the log: `Annotated[str, InRequest(FileName)]`.
+
+    The log is decoded without these constraints, so that a later release can change a limit and still read old entries.
+    """
+
+    type: Any
+
+
+def matching(pattern: str, description: str | None = None) -> Meta:
+    """Return the constraint that a whole string matches `pattern`, which must have no `|` outside parentheses.
+
+    Python's `$` also matches before a trailing newline, and JSON Schema has no `\\Z`, so each gets its own anchor.
+    """
+    return Meta(
+        pattern=rf"^{pattern}\Z", description=description, extra_json_schema={"pattern": f"^{pattern}$"}
+    )
+
+
+UserName = Annotated[
+    str, Meta(min_length=1, max_length=limits.USER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+GroupName = Annotated[
+    str, Meta(min_length=1, max_length=limits.GROUP_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+FileName = Annotated[
+    str, Meta(min_length=1, max_length=limits.FILE_NAME_BYTES_MAX, extra_json_schema=NAME_SCHEMA)
+]
+PASSWORD_CHARS_MIN = 8
+Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
+PeerId = Annotated[str, matching("[a-z2-7]{52}")]
+MachineId = Annotated[str, matching("([0-9a-f]{32})?")]
+ManifestId = Annotated[str, matching("[0-9a-f]{64}")]
+NodeId = Annotated[str, matching("[a-z0-9][a-z0-9-]{0,62}")]
+Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
+ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
+VERSION_MAX = 10**18 - 1
+Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
+Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
+Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
+ComputerName = Annotated[
+    str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+]
+InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
+InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
+EDITORS = Literal["all", "sharers"]
+ROLE = Literal["owner", "admin", "member", "reader"]
+KIND = Literal["file", "folder"]
+# For verifying a password, so the minimum length does not apply.
+AnyPassword = Annotated[str, Meta(min_length=1, max_length=1024)]
+CertificateRequest = Annotated[str, Meta(max_length=8192)]  # PEM, or "" in an insecure cluster.
+Number = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+OptionalVersion = Annotated[
+    Number | None, Meta(description="The number of a version; default: the current one")
+]

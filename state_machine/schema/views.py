@@ -1,0 +1,249 @@
+"""The response types in which rules and queries present the state to clients.
+
+Their docstrings appear in the HTTP API reference.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from state_machine.schema.fields import KIND, ROLE
+from state_machine.schema.operations import Answer, Done
+
+
+class CopyCount(Struct, frozen=True, kw_only=True):
+    """The computers that have all of a version: `all` of them, those that are `online`, and keepers that hold it (`kept`)
+    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
+
+    all: int
+    online: int
+    kept: int
+    wanted: int
+    at_risk: bool
+
+
+class GroupView(Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    members: int
+    role: ROLE | None  # the caller's; None when the caller is not a member
+    requested: bool = False  # the caller has asked to join
+
+
+class OwnPeerView(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    since: str  # when it was bound to the user
+    running: bool
+    current: bool  # the request comes from the session of this peer
+    addresses: list[str]
+    name: str | None = None  # of its computer; null until the peer signs in
+    copy_of: str | None = None  # the peer from whose home this one's was copied
+    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
+    added_through: str | None = None  # the name of a removed computer from which it came
+
+
+class SwarmPeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    addresses: list[str]
+    complete: bool
+    quarantined: bool = False
+    computer: str = ""  # its name, in a sample, if `user` is an access key
+
+
+class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
+    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
+
+    witnesses: list[str] = []
+
+
+class UnawarePeer(Struct, frozen=True, kw_only=True):
+    peer_id: str
+    user: str
+    running: bool
+
+
+class ComputerView(Struct, frozen=True, kw_only=True):
+    """`machine` is the same for all peers on one computer."""
+
+    peer_id: str
+    user: str
+    computer: str  # its name
+    machine: str
+    off_since: str | None
+
+
+class HolderView(ComputerView, frozen=True, kw_only=True):
+    """A peer that has all of a version."""
+
+    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
+    kept: bool  # by a keeper that counts
+
+
+class KeeperView(ComputerView, frozen=True, kw_only=True):
+    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
+
+    accepted: bool
+    counts: bool
+    full: bool
+    files: int  # that it has claimed
+
+
+class FollowerView(ComputerView, frozen=True, kw_only=True):
+    """`why` is the follower's own text."""
+
+    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    why: str
+
+
+class MemberView(Struct, frozen=True, kw_only=True):
+    user: str
+    role: ROLE
+    since: str
+
+
+class JoinRequestView(Struct, frozen=True, kw_only=True):
+    user: str
+    requested_at: str
+    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
+
+
+class LogView(Struct, frozen=True, kw_only=True):
+    revision: int
+    at: str
+    actor: str
+    action: str  # a code, like kick or create_key
+    parameters: dict[str, str | int | bool]
+
+
+class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):
+    """`invites_revoked` counts the invites that the request has revoked."""
+
+    invites_revoked: int = 0
+
+
+class FileView(Struct, frozen=True, kw_only=True):
+    """One version of a file.
+
+    All versions of a file have the same `file_id`, even after a rename, and a file that is shared later has a
+    higher id. `copies` is set only with the query parameter `copies=true`. `owner` is the member who first
+    shared the file, and who may rename and remove it.
+    """
+
+    group: str
+    name: str
+    kind: KIND
+    size_bytes: int
+    pieces: int
+    piece_bytes: int
+    manifest_id: str
+    seeders: int
+    leechers: int
+    shared_by: str
+    shared_at: str
+    file_id: int = 0
+    version: int = 0
+    message: str = ""
+    copies: CopyCount | None = None
+    owner: str = ""
+
+
+class FileAnswer(Answer, frozen=True, kw_only=True):
+    """A file.
+
+    When a file is read, `public_link_grant` is set if the caller may create public links to it. A public link
+    is revoked when this value changes.
+    """
+
+    file: FileView
+    guest_grant: str | None = None
+
+
+class UserView(Struct, frozen=True, kw_only=True):
+    """A user, as operators see them."""
+
+    user: str
+    registered_at: str
+    disabled: bool
+    groups: dict[str, ROLE]  # The user's role, by group.
+    peers: dict[str, bool]  # Whether the peer is online, by peer id.
+
+
+class WeakVersion(Struct, frozen=True, kw_only=True):
+    """A version that online replicas store on fewer than two devices.
+
+    `holder` is a peer that has the version, and is an online peer if there is one.
+    """
+
+    name: str
+    version: int
+    is_current: bool
+    holder: HolderView | None
+    last_held: int = 0  # The newest version of the file that an online peer has, or 0.
+    off: list[HolderView] = []  # Some offline peers that have the version, replicas first.
+    is_claimed: bool = False  # There is no holder, but a reader or an access key offers the version.
+
+
+class Duty(Struct, frozen=True, kw_only=True):
+    """What a replica should store of one file. All numbers are version numbers.
+
+    - `versions`: the file's history, oldest first.
+    - `first`: the first version that the replica's claim covers, or null without a claim.
+    - `under_replicated`: the oldest version that needs this replica, or null.
+    - `over_replicated`: whether the replica may release the file, because all its versions are `covered`.
+    - `covered`: the versions that enough other replicas store.
+    - `intermediate`: the versions that a file watcher published between two other versions in the same hour.
+    """
+
+    name: str
+    versions: list[FileView]
+    first: int | None
+    short: int | None
+    surplus: bool
+    covered: list[int]
+    passing: list[int] = []
+
+
+class RolloutAnswer(Answer, frozen=True, kw_only=True):
+    """The progress of a version across the group's syncing devices.
+
+    The counts cover all devices. The list has up to 100 devices, beginning with those that need attention.
+    `long_off` counts the devices in `off` that have been offline for at least an hour. If `is_list_full` is
+    true, a limit was reached and devices may be missing.
+    """
+
+    group: str
+    name: str
+    version: int
+    current_version: int
+    done: int
+    fetching: int
+    failed: int
+    off: int
+    long_off: int
+    unwanted: int
+    is_list_full: bool
+    followers: list[FollowerView]
+
+
+class RemovedView(Struct, frozen=True, kw_only=True):
+    """A removed file, which replicas retain until `kept_until` unless it is `purged`.
+
+    The file can be restored only while a replica has it. `removal` is the revision at which the file was
+    removed.
+    """
+
+    name: str
+    file_id: int
+    size_bytes: int
+    versions: int
+    version: int  # The number of the last version.
+    removed_by: str
+    removed_at: str
+    kept_until: str
+    expired: bool
+    purged: bool
+    removal: int
+    keepers: list[ComputerView]

@@ -1,0 +1,105 @@
+"""Simulated CLI users. Each runs `trimaran` as a subprocess in a separate home, with no inherited settings."""
+
+from __future__ import annotations
+
+import os
+import pty
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from testkit.forked_cli import INSTALLED, run_warm
+from testkit.network_namespaces import LOOPBACK, Host
+from testkit.processes import Process, wait_until
+
+ROOT = Path(__file__).parents[1]
+FILES_OF_AN_UNUSED_HOME = {"lock", "manifests", "background.log", "peer.log"}  # Every daemon creates them.
+
+
+@dataclass
+class Person:
+    """A user of the command line. `variables` are extra environment variables."""
+
+    home: Path
+    python_path: str = str(ROOT)  # The value of PYTHONPATH.
+    host: Host = LOOPBACK
+    variables: dict[str, str] = field(default_factory=dict)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        clean = {name: value for name, value in os.environ.items() if not name.startswith("TRIMARAN_")}
+        return clean | self.variables | {"TRIMARAN_HOME": str(self.home), "PYTHONPATH": self.python_path}
+
+    def start(self, *words: str) -> Process:
+        """Start a command in the background, with `--json` and a private `$HOME`. The caller must stop the process."""
+        return Process(
+            [sys.executable, "-m", "trimaran", *words, "--json"],
+            self.home.with_suffix(f".{words[0]}.log"),
+            environment=self.environment | {"HOME": str(self.home.with_suffix(".user"))},
+            prefix=self.host.prefix,
+        )
+
+    def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Run a command non-interactively and capture its output. Uses the fork server where possible."""
+        if not (INSTALLED or self.host.prefix) and self.python_path == str(ROOT):
+            return run_warm(list(words), self.environment, stdin, 120, self.home.parent)
+        return subprocess.run(
+            [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
+            input=stdin,
+            env=self.environment,
+            cwd=self.home.parent,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+
+    def on_terminal(self, *words: str, typed: str = "") -> str:
+        """Run a command on a pseudo-terminal with the input `typed`. Return its output, including escape sequences."""
+        controller, terminal = pty.openpty()
+        with subprocess.Popen(
+            [sys.executable, "-m", "trimaran", *words],
+            env=self.environment | {"TERM": "xterm"},
+            cwd=self.home.parent,
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
+        ):
+            os.close(terminal)
+            os.write(controller, typed.encode())
+            written = b""
+            # Reading fails once the last process has closed the terminal.
+            with suppress(OSError):
+                while part := os.read(controller, 65536):
+                    written += part
+        os.close(controller)
+        return written.decode()
+
+    def answer(self, *words: str) -> Any:
+        """Run a command that must succeed, and return its parsed JSON output."""
+        result = self.run(*words, "--json")
+        assert result.returncode == 0, f"{words}: exit {result.returncode}\n{result.stderr}"
+        return orjson.loads(result.stdout)
+
+    def refusal(self, *words: str) -> tuple[int, str]:
+        """Run a command that must fail, and return its exit code and error message."""
+        result = self.run(*words, "--json")
+        assert result.returncode != 0, f"{words} succeeded: {result.stdout}"
+        return result.returncode, orjson.loads(result.stderr.splitlines()[-1])["error"]["message"]
+
+
+def first_answer(command: Process) -> Any:
+    """Wait for the first JSON document from a command started with `Person.start`, and return the document."""
+
+    def documents() -> list[str]:
+        return [line for line in command.output().split("\n")[:-1] if line.startswith("{")]
+
+    wait_until(lambda: bool(documents()), 60, "the command's first JSON output", [command])
+    document = orjson.loads(documents()[0])
+    assert "error" not in document, document
+    return document

@@ -1,0 +1,110 @@
+"""A member can neither destroy a withdrawn version on a replica, nor download it again from any peer."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from peer.manifest import Manifest
+from peer.storage.trash import TRASH
+from state_machine import limits
+from state_machine.commands import PublishVersion
+from state_machine.rules.content import history
+from testkit.files import arrives, write
+from testkit.peers.fake_seeder import fake_seeder
+from testkit.peers.replicas import BIG, Crew, stored_contents
+from testkit.waiting import eventually, until
+
+
+async def is_full(crew: Crew) -> bool:
+    return bool((await crew.report("ben")).is_full)
+
+
+async def until_trashed(crew: Crew, *reasons: str) -> None:
+    async def is_trashed() -> bool:
+        return len(await crew["ben"].trash.list()) == len(reasons)
+
+    await until(is_trashed)
+    assert sorted(trashed.reason for trashed in await crew["ben"].trash.list()) == sorted(reasons)
+
+
+async def test_a_replica_is_full_rather_than_delete_a_withdrawn_version(crew: Crew) -> None:
+    folder = await crew.add_replica("ben", quota_bytes=5 << 20)
+    await crew.share(model := write(crew.directory / "model", weights=BIG))
+    await crew.share(write(model, weights=BIG[::-1]))
+    await crew["ana"].rm("boats/model@1")
+    await until(lambda: crew["ben"].trash.list())
+    await crew.share(write(crew.directory / "junk", junk=BIG[1:]), wait=False)
+
+    async def is_decided() -> bool:
+        return (folder / "junk").exists() or await is_full(crew)
+
+    await until(is_decided)
+    assert BIG in stored_contents(folder)
+    await crew["ben"].trash.empty()
+    await crew.reconcile("ben")
+    await crew.until_replicated("junk", 1)
+
+
+async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
+    crew: Crew, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish = TrackerClient.publish_file
+
+    async def publish_as_watch(
+        client: TrackerClient, version: PublishVersion, **options: Any
+    ) -> t.FileAnswer:
+        return await publish(client, replace(version, is_watch=True), **options)
+
+    monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
+    monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
+    monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
+    await crew.add_replica("ben")
+    model = write(crew.directory / "model", thesis=b"good")
+    for number in range(1, 7):  # The first two are pruned, and the good thesis is pruned with the second.
+        await crew.share(write(model, {"thesis": b"junk"} if number == 3 else {}, log=b"%d" % number))
+        await crew.reconcile("ben")
+    await until_trashed(crew, "dropped", "dropped", "replaced")
+    trash = crew["ben"].internals.engine.trash
+    early = [crew.replica("ben") / TRASH / row.stored for row in trash.expendable(trash.rows())]
+    assert [path.read_bytes() for path in early] == [b"2"]
+
+
+@pytest.mark.parametrize("role", ["replica", "sync"])
+async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
+    crew: Crew, role: str
+) -> None:
+    ben, directory = await crew.start("ben"), crew.replica("ben")
+    if role == "replica":
+        await crew.add_replica("ben")
+    else:
+        await ben.sync.add("boats", directory)
+    for content in (b"secret", b"clean"):
+        await crew.share(write(crew.directory / "model", common=b"common", cfg=content), wait=False)
+        await arrives(directory / "model/cfg", content)
+    first, _ = await ben.log("boats/model")
+    encoded = await eventually(lambda: crew.devices.request_manifest(ben, first.manifest_id))
+    assert encoded is not None
+    manifest = Manifest.decode(encoded, first.manifest_id)
+    await crew["ana"].rm("boats/model@1")
+    await crew.devices.until_not_served(ben, manifest.id)
+    await crew["ana"].stop()
+
+    async with fake_seeder(crew.devices, "eve") as eve:
+        await crew.devices.promote("eve")
+        await eve.publish("model", manifest)
+        # A download has a piece map once it has reused all local content, and asks peers for the rest.
+        await ben.until_transfers(
+            lambda rows: (
+                any(row.version == 3 and row.piece_map for row in rows)
+                or (directory / "model/cfg").read_bytes() == b"secret"
+            )
+        )
+        assert (directory / "model/cfg").read_bytes() == b"clean"
+        engine, secret = ben.internals.engine, manifest.find("cfg")
+        group = next(engine.catalog.all_offers()).group
+        assert secret is not None and not engine.store.index.places(group, [secret.file_hash])

@@ -1,0 +1,76 @@
+"""DHT discovery, tested against libtorrent's nodes and with a node that sends invalid responses."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastbencode import bdecode, bencode
+
+from peer.send_links.dht import Dht
+from peer.send_links.keys import FileLinkKeys
+from testkit.network_namespaces import Host
+from testkit.torrents import private_dht
+from testkit.waiting import until
+
+KEYS = FileLinkKeys(bytes(16))
+
+
+class Nonsense(asyncio.DatagramProtocol):
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        answers = [
+            5,
+            {b"\xff": 1},
+            {b"id": 1},
+            {b"id": b"", b"values": [[]]},
+            {b"id": b"x", b"nodes": b"short", b"values": [b"x"]},
+        ]
+        for packet in [
+            b"l" * 60_000,
+            b"i1e",
+            b"le",
+            b"9" * 30 + b":",
+            *(bencode({b"t": bdecode(data)[b"t"], b"r": response}) for response in answers),
+        ]:
+            self.transport.sendto(packet, addr)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+async def test_one_peer_finds_the_port_that_another_announced(
+    host: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    pytest.importorskip("libtorrent")
+    ip = host.strip("[]")
+    try:
+        liar, _ = await asyncio.get_running_loop().create_datagram_endpoint(Nonsense, local_addr=(ip, 0))
+    except OSError:
+        pytest.skip("optional: this machine has no IPv6")
+    found: list[str] = []
+    with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
+        dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)])
+        visits = [
+            asyncio.create_task(dht.visit(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
+            asyncio.create_task(
+                dht.visit(FileLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
+            ),
+            asyncio.create_task(dht.visit(KEYS, list, found.extend)),
+        ]
+        await until(lambda: found, 30)
+        assert all([visit.cancel() for visit in visits])  # noqa: C419
+    liar.close()
+    assert set(found) == {f"https://{host}:7400"}
+    assert not [record for record in caplog.records if record.exc_info]
+
+
+def test_the_rendezvous_key_changes_daily_and_peers_meet_across_midnight() -> None:
+    midnight, hour = datetime(2030, 1, 1, tzinfo=UTC), timedelta(hours=1)
+    assert set(KEYS.meeting_places(midnight - 12 * hour)).isdisjoint(
+        KEYS.meeting_places(midnight + 12 * hour)
+    )
+    assert set(KEYS.meeting_places(midnight - hour)) & set(KEYS.meeting_places(midnight + hour))

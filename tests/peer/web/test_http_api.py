@@ -1,0 +1,366 @@
+"""Tests of the web UI's HTTP API without a browser: authentication, permissions and actions."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+import pytest
+
+from peer.web.access import is_of_this_user
+from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
+from peer.web.welcome import welcome
+from testkit.peers.devices import Device, Devices
+from testkit.peers.web_ui import WebUiClient
+from testkit.waiting import until
+from trimaran.errors import DeniedError, NotFoundError, TrimaranError
+from trimaran.rpc.method import VERBS
+
+
+@pytest.fixture
+async def http() -> AsyncIterator[aiohttp.ClientSession]:
+    async with aiohttp.ClientSession() as session:
+        yield session
+
+
+@pytest.fixture
+async def ana(devices: Devices) -> Device:
+    return await devices.add("ana")
+
+
+async def test_a_login_code_works_only_once(ana: Device, http: aiohttp.ClientSession) -> None:
+    first = WebUiClient(http, await ana.ui())
+    assert (await first.ask("POST", "/api/do/transfers.pause", json={}))[0] == 401
+    assert await first.enter() == 200
+    second = WebUiClient(http, f"{first.site}/#{first.code}")
+    assert await second.enter() == 403
+    assert (await first.ask("POST", "/api/do/files.info", json={"shared": "boats/no"}))[0] == 404
+
+
+async def status_for(user_id: int, host: str, page: WebUiClient, request: str) -> int:
+    """Send a request with valid credentials from a socket that `user_id` owns, and return the status."""
+    os.seteuid(user_id)
+    try:
+        opened = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+    finally:
+        os.seteuid(0)
+    opened.connect((host, urlsplit(page.site).port))
+    reader, writer = await asyncio.open_connection(sock=opened)
+    body = f'{{"code": "{page.code}"}}'
+    head = (
+        f"Host: 127.0.0.1\r\nAuthorization: Bearer {page.token or page.code}\r\nContent-Length: {len(body)}"
+    )
+    writer.write(f"{request} HTTP/1.1\r\n{head}\r\n\r\n{body}".encode())
+    status = int((await reader.readline()).split()[1])
+    writer.close()
+    return status
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root on Linux")
+@pytest.mark.parametrize("host", ["127.0.0.1", "::ffff:127.0.0.1"])
+async def test_requests_from_another_os_user_are_rejected(
+    ana: Device, http: aiohttp.ClientSession, host: str
+) -> None:
+    if ":" in host and not socket.has_dualstack_ipv6():
+        pytest.skip("optional: needs IPv6")
+    address = asyncio.get_running_loop().create_future()
+    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.ui()))
+    first, page = WebUiClient(http, await address), WebUiClient(http, await ana.ui())
+    assert await status_for(5002, host, page, "POST /api/enter") == 403
+    assert await page.enter() == 200, "the code is not spent"
+    for site, request, own_status in [
+        (page, "GET /api/events", 200),
+        (page, "PUT /api/files/boats/note", 200),
+        (page, "GET /", 200),
+        (first, "GET /", 200),
+        (first, "POST /api/begin", 400),
+    ]:
+        assert await status_for(5002, host, site, request) == 403, request
+        assert await status_for(0, host, site, request) == own_status, request
+    welcoming.cancel()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the owner of a socket")
+def test_a_connection_with_an_unknown_owner_is_rejected() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = listener.getsockname()
+        with socket.create_connection(server) as opened:
+            client = opened.getsockname()
+            assert is_of_this_user(client, server)
+            assert not is_of_this_user(("127.0.0.2", client[1]), server)
+        assert not is_of_this_user(client, server), "it was closed"
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Host": "evil.example"}, 421),
+        ({"Host": "127.0.0.1.evil.example:7080"}, 421),
+        ({"Host": "["}, 421),
+        ({"Origin": "http://evil.example"}, 403),
+        ({"Origin": "http://127.0.0.1:1"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Sec-Fetch-Site": "cross-site"}, 403),
+        ({"Sec-Fetch-Site": "same-site"}, 403),
+        ({"Host": "localhost:8080", "Origin": "http://localhost:8080", "Sec-Fetch-Site": "same-origin"}, 200),
+    ],
+)
+async def test_foreign_hosts_and_origins_are_rejected(
+    ana: Device, http: aiohttp.ClientSession, headers: dict[str, str], status: int
+) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    assert (await page.ask("POST", "/api/do/client.limits", json={}, headers=headers))[0] == status
+
+
+async def test_unlisted_methods_and_path_traversal_are_rejected(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    for action in ("close", *(name for name, method in VERBS.items() if not method.is_for_page)):
+        status, response = await page.ask("POST", f"/api/do/{action}", json={})
+        assert (status, response["error"]["code"]) == (400, "no-such-action")
+    for path in ("/server.py", "/..%2fserver.py", "/%2e%2e/server.py", "/static/app.js"):
+        assert (await page.ask("GET", path))[0] == 404
+    for name in ("..", "a%2fb", "%00", ".trimaran"):
+        assert (await page.ask("PUT", f"/api/files/boats/{name}", data=b"x"))[0] in (400, 404, 405)
+    assert list(tmp_path.rglob("*.copy")) == []
+
+
+async def test_a_download_extends_a_paused_download(
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path, home_folder: Path
+) -> None:
+    ben, folder = await devices.add("ben"), tmp_path / "shoot"
+    folder.mkdir()
+    for name in "abcd":
+        (folder / name).write_bytes(os.urandom(3_000_000))
+    await ana.share(folder, "boats")
+    await ben.limit(download=20_000)
+    page = WebUiClient(http, await ben.ui())
+    await page.enter()
+
+    async def is_running() -> bool:
+        return [row.state for row in await ben.transfers.list()] == ["downloading"]
+
+    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": ["/a"]})
+    await until(is_running)
+    await ben.transfers.pause("boats/shoot")
+    for pattern in ("/b", "/c"):
+        await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": [pattern]})
+    await ben.limit(download=0)
+    await until((home_folder / "Trimaran/boats/shoot/c").exists)
+    assert {file.name for file in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
+
+
+def test_the_file_picker_lists_a_bounded_number_of_shareable_entries(home_folder: Path) -> None:
+    for name in (".ssh", "zoo"):
+        (home_folder / name).mkdir()
+    for number in range(LISTED_MAX + 1):
+        (home_folder / f"{number}.txt").touch()
+    with suppress(OSError):  # Some file systems reject a name that is not UTF-8.
+        (home_folder / os.fsdecode(b"\xff")).mkdir()
+
+    def names(**arguments: Any) -> list[str]:
+        listing: Any = list_local(LocalArguments(**arguments))
+        return [entry.name for entry in listing["entries"]]
+
+    assert names() == ["zoo"]
+    assert len(names(with_files=True)) == LISTED_MAX
+    assert names(with_files=True, search="500.T") == ["500.txt"]
+    for path in ("0.txt", "gone", "\0"):
+        with pytest.raises(NotFoundError):
+            names(path=path)
+
+
+def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
+    assert {name for name, method in VERBS.items() if method.is_for_page} == {
+        *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
+        *("transfers.cancel", "transfers.pause", "transfers.resume"),
+        *("files.info", "files.stat", "client.unshare", "invites.create"),
+        *("members.accept", "groups.create", "groups.join", "members.remove"),
+        *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
+        *("files.forget", "client.rm", "client.mv"),
+        # For People and Settings. SECURITY.md describes what a stolen token can do with these.
+        *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
+        *("replicas.approve", "replicas.list", "replicas.redundancy"),
+        *("invites.list", "invites.revoke", "links.revoke", "links.list"),
+        *("groups.config", "groups.consequences", "groups.delete", "groups.leave"),
+        *("members.reject_all", "members.role", "members.unaware_peers"),
+        *("devices.after_removal", "devices.consequences", "devices.list", "devices.remove"),
+        *("keys.create", "keys.list", "keys.revoke"),
+    }
+
+
+async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    status, response = await page.ask(
+        "POST", "/api/do/members.remove", json={"group": "boats", "user": "ana"}
+    )
+    assert (status, response["error"]["message"]) == (400, "You cannot remove yourself. Nothing was changed.")
+    (tmp_path / "note").write_text("ahoy")
+    _, response = await page.ask(
+        "POST", "/api/do/client.share", json={"path": str(tmp_path / "note"), "group": "new"}
+    )
+    assert response["result"]["is_group_new"]
+    for changes, expected in (({"token_lifetime_seconds": 3600}, 400), ({"editors": "all"}, 200)):
+        arguments = {"group": "boats", "changes": changes}
+        assert (await page.ask("POST", "/api/do/groups.config", json=arguments))[0] == expected
+    mirror = {"shared": "boats", "path": str(tmp_path / "mirror"), "mode": "mirror"}
+    assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
+    elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
+    assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"command": "id"}))[0] == 400
+    protected: list[dict[str, Any]] = [{"command": "true"}, {"mode": "mirror"}]
+    for options in protected:
+        await ana.sync.add("boats", tmp_path / "followed", **options)
+        assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere))[0] == 400
+        assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 400
+    await ana.sync.add("boats", tmp_path / "followed")
+    assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
+
+
+async def test_permissions_depend_on_the_file_owner_and_not_the_last_author(
+    devices: Devices, ana: Device, http: aiohttp.ClientSession, tmp_path: Path
+) -> None:
+    ben, cat, note = await devices.add("ben"), await devices.add("cat"), tmp_path / "note"
+
+    async def put(device: Device, text: str, *, replace: bool) -> None:
+        note.write_text(text)
+        await device.share(note, "boats", replace=replace, force=replace)
+
+    async def hints(device: Device) -> list[str]:
+        """Return the hints of `share FILE` and of `share -` for a name that is taken."""
+        with pytest.raises(TrimaranError) as of_file:
+            await put(device, "other content, of another size", replace=False)
+        with pytest.raises(TrimaranError) as of_pipe:
+            await device.share_stream(pipe, "note", "boats")
+        return [of_file.value.hint, of_pipe.value.hint]
+
+    pipe = io.BytesIO(b"piped")
+    await put(ben, "first", replace=False)
+    await ana.configure_group(editors="all")
+    await put(cat, "second", replace=True)
+    assert {version.owner for version in await cat.log("boats/note")} == {"ben"}
+    pages = {device: WebUiClient(http, await device.ui()) for device in (ben, cat)}
+    for device, page in pages.items():
+        await page.enter()
+        file = await page.document("file/boats/note")
+        assert (file["may_replace"], file["may_manage"]) == (True, device is ben)
+
+    await ana.configure_group(editors="sharers")
+    await pages[cat].document("file/boats/note", lambda file: not file["may_replace"])
+    assert ["--replace" in hint for hint in await hints(ben)] == [True, True]
+    assert ["--replace" in hint for hint in await hints(cat)] == [False, False]
+    with pytest.raises(DeniedError, match="ben"):
+        await cat.share_stream(pipe, "note", "boats", replace=True)
+    assert pipe.tell() == 0
+
+
+async def test_invalid_arguments_are_rejected(ana: Device, http: aiohttp.ClientSession) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    for action, body in (
+        ("page.get", b"[]"),
+        ("page.get", b"{"),
+        ("page.get", b"{}"),
+        ("client.limits", b'{"up_bytes_per_second": "3"}'),
+        ("client.share", b'{"path": 3, "group": "boats"}'),
+        ("client.share", b'{"path": "/", "on_progress": 1}'),
+        ("members.accept", b"{}"),
+    ):
+        assert (await page.ask("POST", f"/api/do/{action}", data=body))[0] == 400
+
+
+async def test_a_reused_name_does_not_overwrite_the_copy_of_a_removed_share(
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, home_folder: Path, tmp_path: Path
+) -> None:
+    (own := tmp_path / "project").write_text("ana's")
+    await ana.share(own, "boats")
+    await devices.trackers.call("DELETE", "/v1/groups/boats/files/project", session=devices.owner_session)
+    (other := tmp_path / "other").write_text("mal's")
+    mal = await devices.add("mal")
+    await mal.share(other, name="project")
+    await ana.until_cached("project", seeder=mal)
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/project"})
+    await until((home_folder / "Trimaran/boats/project").exists, 30)
+    assert own.read_text() == "ana's"
+
+
+@pytest.mark.parametrize("action", ["page.get", "page.get_instead"])
+async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
+    ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, action: str
+) -> None:
+    mal, theirs, own = await devices.add("mal"), tmp_path / "theirs/tool", tmp_path / "own/tool"
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+
+    def write(folder: Path, texts: dict[str, str]) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, text in texts.items():
+            (folder / name).write_text(text)
+
+    async def publish(texts: dict[str, str]) -> None:
+        write(theirs, texts)
+        await mal.share(theirs, "boats", replace=True)
+
+    async def run_download(count: int, action: str, **arguments: object) -> dict[str, str]:
+        """Run an action, wait for its download to finish, and return the folder's contents."""
+        status, response = await page.ask(
+            "POST", f"/api/do/{action}", json={"shared": "boats/tool"} | arguments
+        )
+        assert status == 200, response
+        await page.document("gets/boats/tool", lambda gets: gets == count)
+        return {file.name: file.read_text() for file in own.iterdir()}
+
+    await publish({"a": "1"})
+    if action == "page.get":
+        await ana.get("boats/tool", own.parent)
+    write(own, mine := {"a": "1", "notes": "mine"})
+    await publish({"a": "22", "notes": "mal's"})
+    if action == "page.get_instead":
+        await ana.sync.add("boats", own.parent)
+        await page.document(
+            "followed/boats",
+            lambda folder: [obstacle.get("remedy") for obstacle in folder["obstacles"]] == ["replace"],
+        )
+    assert await run_download(1, action) == mine
+    first = await page.document("problem/boats/tool")
+    assert "Yours: 'notes'" in str(first["details"])
+
+    await publish({".envrc": "evil"})
+    assert await run_download(2, "page.agree", consent=first["consent"]) == mine
+    second = await page.document("problem/boats/tool")
+    assert "Obeyed: '.envrc'" in str(second["details"])
+    assert (await run_download(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
+    await publish({".envrc": "worse"})
+    assert (await ana.get("boats/tool", own.parent, replace=True)).obeyed == [".envrc"], (
+        "the command line reports it too"
+    )
+    assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[
+        0
+    ] == 400
+
+
+async def test_an_upload_never_overwrites_a_file(
+    ana: Device, http: aiohttp.ClientSession, home_folder: Path
+) -> None:
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    for content in (b"one", b"two", b"three"):
+        assert (await page.ask("PUT", "/api/files/boats/a.b.txt", data=content))[0] == 200
+    saved = (home_folder / "Trimaran" / "boats").glob("a.b (new *).txt")
+    assert sorted(file.read_bytes() for file in saved) == [b"one", b"three", b"two"]

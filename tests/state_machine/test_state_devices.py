@@ -1,0 +1,221 @@
+"""The rules for a user's devices: names, device invites, removal and clone detection."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from state_worlds import run
+
+from state_machine import commands as c
+from state_machine import limits, queries
+from state_machine.errors import Code
+from state_machine.machine import StateMachine
+from state_machine.outcomes import Applied, Refused
+from state_machine.schema.invites import InvitedNode
+from state_machine.state.rows import computer_session_id
+from testkit.invites import device_invite, tracker_invite
+from testkit.state_digest import state_digest
+
+A, B, C, D = (letter * 52 for letter in "abcd")
+SECRET, PASSWORD = "1" * 64, "2" * 64
+LATER_MS = 10**9
+
+
+def ok(machine: StateMachine, *commands: c.AnyCommand) -> Any:
+    for command in commands:
+        outcome = run(machine, command)
+        assert isinstance(outcome, Applied), outcome
+    return outcome.value
+
+
+def refusal(machine: StateMachine, command: c.AnyCommand) -> Code:
+    outcome = run(machine, command)
+    assert isinstance(outcome, Refused), outcome
+    return outcome.describe().code
+
+
+@pytest.fixture
+def machine() -> StateMachine:
+    machine = StateMachine()
+    ok(machine, c.RegisterUser("ben", "h", 1), c.PutPeer(A, "ben", 1, "first", "pc"))
+    return machine
+
+
+def link(maker: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c.CreateInvite:
+    return device_invite(maker, SECRET, 100, is_for_copy, keeps, "ben", 1)
+
+
+def use(peer_id: str, at_ms: int = 2) -> c.RedeemDeviceInvite:
+    return c.RedeemDeviceInvite("ben", SECRET, peer_id, "pc", PASSWORD, at_ms, LATER_MS, LATER_MS)
+
+
+def session_of(peer_id: str) -> str:
+    return computer_session_id(peer_id, PASSWORD, "random")
+
+
+def is_valid(machine: StateMachine, session_id: str) -> bool:
+    epoch = queries.session_epoch(machine.state, "ben")
+    assert epoch is not None
+    return queries.is_session_valid(machine.state, "ben", session_id, epoch, LATER_MS)
+
+
+def names(machine: StateMachine) -> dict[str, str]:
+    return {peer_id: peer.name for peer_id, peer in machine.state.peers_of("ben").items()}
+
+
+def test_names_are_unique_and_permanent(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), c.PutPeer(C, "ben", 1, "s", "pc"), c.PutPeer(A, "ben", 1, "first", "other"))
+    assert names(machine) == {A: "pc", B: "pc-2", C: "pc-3"}
+    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", "\x1b[2J")) == Code.INVALID
+    too_long = "x" * (limits.COMPUTER_NAME_CHARS_MAX + 1)
+    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", too_long)) == Code.OVER_LIMIT
+
+
+def test_a_device_invite_works_once_and_until_it_expires(machine: StateMachine) -> None:
+    ok(machine, link())
+    assert refusal(machine, use(B, at_ms=100)) == Code.DENIED
+    ok(machine, use(B))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+TRACKER_LINK = tracker_invite(SECRET, 500)
+
+
+def test_a_tracker_invite_signs_in_once_and_keeps_its_own_expiry(machine: StateMachine) -> None:
+    ok(machine, TRACKER_LINK, link())
+    assert refusal(machine, use(B, at_ms=500)) == Code.DENIED
+    ok(machine, use(B, at_ms=499))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        c.RevokeInvite("tracker", "all"),
+        c.ForgetNode("n1"),
+        c.RedeemTrackerInvite(
+            secret_hash=SECRET,
+            node=InvitedNode("n2", "h:1", "h:2", "key"),
+            ca_pin="pin",
+            at_ms=2,
+            address="",
+            account=None,
+        ),
+    ],
+)
+def test_a_revoked_or_redeemed_tracker_invite_cannot_sign_in(
+    machine: StateMachine, end: c.AnyCommand
+) -> None:
+    ok(machine, TRACKER_LINK, link(), end)
+    assert refusal(machine, use(B)) == Code.DENIED
+
+
+def test_unused_device_invites_are_limited(machine: StateMachine) -> None:
+    for number in range(2 * limits.DEVICE_INVITES_PER_USER_MAX):
+        ok(machine, device_invite(A, f"{number:064x}", number, False, False, "ben", 1))
+    assert len(machine.state.invites) == limits.DEVICE_INVITES_PER_USER_MAX
+
+
+@pytest.mark.parametrize("keeps", [True, False])
+def test_removing_the_device_that_stores_the_account_password_revokes_it(
+    machine: StateMachine, keeps: bool
+) -> None:
+    ok(machine, link(keeps=keeps), use(B), link(keeps=False), c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
+    assert is_valid(machine, "one that the thief began with that password") is not keeps
+    assert is_valid(machine, session_of(B))
+    assert refusal(machine, use(C)) == Code.DENIED
+
+
+def test_a_chosen_password_survives_the_removal_of_the_device_that_stored_the_old_one(
+    machine: StateMachine,
+) -> None:
+    ok(machine, link(keeps=True), c.ChangePassword("ben", "chosen", 2), c.RemovePeer(A, "ben", 3, 9, 9))
+    assert queries.password_hash(machine.state, "ben") == "chosen"
+
+
+def test_clones_are_removed_recursively_except_for_the_caller(machine: StateMachine) -> None:
+    ok(machine, link(is_for_copy=True), use(B), link(B, is_for_copy=True), use(C))
+    ok(machine, link(is_for_copy=True), use(D), c.PutPeer(D, "ben", 2, session_of(D)))
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS, session_of(D)))
+    assert [peer for peer in (B, C, D) if is_valid(machine, session_of(peer))] == [D] == list(names(machine))
+
+
+def origin(machine: StateMachine, peer_id: str) -> tuple[str, str]:
+    peer = machine.state.peers.get(peer_id)
+    assert peer is not None
+    return peer.added_by, peer.added_through
+
+
+def test_neither_a_removal_nor_a_new_invite_hides_the_origin_of_a_device(machine: StateMachine) -> None:
+    ok(machine, link(), use(B), link(B), use(C), link(C), use(C), link(C), use(A))
+    assert [origin(machine, peer_id) for peer_id in (A, B, C)] == [("", ""), (A, ""), (B, "")]
+    ok(machine, c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS), link(C), use(B))
+    assert origin(machine, C) == (A, "pc-2")
+    ok(machine, c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
+    assert [origin(machine, peer_id) for peer_id in (B, C)] == [(C, ""), ("", "pc")]
+
+
+def test_an_invite_survives_the_eviction_of_the_inviting_device(
+    machine: StateMachine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PEERS_PER_USER_MAX", 1)
+    ok(machine, link(), use(B))
+    assert origin(machine, B) == ("", "pc")
+
+
+def test_sessions_of_a_removed_device_stay_revoked_when_another_account_binds_its_key(
+    machine: StateMachine,
+) -> None:
+    ok(machine, link(), use(B), c.RemovePeer(B, "ben", 3, LATER_MS, LATER_MS))
+    ok(machine, c.RegisterUser("eve", "h", 1), c.RecoverUser("eve", SECRET, 100, 1, 1))
+    ok(machine, c.RedeemDeviceInvite("eve", SECRET, B, "pc", PASSWORD, 2, LATER_MS))
+    assert not is_valid(machine, session_of(B))
+
+
+def test_an_invite_cannot_hide_a_session_from_removal(machine: StateMachine) -> None:
+    ok(machine, link(), use(A))
+    assert not is_valid(machine, "first")
+
+
+def test_only_a_run_that_knows_the_latest_run_takes_the_key_back(machine: StateMachine) -> None:
+    def claim(own: int = 0, later: int = 0) -> int:
+        return int(ok(machine, c.ClaimRun(A, own, later, "ben", 1)))
+
+    first, second, third = claim(), claim(), claim()
+    assert claim(first, second) == third, "a late claim, whose process may have been restarted since"
+    assert claim(first, third) == first
+    assert claim(second, third) == first
+    peer = machine.state.peers.get(A)
+    assert peer is not None and peer.copy_run == third
+
+
+@pytest.mark.parametrize("by_link", [False, True])
+def test_an_evicted_device_is_signed_out(
+    machine: StateMachine, monkeypatch: pytest.MonkeyPatch, by_link: bool
+) -> None:
+    monkeypatch.setattr(limits, "PEERS_PER_USER_MAX", 2)
+    ok(machine, c.PutPeer(B, "ben", 1, "second"), link(B))
+    ok(machine, use(C) if by_link else c.PutPeer(C, "ben", 2, "third", "", LATER_MS, LATER_MS))
+    assert names(machine).keys() == {B, C}
+    assert (is_valid(machine, "first"), is_valid(machine, "second")) == (False, True)
+    assert machine.state.users.get("ben").tokens_epoch == machine.revision
+
+
+def test_a_device_invite_that_is_rejected_late_changes_nothing(machine: StateMachine) -> None:
+    """The rule revokes the peer's old session before it finds the name invalid."""
+    ok(machine, c.PutPeer(B, "ben", 1, "unnamed"), link())
+    before = state_digest(machine)
+    assert (
+        refusal(machine, c.RedeemDeviceInvite("ben", SECRET, B, "a/b", PASSWORD, 2, LATER_MS)) == Code.INVALID
+    )
+    assert state_digest(machine) == before
+    assert is_valid(machine, "unnamed")
+
+
+def test_a_device_that_never_bound_a_session_can_be_removed_after_a_password_change(
+    machine: StateMachine,
+) -> None:
+    ok(machine, link(), use(B), c.ChangePassword("ben", "new", 3, 0, LATER_MS))
+    ok(machine, c.RemovePeer(B, "ben", 4, LATER_MS, LATER_MS))
+    assert B not in machine.state.peers

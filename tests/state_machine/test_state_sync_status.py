@@ -1,0 +1,113 @@
+"""The sync status of devices in the replicated state, and the rollout that is computed from it."""
+
+from __future__ import annotations
+
+import pytest
+from state_worlds import run
+from test_state_replicas import M0, M1, Fleet
+
+from state_machine import commands as c
+from state_machine import limits
+from state_machine.errors import Code
+from state_machine.rollout import is_list_full, standings
+from state_machine.schema.sync_reports import FollowerNote, FollowerReport, FollowerSpan
+from testkit.invites import access_key, key_user_of
+from testkit.trackers.in_memory import peer_id
+
+
+class Followers(Fleet):
+    def put(self, user: str, *notes: FollowerNote, group: str = "g") -> c.PutFollower:
+        now = self.state.revision
+        return c.PutFollower(group, self.peer[user], FollowerReport(now, notes), now, user)
+
+    def stand(self, number: int, name: str = "f") -> list[str]:
+        version = self.state.version("g", name, number)
+        return [standing for _, standing, _ in standings(self.state, "g", name, version)]
+
+    def code(self, command: c.AnyCommand) -> Code:
+        return run(self.machine, command).describe().code
+
+
+@pytest.fixture
+def fleet() -> Followers:
+    return Followers()
+
+
+def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
+    fleet.ok(fleet.put("two"))
+    assert fleet.stand(1) == ["done"], "there may be no room for its holding"
+    fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, False),), False)
+    fleet.ok(c.AnnouncePeers((fetches,), 9))
+    assert fleet.stand(1) == ["fetching"]
+    fleet.has("two", M0)
+    assert fleet.stand(1) == ["done"]
+    fleet.replace(M1)
+    fleet.has("two", M0, M1)
+    assert (fleet.stand(1), fleet.stand(2)) == (["done"], ["fetching"])
+    delayed = fleet.put("two")
+    fleet.ok(fleet.put("two", FollowerNote("f", "failed", "why")))
+    assert fleet.ok(delayed) is False
+    assert fleet.stand(2) == ["failed"]
+    fleet.ok(fleet.put("two"))
+    # The content is the same as before, but the device has not processed this version yet.
+    fleet.replace(M0)
+    assert (fleet.stand(2), fleet.stand(3)) == (["done"], ["fetching"])
+    fleet.ok(c.RenameFile("g", "f", "new", "mem", 9))
+    assert fleet.stand(2, "new") == ["fetching"]
+    fleet.ok(fleet.put("two"))
+    fleet.off("two")
+    assert fleet.stand(3, "new") == ["off"]
+
+
+def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers) -> None:
+    for user in ("two", "adm"):
+        fleet.ok(fleet.put(user))
+    fleet.ok(c.KickMember("g", "two", "own", 9, 99))
+    assert list(fleet.state.followers.rows("g")) == [fleet.peer["adm"]]
+    assert fleet.code(fleet.put("two")) == Code.DENIED
+    fleet.ok(c.DeleteGroup("g", "own", 9, 99))
+    assert len(fleet.state.followers) == 0
+
+
+def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers) -> None:
+    user, peer = (
+        key_user_of(fleet.ok(access_key("g", "ci", "7" * 64, False, 0, "own", 9))),
+        peer_id("server"),
+    )
+    fleet.ok(c.PutKeyPeer(peer_id=peer, user=user, name="server", at_ms=9))
+    fleet.ok(c.PutFollower("g", peer, FollowerReport(1), 1, user))
+    assert fleet.stand(1) == ["off"]
+    fleet.ok(c.RevokeInvite("key", "ci", "g", actor="own", at_ms=9, token_expiry_ms=99))
+    assert fleet.stand(1) == []
+    fleet.ok(c.ForgetKeyPeers((peer,), 9))
+    assert len(fleet.state.followers) == 0
+
+
+def test_a_device_reports_only_its_own_status_and_within_limits(
+    fleet: Followers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert fleet.code(c.PutFollower("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED
+    assert fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(10**9), 1, "two")) == Code.INVALID
+    for why in ("\x1b[2J", "x" * 201):
+        assert fleet.code(fleet.put("two", FollowerNote("f", "failed", why))) == Code.INVALID
+    assert fleet.code(fleet.put("two", FollowerNote("..", "failed", ""))) == Code.INVALID
+    many = [FollowerNote("f", "failed", "")] * (limits.FOLLOWER_NOTES_MAX + 1)
+    assert fleet.code(fleet.put("two", *many)) == Code.INVALID
+    spans = (FollowerSpan(1, 1, "done"),) * (limits.FOLLOWER_SPANS_MAX + 1)
+    assert (
+        fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(1, spans=spans), 1, "two"))
+        == Code.INVALID
+    )
+    for long in (
+        [FollowerNote("f", "failed", "\U0001f600" * 200)] * 6,
+        [FollowerNote("f" * (limits.FOLLOWER_NOTES_BYTES_MAX + 1), "done", "")],
+    ):
+        assert fleet.code(fleet.put("two", *long)) == Code.INVALID
+    monkeypatch.setattr(limits, "FOLLOWERS_PER_GROUP_MAX", 1)
+    monkeypatch.setattr(limits, "FOLLOWED_PER_PEER_MAX", 1)
+    for _ in range(2):
+        fleet.ok(fleet.put("two"))
+    assert fleet.code(fleet.put("adm")) == Code.OVER_LIMIT
+    assert is_list_full(fleet.state, "g")
+    fleet.ok(c.CreateGroup("other", "two", 9))
+    assert fleet.code(fleet.put("two", group="other")) == Code.OVER_LIMIT

@@ -1,0 +1,71 @@
+"""Default and repeated arguments, hints for plain members, and the replacement of an outdated daemon."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
+from testkit.processes import ROOT
+
+
+def test_several_paths_go_to_the_only_group(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    a, b, c, other_a = paths = [tmp_path / name for name in ("a", "b", "c", "other/a")]
+    for path in paths:
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(str(path))
+    assert ana.refusal("share", str(a)) == (2, "You are in no group yet.")
+    ana.answer("group", "create", "crew")
+    assert "same name" in ana.refusal("share", str(a), str(other_a), "--replace")[1]
+    assert ana.refusal("share", str(a), "without", "quotes")[0] == 3
+    (key := tmp_path / "id_ed25519").write_text("")
+    assert ana.refusal("share", str(key), str(ana.home / "account.json"))[0] == 2
+    assert ana.answer("ls") == []
+    ana.answer("share", str(other_a))
+    done = ana.run("share", str(b), str(a), str(c), "--json")
+    assert (done.returncode, [json.loads(line)["name"] for line in done.stdout.splitlines()]) == (
+        5,
+        ["b", "c"],
+    )
+
+    ben = person("ben")
+    ben.variables["XDG_CONFIG_HOME"] = str(tmp_path)
+    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
+    assert [file["name"] for file in ben.answer("ls")] == ["a", "b", "c"]
+    assert "invite create --tracker" in ana.run("status").stdout
+    assert "invite create --tracker" not in ben.run("status").stdout, "it would fail"
+    said = ben.run("start", "--at-login").stdout
+    assert str(next(tmp_path.glob("systemd/user/*.service"))) in said
+    assert "loginctl enable-linger" in said
+
+    ana.answer("group", "create", "choir")
+    assert ana.refusal("share", str(a)) == (2, "You are in several groups: choir, crew.")
+
+
+@pytest.mark.slow
+def test_any_command_replaces_a_daemon_of_another_version(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text('import trimaran\ntrimaran.__version__ = "9.0.0"\n')
+    current = person("dan")
+    other = Person(current.home, python_path=f"{tmp_path}:{ROOT}")
+    before = other.answer(
+        "start", "--name", "dan", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1))
+    )
+    status = current.answer("status")
+    assert status["pid"] not in (None, before["pid"])
+    assert status["trackers"] == {"answering": 1, "all": 1}
+
+
+def test_busy_port_is_not_saved_for_the_tracker(person: Callable[[str], Person]) -> None:
+    dan = person("dan")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert dan.refusal("start", "--name", "dan", "--base-port", str(taken.getsockname()[1]))[0] == 5
+    assert not (dan.home / "tracker").exists()

@@ -1,0 +1,76 @@
+"""Irreversible commands ask for confirmation on a terminal."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from testkit.cli_users import Person
+from trimaran_cli.cli.main import dispatch
+
+
+def groups_of(person: Person) -> set[str]:
+    return {group["name"] for group in person.answer("group", "list")}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "group delete crew",
+        "group leave crew",
+        "member role crew ben owner",
+        "group config crew public_links false",
+        "rm crew/film",
+        "transfer cancel crew/film",
+        "unshare crew",
+        "device remove abc",
+        "cluster remove n2",
+        "cluster user delete ben",
+        "cluster operator revoke ben",
+        "cluster user reset ben --set-password",
+        "cluster rotate-ca",
+        "tracker restore .",
+    ],
+)
+def test_only_the_yes_flag_skips_the_confirmation(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("TRIMARAN_YES", "1")
+    monkeypatch.setenv("TRIMARAN_NEW_PASSWORD", "correct horse battery")
+    (tmp_path / "cluster.json").touch()  # `tracker restore` looks for this file.
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
+    words = [*command.split(), "--home", str(tmp_path), "--json"]
+    assert dispatch(words) == 2
+    assert '[y/N] {"error":{"code":"declined"' in capsys.readouterr().err
+    dispatch([*words, "--yes"])  # The command fails later, because there is no cluster.
+    said = capsys.readouterr().err
+    assert "[y/N]" not in said
+    assert "--yes" not in said
+
+
+@pytest.mark.parametrize(
+    "command", ["rm crew", "transfer cancel crew", "tracker restore", "tracker restore nowhere"]
+)
+def test_invalid_command_fails_without_prompting(
+    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("sys.stdin.readline", lambda: "\n")
+    assert dispatch([*command.split(), "--home", str(tmp_path)]) == 2
+    assert "[y/N]" not in capsys.readouterr().err
+
+
+def test_deleting_a_group_or_creating_a_mistyped_one_needs_confirmation(ana: Person, tmp_path: Path) -> None:
+    (note := tmp_path / "note").write_text("hello")
+    # The first group cannot be a typo.
+    assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")
+    assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
+    assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
+    assert ana.refusal("share", "typo", "-g", "family")[0] == 3
+    assert groups_of(ana) == {"crew"}
+    ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
+    ana.on_terminal("group", "delete", "crew", typed="yes\n")
+    assert groups_of(ana) == {"family"}

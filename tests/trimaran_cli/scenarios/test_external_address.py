@@ -1,0 +1,54 @@
+"""The home's tracker behind a router that changes its external address or stops responding."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from cluster.api.certificates import load_certificate
+from cluster.client.link_addresses import addresses_for_link
+from cluster.node.certificates.authority import names_hosts
+from peer.embedded_tracker.node import create_tracker, outside_url, running_tracker, tracker_report
+from peer.home.account import tracker_client
+from peer.home.saved_credentials import keep_new_account
+from peer.router.protocols import Mapping
+from testkit.network.ports import free_base_port
+from testkit.waiting import until
+from trimaran_cli.common_options import CommonOptions
+
+
+async def test_invites_track_the_external_address_of_the_router(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host = "11.0.0.1"
+
+    def router(port: int, outside_port: int, seconds: int) -> Mapping:
+        if not host:
+            raise OSError("it does not answer")
+        return Mapping(host, 7000, seconds)
+
+    for name, value in {
+        "nat_pmp": router,
+        "upnp": router,
+        "RENEW_SECONDS": 0,
+        "RENEW_SECONDS_MIN": 0.05,
+    }.items():
+        monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
+    common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
+    keep_new_account(tmp_path, "ana")
+
+    async with running_tracker(tmp_path, map_port=True), tracker_client(common) as client:
+
+        async def is_in_links() -> bool:
+            return (await addresses_for_link(client))[0] == f"https://{host}:7000"
+
+        assert outside_url(tmp_path) == "https://11.0.0.1:7000"
+        assert await is_in_links()
+        host = "11.0.0.2"
+        await until(is_in_links)
+        assert names_hosts(load_certificate(tmp_path / "tracker/tls/node.pem"), [host])
+
+        host = ""
+        await until(lambda: not outside_url(tmp_path))
+        assert "only in this network" in tracker_report(tmp_path, is_alone=True)

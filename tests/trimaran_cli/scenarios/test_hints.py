@@ -1,0 +1,102 @@
+"""The commands suggested by common errors work when pasted into a shell, even with malicious names."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
+from testkit.processes import wait_until
+
+GROUP = "-crew$(touch ran) it's"
+FILE = "10.00\u202fAM `touch ran`;.txt"  # macOS uses that space in the names of screenshots.
+SHARED = f"{GROUP}/{FILE}"
+
+
+def paste(person: Person, output: str, after: str = ": ", **filled_in: object) -> str:
+    """Parse with bash the last suggested command that follows `after` in the output, and run it. It must succeed."""
+    lines = re.findall(rf"{re.escape(after)}(trimaran .*)$", output, re.MULTILINE)
+    assert lines, f"no command after {after!r} in:\n{output}"
+    line = lines[-1]
+    for placeholder, word in filled_in.items():
+        line = line.replace(placeholder, shlex.quote(str(word)))
+    script = f'trimaran() {{ printf "%s\\0" "$@"; }}; {line}'
+    words = subprocess.check_output(["bash", "-c", script], cwd=person.home.parent, text=True).split("\0")
+    assert not (person.home.parent / "ran").exists()
+    return output_of(person, *words[:-1])
+
+
+def output_of(person: Person, *words: str, exit_code: int = 0) -> str:
+    done = person.run(*words)
+    assert done.returncode == exit_code, f"{words}\n{done.stderr}"
+    return done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_hints_for_common_errors(ana: Person, person: Callable[[str], Person], tmp_path: Path) -> None:
+    (source := tmp_path / FILE).write_text("one")
+    paste(ana, output_of(ana, "group", "list"), GROUP="family")
+    output_of(ana, "group", "create", "--", GROUP)
+    paste(ana, output_of(ana, "ls", "--", GROUP), PATH=source)
+    paste(ana, output_of(ana, "invite", "create", "--", GROUP), "To revoke it: ")
+    invited = output_of(ana, "invite", "create", "--", GROUP)
+
+    ben = person("ben")
+    (link,) = re.findall(r"trimaran-join:\S+", invited)
+    joined = output_of(ben, "join", link, "--name", "ben")
+    assert FILE[-4:] in paste(ben, output_of(ben, "get", "--", f"{GROUP}/typo", exit_code=3))
+    paste(ana, output_of(ben, "link", "create", "--", SHARED, exit_code=4))  # The owner allows public links.
+    paste(ben, output_of(ben, "link", "create", "--", SHARED, exit_code=3))  # Ben downloads the file.
+    paste(ben, joined, "To get one: ")
+    paste(ben, output_of(ben, "link", "create", "--", SHARED), "To revoke it: ")
+    assert ben.answer("link", "list") == []
+
+    source.write_text("two")
+    output_of(ana, "share", str(source), f"--group={GROUP}", "--replace")
+    wait_until(lambda: "new version" in output_of(ben, "transfer", "list"), 60, "the new version")
+    paste(ben, output_of(ben, "transfer", "list"), "To get it: ")
+    assert (ben.home.parent / FILE).read_text() == "two"
+    paste(ben, output_of(ben, "transfer", "cancel", "--", SHARED, exit_code=5))
+    paste(ben, output_of(ben, "transfer", "pause", "--", SHARED, exit_code=3))
+    paste(ben, output_of(ben, "link", "revoke", "typo", exit_code=3))
+    paste(ben, output_of(ben, "sync", "remove", "family", exit_code=3))
+
+    output_of(ana, "invite", "create", "--", GROUP)
+    paste(ana, output_of(ana, "member", "remove", "--", GROUP, "ben"), "a new one: ")
+    paste(ben, output_of(ben, "ls", "--", GROUP, exit_code=4))  # Ben asks to join.
+    paste(ana, output_of(ana, "status"), "To accept: ")
+    paste(ben, output_of(ben, "member", "remove", "--", GROUP, "ben", exit_code=2))
+    assert [member["user"] for member in ana.answer("member", "list", "family")["members"]] == ["ana"]
+    paste(ana, output_of(ana, "member", "remove", "family", "typo", exit_code=3), GROUP="family")
+    paste(ana, output_of(ana, "member", "accept", "family", "typo", exit_code=3), GROUP="family")
+
+
+@pytest.mark.slow
+def test_hints_for_a_new_stopped_or_logged_out_home(person: Callable[[str], Person]) -> None:
+    cho = person("cho")
+    cho.variables = {
+        "LOGNAME": "cho",
+        "TRIMARAN_BASE_PORT": str(free_base_port(1)),
+        "TRIMARAN_LISTEN": "127.0.0.1:0",
+    }
+    paste(cho, output_of(cho, "group", "list", exit_code=2))
+    output_of(cho, "stop")
+    paste(cho, output_of(cho, "status"), "Start it: ")
+    output_of(cho, "stop")
+    paste(cho, output_of(cho, "group", "list", exit_code=6))
+    output_of(cho, "logout")
+    paste(cho, output_of(cho, "group", "list", exit_code=4), USER="cho")
+    assert cho.answer("status").items() >= {"user": "cho", "signed_in": True}.items()
+
+
+def test_hint_repeats_the_home_option(person: Callable[[str], Person], tmp_path: Path) -> None:
+    dan = person("dan")
+    assert "--home" not in output_of(dan, "group", "list", exit_code=2)
+    output = output_of(dan, "group", "list", "--home", str(tmp_path / "second home"), exit_code=2)
+    assert output.endswith(f"For this home, add to each command: --home '{tmp_path}/second home'\n")

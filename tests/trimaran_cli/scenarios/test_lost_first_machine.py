@@ -1,0 +1,42 @@
+"""Two homes each run a tracker, and the one that created the cluster is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cluster.api.invite_links import parse_link
+from peer.home.home import learnt_trackers
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port
+from testkit.waiting import until
+
+
+async def test_surviving_home_restores_the_cluster_and_members_continue(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ben, cho = person("ben"), person("cho")
+    ana.answer("group", "create", "crew")
+    link = ana.answer("invite", "create", "crew")["link"]
+    lost = parse_link(link).tracker
+    cho.answer("join", link, "--name", "cho")
+    link = ana.answer("invite", "create", "--tracker")["link"]
+    left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
+    await until(
+        lambda: left in learnt_trackers(cho.home, [lost]), 30, "a running member knows the new tracker"
+    )
+    ana.answer("stop")
+
+    await until(lambda: "no quorum" in ben.run("status").stdout, 30, "status misses the majority")
+    said = ben.run("status").stdout
+    assert "recover" not in said and "trimaran cluster status" in said
+    await until(lambda: "trimaran tracker restore" in ben.run("cluster", "status").stdout, 30, "the way out")
+    assert ben.run("tracker", "restore").stderr.endswith("trimaran stop\n")
+    ben.answer("stop")
+    done = ben.run("tracker", "restore")
+    assert done.returncode == 0, done.stderr
+    assert "trimaran start\n" in done.stderr
+    ben.answer("start")
+
+    for member, group in ((ben, "band"), (cho, "choir")):
+        member.answer("group", "create", group)
+        assert parse_link(member.answer("invite", "create", group)["link"]).tracker == left

@@ -1,0 +1,85 @@
+"""Following the hints of `status` makes a group redundant, and the group then survives the loss of a device."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port, free_ports
+from testkit.processes import wait_until
+
+
+def redundancy(person: Person) -> str:
+    return str(person.answer("status")["safety"][0]["sentence"])
+
+
+def follow_hint(person: Person, sentence: str) -> None:
+    done = person.run(*shlex.split(sentence.rpartition(": trimaran ")[2]))
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Person], tmp_path: Path) -> None:
+    ana, ben, cho, dan = people = [person(name) for name in ("ana", "ben", "cho", "dan")]
+    for user, name, port in zip(people, ("ana", "ben", "cho", "cho"), free_ports(4), strict=True):
+        user.variables = {"TRIMARAN_MACHINE": f"{name}s", "HOME": str(tmp_path / name)}
+        user.home.mkdir()
+        (user.home / "config.toml").write_text(
+            f'listen = "0.0.0.0:{port}"\nbase_port = {free_base_port(1)}\n'
+        )
+    film = tmp_path / "film.mkv"
+    film.write_bytes(content := os.urandom(1 << 20))
+    ana.answer("start", "--name", "ana")
+    assert ana.refusal("share", str(film), "-g", "crew", "--wait")[0] == 5
+    ana.answer("share", str(film), "-g", "crew")
+    assert "the last copy of film.mkv" in ana.on_terminal("unshare", "crew/film.mkv", typed="n\n")
+    assert "the last copy of film.mkv" in ana.on_terminal("group", "leave", "crew", typed="n\n")
+    computer = ana.answer("device", "list")[0]["peer_id"]
+    assert "the last copy of film.mkv" in ana.on_terminal("device", "remove", computer, typed="n\n")
+
+    link = ana.answer("invite", "create", "crew")["link"]
+    assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
+    follow_hint(ben, redundancy(ana))  # keep
+    follow_hint(ana, redundancy(ana))  # accept
+    assert "1 of 2 replicas, on ben/bens" in redundancy(ana)
+    joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
+    assert "logged in as ben" in joined.stdout and "replica add crew" not in joined.stderr
+    # Cho's device is a fresh server. One invite and one confirmation are enough.
+    said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
+    assert "logged in as ana" in said and "crew-kept: " in said and "approval" not in said
+    assert "You can switch this device off." in ana.run("share", str(film), "--wait").stdout
+    wait_until(lambda: redundancy(ana) == "crew: tolerates the loss of one device", 60, "three trackers")
+
+    ana.answer("stop")
+    shutil.rmtree(ana.home)
+    film.unlink()
+    assert "3 (2 online)" in ben.run("ls").stdout
+    assert "ana/anas (offline since" in ben.run("ls", "--peers", "crew/film.mkv").stdout
+    assert (
+        Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
+    )
+
+    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
+    wait_until(lambda: "tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
+    removal = redundancy(ben).split("`")[1]
+    assert "Removed anas-1" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
+    wait_until(lambda: "2 of 3 trackers" in redundancy(ben), 60, "two trackers")
+    assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
+        "admitted"
+    ]
+    assert dan.answer("status")["user"] == "dan"
+    together = re.compile(r"trackers chos-\w+, chos-\w+ run on the same device")
+    wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one computer")
+
+    cho.answer("rm", "crew/film.mkv")
+    assert "ben/bens" in cho.run("ls", "--deleted").stdout
+    cho.answer("replica", "remove", "crew", "bens")
+    assert "the last copy of 1 removed file" in cho.on_terminal("replica", "remove", "crew", typed="n\n")
+    assert "Restored" in cho.run("restore", "crew/film.mkv").stdout

@@ -1,0 +1,211 @@
+"""A user with several devices: adding one, losing one, having one stolen, and copying a home."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+import tomllib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.api import types as t
+from cluster.client.client import TrackerClient
+from cluster.client.errors import ApiProblem
+from testkit.cli_users import FILES_OF_AN_UNUSED_HOME, Person
+from testkit.network.ports import free_base_port, free_ports
+from testkit.processes import wait_until
+
+Computer = Callable[[str], Person]
+DENIED = 4
+
+
+@pytest.fixture(scope="module")
+def computer(person: Callable[[str], Person]) -> Computer:
+    def make(name: str) -> Person:
+        made = person(name)
+        made.variables["TRIMARAN_MACHINE"] = name
+        return made
+
+    return make
+
+
+@pytest.fixture(scope="module")
+def ana(computer: Computer) -> Person:
+    """A user whose tracker requests frequent announces, because they are how a copied home is detected."""
+    ana = computer("anas")
+    ana.answer("start", "--name", "ana", "--listen", any_port(), "--base-port", str(free_base_port(1)))
+    ana.answer("stop")
+    with (ana.home / "tracker/node.toml").open("a") as settings:
+        settings.write("\n[service]\nannounce_seconds = 0.5\n")
+    ana.answer("start")
+    ana.answer("group", "create", "crew")
+    return ana
+
+
+def any_port() -> str:
+    return f"0.0.0.0:{free_ports(1)[0]}"
+
+
+def member(ana: Person, home: Person, name: str) -> Person:
+    home.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", name)
+    return home
+
+
+def copy_home(original: Person, copy: Person) -> Person:
+    shutil.copytree(original.home, copy.home, ignore=shutil.ignore_patterns("control.sock", "keep-running"))
+    return copy
+
+
+def computers(person: Person) -> set[str]:
+    return {peer["name"] for peer in person.answer("device", "list")}
+
+
+def call_tracker(ana: Person, call: Callable[[TrackerClient], Any]) -> Any:
+    """Call the tracker's API directly, as a thief could."""
+
+    async def called() -> Any:
+        urls = tomllib.loads((ana.home / "config.toml").read_text())["trackers"]
+        async with TrackerClient(urls, ca=ana.home / "ca.pem") as client:
+            return await call(client)
+
+    return asyncio.run(called())
+
+
+def stored(person: Person, file: str, field: str) -> Any:
+    return json.loads((person.home / file).read_bytes())[field]
+
+
+def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
+    ana: Person, computer: Computer
+) -> None:
+    laptop, desktop, third = member(ana, computer("laptop"), "ben"), computer("desktop"), computer("third")
+    for words in (
+        ("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben"),
+        ("login", "ben"),
+    ):
+        assert "trimaran invite create --device" in desktop.run(*words).stderr
+
+    link = laptop.answer("invite", "create", "--device")["link"]
+    assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
+    assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
+    assert third.refusal("join", link) == (
+        DENIED,
+        "That invite has expired, was revoked or was already used.",
+    )
+    assert {file.name for file in third.home.iterdir()} <= FILES_OF_AN_UNUSED_HOME
+    assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
+
+    desktop.answer("stop")
+    after_months = {"user": "ben", "session": "expired", "expires_at": "2020-01-01T00:00:00Z"}
+    (desktop.home / "session.json").write_text(json.dumps(after_months))
+    desktop.answer("start")
+    started = desktop.answer("status")
+    assert (started["signed_in"], started["computer"], started["groups"]) == (True, "desktop", ["crew"])
+
+
+def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, computer: Computer) -> None:
+    laptop, desktop = member(ana, computer("laptop"), "cho"), computer("desktop")
+    desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
+    password = stored(laptop, "account.json", "password")
+    session = call_tracker(ana, lambda at: at.login("cho", password)).session
+    attic = computer("attic")  # The thief's device has a name that the user recognizes.
+    attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
+    unused = laptop.answer("invite", "create", "--device")["link"]
+
+    assert desktop.refusal("device", "remove", "lptop")[1] == "You have no device lptop."
+    said = desktop.run("device", "remove", "laptop", "--yes").stderr
+    assert re.findall(r"(\w+), since .*: trimaran device remove (\w+)", said) == [("attic", "attic")]
+    assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
+    assert desktop.answer("device", "remove", "attic")["added"] == []
+
+    for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
+        with pytest.raises(ApiProblem) as refusal:
+            call_tracker(ana, call)
+        assert refusal.value.status == 401
+    assert computer("thiefs").refusal("join", unused)[0] == DENIED
+    assert "trimaran invite create --device" in laptop.run("login", "cho").stderr
+    desktop.answer("logout")
+    desktop.answer("login", "cho")
+    assert computers(desktop) == {"desktop"}
+
+    # The laptop is recovered.
+    assert (
+        laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["computer"] == "laptop"
+    )
+
+
+def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, computer: Computer) -> None:
+    laptop, desktop = member(ana, computer("laptop"), "dan"), computer("desktop")
+    assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
+    desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
+    own, session = stored(desktop, "account.json", "password"), stored(desktop, "session.json", "session")
+    peer_id = desktop.answer("status")["peer_id"]
+
+    async def take_over(at: TrackerClient) -> None:
+        grant = t.DeviceGrantBody(peer_id=peer_id)
+        await at.as_session(session).create_invite(grant, "0" * 64, kept_password="not the password")
+        await at.as_session(session).change_password(own, "chosen by a thief")
+
+    with pytest.raises(ApiProblem, match="current password is wrong"):
+        call_tracker(ana, take_over)
+    done = desktop.run("passwd", "--password-stdin", stdin="chosen by dan\nanother of dan\n")
+    assert done.returncode == 0, done.stderr
+    call_tracker(ana, lambda at: at.login("dan", "another of dan"))
+
+
+def test_user_who_lost_their_only_device_gets_an_invite_from_the_operator(
+    ana: Person, computer: Computer
+) -> None:
+    lost, new = member(ana, computer("lost"), "eli"), computer("new")
+    link = ana.answer("cluster", "user", "reset", "eli")["link"]
+    assert lost.refusal("group", "list")[0] == DENIED
+    assert "no longer works" in lost.run("login", "eli").stderr
+    assert new.answer("join", link) == {"user": "eli", "computer": "new", "groups": ["crew"]}
+
+
+@pytest.mark.slow
+def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
+    ana: Person, computer: Computer, tmp_path: Path
+) -> None:
+    old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
+    desktop.answer("join", old.answer("invite", "create", "--device")["link"])
+    peer_id = old.answer("status")["peer_id"]
+    old.answer("stop")
+    # Both copies are like clones of one disk.
+    moved, twin = copy_home(old, computer("first")), copy_home(old, computer("first"))
+    for name, clone in (("a", moved), ("b", twin)):
+        clone.answer("start", "--listen", any_port())
+        (tmp_path / name).write_text(name)
+        clone.answer("share", str(tmp_path / name), "--group", "crew")
+
+    wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
+    assert moved.answer("status")["peer_id"] == peer_id
+    assert "was cloned from first," in twin.run("status").stdout
+    assert "was cloned to first-2" in moved.run("status").stdout
+    assert stored(twin, "account.json", "password") != stored(moved, "account.json", "password")
+    for name in "ab":
+        ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
+
+    desktop.answer("device", "remove", "first")
+    assert computers(desktop) == {"desktop"}
+    assert twin.refusal("group", "list")[0] == DENIED
+    assert "no longer works" in twin.run("login", "fay").stderr
+
+
+@pytest.mark.slow
+def test_the_tracker_of_a_copied_home_never_starts(ana: Person, computer: Computer) -> None:
+    ana.answer("stop")
+    twin = copy_home(ana, computer("twin"))
+    ana.answer("start")
+    logged = (twin.home / "tracker/tracker.log").read_bytes()
+
+    assert not twin.answer("start", "--listen", any_port())["has_tracker"]
+    assert (twin.home / "tracker-copy/tracker.log").read_bytes() == logged
+    wait_until(lambda: twin.answer("status")["computer"] == "twin", 60, "the copy has its own key")
+    assert "the copy here is disabled" in twin.run("status").stdout
+    assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}

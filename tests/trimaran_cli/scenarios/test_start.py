@@ -1,0 +1,209 @@
+"""`start` and `stop`: each home has one daemon, which the other commands use."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from cluster.api.invite_links import parse_link
+from cluster.node.config import http_address, load_config
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port, free_ports
+from testkit.waiting import until
+
+
+def move_to_another_network(tracker: Path) -> None:
+    """Make it look as if the machine had a different address when its tracker last ran."""
+    host, settings = http_address(load_config(tracker, environment={}).http).host, tracker / "node.toml"
+    settings.write_text(settings.read_text().replace(f"{host}:", "127.0.0.99:"))
+
+
+def test_start_needs_only_a_name_and_stores_the_password_privately(ana: Person) -> None:
+    assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
+    assert (ana.home / "account.json").stat().st_mode & 0o777 == 0o600
+
+
+def test_second_start_finds_the_running_daemon(ana: Person) -> None:
+    first, second = ana.answer("start"), ana.answer("start")
+    assert first["pid"] == second["pid"]
+    assert not first["started"]
+
+
+def test_settings_in_the_environment_reach_the_daemon(person: Callable[[str], Person]) -> None:
+    gil = person("gil")
+    starter = Person(gil.home, variables={"TRIMARAN_COMPRESS": "never", "TRIMARAN_LISTEN": "127.0.0.1:0"})
+    starter.answer("start", "--name", "gil", "--base-port", str(free_base_port(1)))
+    assert gil.answer("config", "compress") == [
+        {"key": "compress", "value": "never", "source": "environment"}
+    ]
+    gil.answer("stop")
+
+
+def test_start_warns_when_the_name_option_is_ignored(ana: Person) -> None:
+    assert "has the account ana already" in ana.run("start", "--name", "anna").stderr
+
+
+def test_status_reports_a_revoked_session(ana: Person, person: Callable[[str], Person]) -> None:
+    dan = person("dan")
+    assert "trimaran start" in dan.run("status").stderr
+    ana.answer("group", "create", "leavers")
+    dan.answer("join", ana.answer("invite", "create", "leavers")["link"], "--name", "dan")
+    ana.answer("cluster", "user", "disable", "dan")
+    said = dan.run("status").stdout
+    assert "trimaran login dan" in said and "can reach" not in said
+    assert dan.answer("status")["signed_in"] is False
+
+
+@pytest.mark.slow
+def test_working_listen_address_is_saved_and_status_reports_a_stalled_sync(
+    person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    eve, base = person("eve"), free_base_port(1)
+    assert eve.run("start", "--base-port", str(base), "--listen", f"0.0.0.0:{base}").returncode != 0
+    listen = f"0.0.0.0:{free_ports(1)[0]}"
+    eve.answer("start", "--listen", listen)
+    eve.answer("stop")
+    with socket.create_server(("", base)):
+        assert "then type: trimaran start" in eve.run("start").stderr
+    assert eve.answer("start")["listen"] == listen
+
+    eve.answer("group", "create", "crew")
+    assert eve.answer("sync", "add", "crew", str(tmp_path / "crew"), "--include", "*.jpg")["include"] == [
+        "*.jpg"
+    ]
+    (tmp_path / "crew").rename(tmp_path / "moved")
+    assert eve.answer("status")["followed"][0]["reason"]
+    eve.answer("stop")
+
+
+def test_other_commands_use_the_daemon(ana: Person, tmp_path: Path) -> None:
+    (tmp_path / "song.flac").write_bytes(b"la" * 1000)
+    ana.answer("group", "create", "choir")
+    ana.answer("share", str(tmp_path / "song.flac"), "--group", "choir")  # The command returns immediately.
+    assert [row["name"] for row in ana.answer("transfer", "list")] == ["song.flac"]
+
+
+def test_status_reports_user_trackers_and_requests(ana: Person) -> None:
+    status = ana.answer("status")
+    assert (status["user"], status["trackers"], status["requests"]) == ("ana", {"answering": 1, "all": 1}, [])
+
+
+def test_chosen_password_replaces_the_random_one(ana: Person, person: Callable[[str], Person]) -> None:
+    cho = person("cho")
+    ana.answer("group", "create", "locksmiths")
+    cho.answer("join", ana.answer("invite", "create", "locksmiths")["link"], "--name", "cho")
+    done = cho.run("passwd", "--password-stdin", stdin="correct horse battery staple\n")
+    assert done.returncode == 0, done.stderr
+    assert not (cho.home / "account.json").exists()
+    cho.answer("logout")
+    done = cho.run("login", "cho", "--password-stdin", stdin="correct horse battery staple\n")
+    assert done.returncode == 0, done.stderr
+
+
+async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana: Person) -> None:
+    port = ana.answer("start")
+    tracker = int((ana.home / "tracker/lock").read_text())
+    os.kill(tracker, signal.SIGSTOP)  # This delays the tracker in noticing that its daemon has died.
+    os.kill(port["pid"], signal.SIGKILL)
+
+    async def has_ended() -> bool:
+        with suppress(ProcessLookupError):
+            os.kill(port["pid"], 0)
+            return False
+        return True
+
+    await until(has_ended, 10.0, "the peer has ended")
+    threading.Timer(3.0, os.kill, (tracker, signal.SIGCONT)).start()
+    assert ana.answer("status").items() >= {"user": "ana", "signed_in": True}.items()
+    assert ana.answer("start")["pid"] != port["pid"]
+
+    assert ana.answer("stop") == {"stopped": True}
+    assert ana.answer("stop") == {"stopped": False}
+    move_to_another_network(ana.home / "tracker")
+    refused = ana.run("group", "list")
+    assert refused.returncode == 6 and "runs only after: trimaran start" in refused.stderr
+    assert ana.answer("start")["started"]
+    ana.answer("group", "create", "movers")
+    assert "127.0.0.99" not in repr(tuple(parse_link(ana.answer("invite", "create", "movers")["link"])))
+
+
+def let_session_expire(home: Path) -> None:
+    file = home / "session.json"
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"expires_at": "2020-01-01T00:00:00Z"}))
+
+
+@pytest.mark.slow
+def test_daemon_renews_an_expired_session_unless_the_user_was_deleted(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ben = person("ben")
+    ana.answer("group", "create", "travellers")
+    ben.answer("join", ana.answer("invite", "create", "travellers")["link"], "--name", "ben")
+    ben.answer("stop")
+    let_session_expire(ben.home)
+    assert ben.answer("start")["started"]
+
+    ben.answer("stop")
+    let_session_expire(ben.home)
+    operator = ("--operator", str(ana.home / "tracker"))
+    ana.answer("cluster", "user", "delete", "ben", *operator)
+    assert ben.run("start").returncode != 0
+    assert "ben" not in ana.run("cluster", "user", "list", *operator).stdout
+
+
+@pytest.mark.slow
+def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ana.answer("group", "create", "neighbours")
+    dev, eva = person("dev"), person("eva")
+    dev.answer("join", ana.answer("invite", "create", "neighbours")["link"], "--name", "dev")
+    dev.answer("stop")
+    eva.answer("join", ana.answer("invite", "create", "neighbours")["link"], "--name", "eva")
+    again = dev.answer("start")
+    assert again["started"]
+
+    dev.answer("stop")
+    # Another program takes the port.
+    with socket.create_server(("", int(again["listen"].rpartition(":")[2]))):
+        started = dev.run("start")
+        assert started.returncode == 0, started.stderr
+        assert "is in use" in started.stderr
+        assert dev.answer("status")["listen"] != again["listen"]
+        dev.answer("stop")
+    assert dev.answer("start")["listen"] == again["listen"]
+
+
+@pytest.mark.slow
+def test_reader_is_not_advised_to_add_a_replica(ana: Person, person: Callable[[str], Person]) -> None:
+    ana.answer("group", "create", "library")
+    ray, next_computer = person("ray"), person("ray2")
+    ray.answer("join", ana.answer("invite", "create", "library", "--read-only")["link"], "--name", "ray")
+    joined = next_computer.run("join", ray.answer("invite", "create", "--device")["link"])
+    assert joined.returncode == 0 and "replica add" not in joined.stderr
+    said = ray.run("replica", "list", "library")
+    assert "but a reader" in said.stdout + said.stderr
+
+
+@pytest.mark.slow
+def test_invite_with_a_new_address_updates_the_running_daemon(
+    ana: Person, person: Callable[[str], Person]
+) -> None:
+    ana.answer("group", "create", "nomads")
+    fay = person("fay")
+    fay.answer("join", ana.answer("invite", "create", "nomads")["link"], "--name", "fay")
+    link = parse_link(ana.answer("invite", "create", "nomads")["link"])
+    address = re.sub(r"//[^:]+", "//localhost", link.tracker)
+    fay.answer("join", str(link._replace(tracker=address, others=())))
+    assert not fay.answer("start")["started"]
+    assert address in fay.answer("config", "trackers")[0]["value"]
+    assert fay.answer("status")["groups"] == ["nomads"]

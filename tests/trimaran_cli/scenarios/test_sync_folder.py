@@ -1,0 +1,78 @@
+"""A synced folder across new versions, a restart, a conflict and the removal of its user."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from testkit.cli_users import Person
+from testkit.network.ports import free_ports
+from testkit.waiting import until
+
+
+@pytest.mark.slow
+async def test_synced_folder_survives_updates_restarts_and_removal(
+    ana: Person, person: Callable[[str], Person], tmp_path: Path
+) -> None:
+    notes, film, crew = tmp_path / "notes.txt", tmp_path / "film.mkv", tmp_path / "crew"
+
+    def share(path: Path, content: bytes) -> None:
+        path.write_bytes(content)
+        ana.answer("share", str(path), "--group", "followed", "--replace")
+
+    share(notes, b"first")
+    link = ana.answer("invite", "create", "followed", "--uses", "2", "--no-ask")["link"]
+    ben = person("ben")
+    (port,) = free_ports(1)
+    ben.home.mkdir()
+    (ben.home / "config.toml").write_text(f'listen = "127.0.0.1:{port}"\n')
+    ben.answer("join", link, "--name", "ben")
+    ben.answer("sync", "add", "followed", str(crew), "--exclude", "*.iso")
+
+    async def reported(is_right: Callable[[dict[str, Any]], bool]) -> None:
+        async def is_reported() -> bool:
+            return is_right(ben.answer("sync", "list")[0])
+
+        await until(is_reported, 30.0, "the report is right")
+
+    await reported(lambda report: report["here"] == 1)
+
+    # Each version is published while the previous one is still downloading, and the daemon restarts in between.
+    ben.answer("config", "limit_download", "200K")
+    old, new = os.urandom(8 << 20), os.urandom(8 << 20)
+    share(film, old)
+    await reported(lambda report: report["coming"] == 1)
+    share(film, os.urandom(8 << 20))
+    await reported(lambda report: report["coming"] == 1)
+    ben.answer("stop")
+    share(film, new)
+    (crew / "notes.txt").write_text("mine")
+    share(notes, b"second")
+    ben.answer("start")
+    ben.answer("config", "limit_download", "0")
+    await reported(lambda report: (report["here"], len(report["conflicts"])) == (2, 1))
+    assert (crew / "notes.conflict.txt").read_text() == "second"
+    assert (crew / "film.mkv").read_bytes() == new
+    assert (crew / "notes.txt").read_text() == "mine"
+
+    ana.answer("member", "remove", "followed", "ben")
+    await reported(lambda report: "no longer a member" in report["reason"])
+    assert {path.name for path in crew.iterdir()} == {
+        ".trimaran",
+        "film.mkv",
+        "notes.txt",
+        "notes.conflict.txt",
+    }
+
+    ben.answer("sync", "remove", "followed")
+    assert ben.answer("sync", "list") == []
+    assert {path.name for path in crew.iterdir()} == {
+        ".trimaran",
+        "film.mkv",
+        "notes.txt",
+        "notes.conflict.txt",
+    }

@@ -1,0 +1,39 @@
+"""`trimaran ui` returns a single-use URL of the daemon's web UI."""
+
+from __future__ import annotations
+
+import urllib.request
+from collections.abc import Callable
+from typing import Any
+
+import orjson
+
+from testkit.cli_users import Person
+
+
+def test_daemon_serves_the_web_ui(ana: Person) -> None:
+    first, second = ana.answer("ui")["address"], ana.answer("ui", "--print")["address"]
+    site, code = first.split("#")
+    assert site.startswith("http://127.0.0.1:")
+    assert second.startswith(site)
+    assert second != first, "each address lets one browser in"
+    with urllib.request.urlopen(site) as answer:
+        assert "Content-Security-Policy" in answer.headers
+    assert code not in (ana.home / "background.log").read_text()
+
+
+def test_web_ui_creates_a_working_invite(ana: Person, person: Callable[[str], Person]) -> None:
+    ana.answer("group", "create", "readers")
+    site, code = ana.answer("ui", "--print")["address"].split("#")
+
+    def ask(path: str, body: object, token: str = "") -> Any:
+        request = urllib.request.Request(
+            site + path, orjson.dumps(body), {"Authorization": f"Bearer {token}"}, method="POST"
+        )
+        with urllib.request.urlopen(request) as answer:
+            return orjson.loads(answer.read())
+
+    token = ask("api/enter", {"code": code})["token"]
+    link = ask("api/do/invites.create", {"group": "readers"}, token)["result"]["link"]
+    dan = person("dan")
+    assert dan.answer("join", link, "--name", "dan")["members"] == 2

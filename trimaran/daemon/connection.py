@@ -1,0 +1,243 @@
+"""The client side of the RPC protocol: finds or starts a home's daemon, and makes calls over its Unix socket.
+
+Each call opens its own socket, so threads and forked processes share no connection state. A call is retried only if
+the daemon has not accepted it, which means that it had no effect.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, Self
+
+import msgspec
+
+from trimaran.daemon.lifecycle import start_daemon, wait_for_exit
+from trimaran.errors import Exit, TrimaranError, UnfinishedError, interrupted
+from trimaran.home import CONTROL_SOCKET, lock_holder
+from trimaran.ownership import is_trusted
+from trimaran.protocol import (
+    EXIT,
+    LENGTH,
+    MESSAGE_BYTES_MAX,
+    Accepted,
+    Call,
+    Data,
+    Event,
+    Failure,
+    Result,
+    build,
+    encode_message,
+    peer_stopped,
+    short_path,
+)
+from trimaran.rpc.method import Verb
+from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
+
+ACCEPT_SECONDS_MAX: Final = 30.0  # How long a call waits for a daemon that is starting or exiting.
+EXIT_RESPONSE_SECONDS_MAX: Final = 10.0
+RETRY_SECONDS: Final = 0.05
+CANCEL_SECONDS_MAX: Final = 15.0  # How long a cancelled call may take to save its work.
+_RESPONSE_DECODER: Final = msgspec.msgpack.Decoder(Accepted | Event | Data | Result | Failure)
+
+
+class Connection:
+    """Calls the daemon of a home, and starts it if it is not running."""
+
+    def __init__(self, options: HomeOptions) -> None:
+        self._options = options
+        # If true, the home's settings are reloaded for each call, because `join` and `start` change them.
+        self.follows_home = uses_cluster_of_home(options)
+        # The sockets of running calls, each with the id of the process that opened it. A forked child must not cancel
+        # its parent's calls.
+        self._calls: dict[socket.socket, int] = {}
+        self.is_closed = False
+
+    @property
+    def options(self) -> HomeOptions:
+        if not self.follows_home:
+            return self._options
+        return replace(options_of_home(self._options.home_folder), overrides=self._options.overrides)
+
+    def to(self, options: HomeOptions) -> Self:
+        """Return a connection of the same kind to another home."""
+        return type(self)(options)
+
+    def close(self) -> None:
+        """Cancel this process's running calls, which raise `interrupted`, and reject later ones."""
+        self.is_closed = True
+        for sock, pid in self._calls.copy().items():
+            if pid == os.getpid():
+                with suppress(OSError):
+                    sock.shutdown(socket.SHUT_WR)
+
+    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+        """Call an RPC method and return its result. An on-demand daemon of another build is replaced first.
+
+        Raises `TrimaranError`, or whatever a callback raises.
+        """
+        if self.is_closed:
+            raise TrimaranError(
+                "This client is closed. Nothing was done.",
+                exit_code=Exit.INTERRUPTED,
+                code="interrupted",
+                hint="Create a new one with `trimaran.connect`.",
+            )
+        try:
+            return self._call_when_accepted(verb, arguments)
+        except TrimaranError as error:
+            # If the code on disk changed after this process loaded it, the client is the outdated side, and
+            # restarting the daemon would not help.
+            is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
+            if not is_daemon_outdated or not ask_to_exit(self._options.home_folder, if_idle=False):
+                raise
+        return self._call_when_accepted(verb, arguments)
+
+    def _call_when_accepted(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+        """Make the call, and retry for up to `ACCEPT_SECONDS_MAX` while the daemon is starting or exiting."""
+        data = verb.encode(arguments)
+        deadline = time.monotonic() + ACCEPT_SECONDS_MAX
+        while not self.is_closed:
+            options = self.options
+            try:
+                with self._open(options) as sock:
+                    self._calls[sock] = os.getpid()
+                    try:
+                        if not self.is_closed:
+                            message = encode_message(Call(verb.name, data, build(), options))
+                            return _exchange(sock, verb, message, arguments, options.home_folder)
+                    finally:
+                        del self._calls[sock]
+            except TrimaranError as error:
+                may_retry = error.code == "not-accepted" and time.monotonic() < deadline
+                if not may_retry and not self.is_closed:
+                    raise
+            time.sleep(RETRY_SECONDS)
+        raise interrupted()
+
+    def _open(self, options: HomeOptions) -> socket.socket:
+        """Connect to the daemon, starting it first if necessary."""
+        if sock := connect_to_peer(options.home_folder):
+            return sock
+        start_daemon(options)
+        if sock := connect_to_peer(options.home_folder):
+            return sock
+        raise _not_accepted()
+
+
+def _exchange(sock: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any], home: Path) -> Any:
+    """Send a call, run its callbacks, and return its result."""
+    with _cancelled_on_error(sock):
+        with suppress(OSError):  # A failed send shows up below as a missing response.
+            sock.sendall(message)
+        accepted = response = _receive(sock)
+        while isinstance(response, Accepted | Event | bytes):
+            if isinstance(response, bytes):
+                arguments["on_data"](response)
+            elif isinstance(response, Event):
+                callback = arguments[response.callback]
+                if callback is not None:
+                    callback(verb.decode_event(response.callback, response.value))
+            response = _receive(sock)
+    if isinstance(response, Result):
+        return msgspec.convert(response.result, verb.types["return"])
+    if not isinstance(accepted, Accepted):
+        if response is None:
+            raise _not_accepted()
+        raise response.to_error(response.exit_code)
+    if response is not None:
+        raise response.to_error(response.exit_code)
+    # The connection closed without a result. A crashed daemon leaves its socket file behind. A stopped daemon removes
+    # the file, but cannot deliver its error to a client that is not reading.
+    raise _daemon_died() if (home / CONTROL_SOCKET).exists() else peer_stopped()
+
+
+def connect_to_peer(home: Path) -> socket.socket | None:
+    """Connect to a home's control socket. Return None if nothing listens there, or if another user owns the socket."""
+    path, sock = home / CONTROL_SOCKET, socket.socket(socket.AF_UNIX)
+    sock.settimeout(None)  # The calling program may have set a default timeout.
+    with suppress(OSError):
+        if is_trusted(path.lstat(), home):
+            with short_path(path) as short:
+                sock.connect(short)
+            return sock
+    sock.close()
+    return None
+
+
+def has_background_peer(home: Path) -> bool:
+    """Return whether a daemon accepts calls in this home, without starting one."""
+    if sock := connect_to_peer(home):
+        sock.close()
+    return sock is not None
+
+
+def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
+    """Ask a daemon of any build to exit, and wait for it. Return False if it declines, as a foreground daemon does."""
+    daemon, sock = lock_holder(home), connect_to_peer(home)
+    if sock is None:
+        return True
+    with sock, suppress(OSError):
+        sock.settimeout(EXIT_RESPONSE_SECONDS_MAX)
+        sock.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build())))
+        if _receive(sock) == Result(False):
+            return False
+    if daemon is not None and not has_background_peer(home):
+        wait_for_exit(daemon.pid)
+    return True
+
+
+def _receive(sock: socket.socket) -> Accepted | Event | bytes | Result | Failure | None:
+    """Return the next message, the payload of a `Data` message, or None if the connection has closed."""
+    with suppress(OSError, EOFError, msgspec.DecodeError):
+        (length,) = LENGTH.unpack(_read(sock, LENGTH.size))
+        response: Accepted | Event | Data | Result | Failure = _RESPONSE_DECODER.decode(_read(sock, length))
+        return _read(sock, response.size_bytes) if isinstance(response, Data) else response
+    return None
+
+
+def _read(sock: socket.socket, size_bytes: int) -> bytes:
+    parts = []
+    while size_bytes > 0:
+        if size_bytes > MESSAGE_BYTES_MAX:
+            raise EOFError
+        part = sock.recv(size_bytes, socket.MSG_WAITALL)
+        if not part:
+            raise EOFError
+        parts.append(part)
+        size_bytes -= len(part)
+    return b"".join(parts)  # Joining a single part does not copy it.
+
+
+@contextmanager
+def _cancelled_on_error(sock: socket.socket) -> Iterator[None]:
+    """On Ctrl-C or a callback's exception, cancel the call and wait until the daemon has saved its work."""
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):
+            sock.shutdown(socket.SHUT_WR)  # `close` has no effect while a forked process holds the socket.
+            sock.settimeout(CANCEL_SECONDS_MAX)
+            while sock.recv(1 << 16):
+                pass
+        raise
+
+
+def _not_accepted() -> TrimaranError:
+    return UnfinishedError(
+        "The daemon did not accept the call. Nothing was done.", code="not-accepted", hint="Try again."
+    )
+
+
+def _daemon_died() -> TrimaranError:
+    return UnfinishedError(
+        "The daemon died before this call had finished.",
+        code="peer-ended",
+        outcome="indefinite",
+        hint="Run the command again; what is complete is kept.",
+    )

@@ -1,0 +1,112 @@
+"""Routing of RPC calls for a home that belongs to several clusters.
+
+Each additional cluster has a nested home with its own daemon. A call goes to the cluster of the group that it names,
+or as its method's `Routing` says.
+"""
+
+from __future__ import annotations
+
+import unicodedata
+from contextlib import suppress
+from types import NoneType
+from typing import Any, get_args
+
+from trimaran.daemon.connection import Connection
+from trimaran.errors import NotFoundError, TrimaranError, usage_error
+from trimaran.hints import command_line, shell_line
+from trimaran.home import home_of_group, other_homes
+from trimaran.rpc.groups import Groups
+from trimaran.rpc.method import Asks, Verb
+from trimaran.settings import options_of_home
+
+
+class Clusters:
+    """Routes each call to the right daemon. `first` is the connection for the home's primary cluster."""
+
+    def __init__(self, first: Connection, *, has_others: bool = True) -> None:
+        self._has_others = has_others
+        self.first = first
+        self._others: dict[object, Connection] = {}  # The keys are the paths of the nested homes.
+
+    def others(self) -> list[Connection]:
+        """Return the connections to the additional clusters. There are none if an option overrides the trackers."""
+        homes = []
+        if self._has_others and self.first.follows_home:
+            homes = other_homes(self.first.options.home_folder)
+        others = [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
+        if self.first.is_closed:
+            self.close()
+        return others
+
+    def of_group(self, group: str | None) -> Connection:
+        """Return the connection to the group's cluster, which defaults to the primary cluster."""
+        if group is None:
+            return self.first
+        home = home_of_group(self.first.options.home_folder, unicodedata.normalize("NFC", group))
+        return next((other for other in self.others() if other.options.home_folder == home), self.first)
+
+    def close(self) -> None:
+        for connection in (self.first, *self._others.values()):
+            connection.close()
+
+    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+        """Send a call to the cluster or clusters that its routing selects, and return the result."""
+        if verb.asks is Asks.EACH_CLUSTER:
+            connections = (self.first, *self.others())
+            return [row for connection in connections for row in connection.call(verb, arguments)]
+        if verb.asks is Asks.ANY_CLUSTER:
+            for other in self.others():
+                with suppress(NotFoundError):
+                    return other.call(verb, arguments)
+        if arguments.get("group", "") is None and NoneType in get_args(verb.types["group"]):
+            arguments = arguments | {"group": self.only_group()}
+        target = arguments.get("group") or arguments.get("shared")
+        if "entry" in arguments:
+            target = arguments["entry"].group
+        if not isinstance(target, str):
+            return self.first.call(verb, arguments)
+        group = target.partition("/")[0]
+        connection = self.of_group(group)
+        if connection is not self.first and verb.asks is Asks.UNAMBIGUOUS_GROUP:
+            self._reject_if_ambiguous(group, connection)
+        return connection.call(verb, arguments)
+
+    def only_group(self) -> str:
+        """Return the user's only group. Raises TrimaranError if there are none or several."""
+        found = [
+            (group.name, connection)
+            for connection in (self.first, *self.others())
+            for group in Groups(connection).list(own=True)
+            if group.role
+        ]
+        names = [name for name, _ in found]
+        if not names:
+            hint = f"To create one: {command_line('group create', 'GROUP')}"
+            raise usage_error("You are in no group yet.", hint, code="group-needed")
+        if len(names) > 1:
+            raise usage_error(
+                f"You are in several groups: {', '.join(names)}.", "Specify the group.", code="group-needed"
+            )
+        ((name, connection),) = found
+        if self.of_group(name) is not connection:
+            raise usage_error(
+                f"The name of your only group, {name}, refers to a different cluster. Nothing was done.",
+                f"Add: {shell_line('--home', connection.options.home_folder)}",
+                code="group-needed",
+            )
+        return name
+
+    def _reject_if_ambiguous(self, group: str, other: Connection) -> None:
+        """Raise UsageError if the primary cluster has a group of the same name, so that files reach the right people.
+
+        The user may have joined that group from another device.
+        """
+        names = []
+        with suppress(TrimaranError):  # The primary cluster may no longer exist.
+            names = [own_group.name for own_group in Groups(self.first).list(own=True)]
+        if group in names:
+            raise usage_error(
+                f"You have a group {group} in two clusters. Nothing was done.",
+                f"For the primary cluster, add `{shell_line('--config', self.first.options.home_folder / 'config.toml')}`. "
+                f"For the other one, add: {shell_line('--home', other.options.home_folder)}",
+            )

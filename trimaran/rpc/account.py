@@ -1,0 +1,44 @@
+"""RPC methods for the user's account and session."""
+
+from __future__ import annotations
+
+from trimaran import reports as r
+from trimaran.rpc.method import Subject, verb
+
+
+class Account(Subject):
+    @verb()
+    def register(
+        self, user: str, password: str, *, invite: str = "", on_note: r.OnNote | None = None
+    ) -> r.WhoReport:
+        """Create an account, and log in on this device. The trackers' addresses are saved in the home."""
+
+    @verb()
+    def login(
+        self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
+    ) -> r.WhoReport:
+        """Log in on this device. Without `password`, use the password that is stored in the home."""
+
+    @verb()
+    def use_key(self, key: str) -> None:
+        """Log in with an access key and store it, unless the home already uses it. Fails in a home with a user account."""
+
+    @verb()
+    def _sign_in(self, user: str, password: str) -> r.WhoReport:
+        """Get a session. Unlike `login`, this starts no tracker and resumes nothing."""
+
+    @verb()
+    def logout(self) -> r.Done:
+        """Log out. This device stops sharing."""
+
+    @verb()
+    def whoami(self) -> r.WhoReport:
+        """Return the logged-in user. The session is checked with the trackers if they are reachable."""
+
+    @verb()
+    def saved(self) -> r.SavedAccount:
+        """Return the account information that is stored in the home, without contacting a tracker."""
+
+    @verb()
+    def change_password(self, new_password: str, *, password: str | None = None) -> r.Done:
+        """Change your password, and revoke your other sessions. Without `password`, use the one stored in the home."""

@@ -1,0 +1,200 @@
+"""RPC methods for shares, transfers, the trash and public links. A `shared` parameter is GROUP/NAME."""
+
+from __future__ import annotations
+
+import builtins
+import io
+from collections.abc import Callable, Iterator
+from typing import Final, Literal
+
+from trimaran import reports as r
+from trimaran.errors import UnfinishedError, usage_error
+from trimaran.hints import command_line
+from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.values import Source, source_of
+
+WEEK_SECONDS = 7 * 86_400
+
+RESTARTS_MAX: Final = 3  # Consecutive daemon crashes that a read tolerates without receiving any data.
+LINKS_MAX: Final = 40  # Symbolic links that may be followed to resolve one path, as in Linux.
+ENTRIES_MAX: Final = 10_000  # The page size of `browse`.
+
+
+class Files(Subject):
+    @verb(page=True)
+    def info(self, shared: str) -> r.FileInfo:
+        """Return a share with the peers that have it."""
+
+    @verb(page=True)
+    def stat(self, shared: str) -> r.Entry:
+        """Describe GROUP/NAME[@N][/PATH]. A symbolic link is not followed."""
+
+    @verb()
+    def browse(
+        self,
+        shared: str,
+        *,
+        recursive: bool = False,
+        search: str = "",
+        sort: Literal["name", "modified", "size"] = "name",
+        descending: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+    ) -> r.Listing:
+        """List the entries of the folder GROUP/NAME[@N][/PATH], folders first.
+
+        `recursive` includes subfolders. `search` keeps the names that contain this text, ignoring case. Names sort
+        naturally, so IMG_2 comes before img_10. A folder has the total size of its files, and the time of the newest.
+
+        A page holds at most 10,000 entries (`too-many-entries`). Request further pages with the `shared` of the
+        folder's entry, so that all pages come from the same version.
+        """
+
+    def find_file(self, shared: str | r.Entry) -> r.Entry:
+        """Resolve GROUP/NAME[@N][/PATH] or an entry to a file, following symbolic links within the share.
+
+        A folder is rejected with the code `is-folder`.
+        """
+        if isinstance(shared, r.Entry):
+            return shared if shared.kind == "file" else self._follow(shared)
+        shared = str(shared)
+        if source_of(shared) is Source.FILE_LINK:
+            raise usage_error(
+                "A send link cannot be opened for random access.",
+                f"Download it with `get`, or stream it: {command_line('cat', 'LINK')}",
+            )
+        return self._find_file(shared)
+
+    @verb()
+    def _find_file(self, shared: str) -> r.Entry:
+        """Resolve a name to a file."""
+
+    @verb()
+    def _follow(self, entry: r.Entry) -> r.Entry:
+        """Resolve an entry to a file."""
+
+    @verb()
+    def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.Reach:
+        """Resolve a path, and return one page of the entries up to `depth` levels below it, following links.
+
+        For fsspec.
+        """
+
+    def read(
+        self, entry: r.Entry, start: int = 0, end: int | None = None, *, on_data: Callable[[bytes], object]
+    ) -> None:
+        """Stream the verified bytes of a file from `start` up to `end` to `on_data`, without saving the file.
+
+        A slow `on_data` applies backpressure. Unless the call raises, it delivers the whole range, or all of it up to
+        the end of the file. The read resumes if the daemon crashes, but fails if the user stops the daemon.
+        """
+        entry, restarts = self.find_file(entry), 0
+        end = entry.size_bytes if end is None else min(end, entry.size_bytes)
+
+        def deliver(data: bytes) -> None:
+            nonlocal start, restarts
+            on_data(data)
+            start, restarts = start + len(data), 0
+
+        while start < end:
+            try:
+                self._read(entry, start, end, deliver)
+                return
+            except UnfinishedError as error:
+                restarts += 1
+                if error.code != "peer-ended" or restarts > RESTARTS_MAX:
+                    raise
+
+    @verb()
+    def _read(self, entry: r.Entry, start: int, end: int, on_data: Callable[[bytes], None]) -> None:
+        """Stream a range once, without resuming after a crash of the daemon."""
+
+    def read_bytes(self, entry: r.Entry, start: int = 0, end: int | None = None) -> bytes:
+        """Return the verified bytes of a file from `start` up to `end`, or up to its end. See `read`."""
+        data = io.BytesIO()  # `getvalue` avoids a second copy.
+        self.read(entry, start, end, on_data=data.write)
+        return data.getvalue()
+
+    def entries(self, folder: r.Entry, *, recursive: bool = False) -> Iterator[r.Entry]:
+        """Yield all entries of a folder from `stat` or `browse`, fetching further pages as needed."""
+        offset, total = 0, 1
+        while offset < total:
+            found = self.browse(folder.shared, recursive=recursive, offset=offset, limit=ENTRIES_MAX)
+            yield from found.entries
+            offset, total = offset + ENTRIES_MAX, found.total
+
+    @verb(page=True)
+    def deleted(self, group: str) -> list[r.RemovedFile]:
+        """List a group's deleted shares with the replicas that hold them, oldest first.
+
+        Members who are not admins see only the shares that were deleted after they joined.
+        """
+
+    @verb(page=True)
+    def forget(self, group: str) -> int:
+        """Remove the local shares, downloads and sync state of a group that was deleted or that you have left.
+
+        Complete files stay on disk. Returns the number of removed items.
+        """
+
+
+class Transfers(Subject):
+    @verb(page=True)
+    def pause(self, shared: str) -> r.Done:
+        """Pause a download. Complete pieces are kept and still served."""
+
+    @verb(page=True)
+    def resume(self, shared: str) -> r.Done:
+        """Resume a paused download."""
+
+    @verb(page=True)
+    def cancel(self, shared: str) -> r.Done:
+        """Cancel a download, and delete its partial data."""
+
+    @verb(asks=Asks.EACH_CLUSTER)
+    def list(self) -> list[r.PsRow]:
+        """List the downloads and shares of this device."""
+
+
+class Trash(Subject):
+    """Files on this device that an update has replaced or deleted. They are retained for 30 days."""
+
+    @verb(asks=Asks.EACH_CLUSTER)
+    def list(self, below: AnyPath | None = None) -> list[r.Trashed]:
+        """List the trash, oldest first. `below` selects the items that were at or below that path."""
+
+    @verb(asks=Asks.ANY_CLUSTER)
+    def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.Trashed]:
+        """Restore the item with this id, or the newest copy of each file at or below this path.
+
+        Items return to their original paths, or go into the folder `to`. Nothing is overwritten. In the result,
+        `stored_at` is each item's current location.
+        """
+
+    @verb(asks=Asks.EACH_CLUSTER)
+    def empty(self, below: AnyPath | None = None) -> builtins.list[r.Trashed]:
+        """Permanently delete the items in the trash, and return them."""
+
+
+class Links(Subject):
+    @verb()
+    def create(
+        self,
+        shared: str,
+        *,
+        valid_seconds: int = WEEK_SECONDS,
+        torrent: AnyPath | None = None,
+        on_progress: r.OnProgress | None = None,
+    ) -> r.GuestLinkReport:
+        """Create a public link, at which anyone can download a share from this device. The group's owner must allow it.
+
+        `torrent` is the path of a new .torrent file to write, with the link as its web seed (BEP 19).
+        """
+
+    @verb(page=True, asks=Asks.ANY_CLUSTER)
+    def revoke(self, link: str) -> r.GuestLinkReport:
+        """Revoke a public link, given by its id or URL, and abort the transfers that use it."""
+
+    @verb(page=True, asks=Asks.EACH_CLUSTER)
+    def list(self) -> list[r.GuestLinkReport]:
+        """List the public links of this device."""

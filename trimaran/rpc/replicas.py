@@ -1,0 +1,44 @@
+"""RPC methods for replicas: devices that store a group's files with their history. Parentheses name who may call."""
+
+from __future__ import annotations
+
+from trimaran import reports as r
+from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+
+
+class Replicas(Subject):
+    """A `device` is named as DEVICE, as USER/DEVICE, or by its peer id."""
+
+    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    def add(
+        self, group: str, folder: AnyPath | None = None, *, quota_bytes: int | None = None
+    ) -> r.KeepReport:
+        """Store a replica of a group on this device, in a new or empty folder.
+
+        None keeps the previous value. The defaults are `~/Trimaran/GROUP-kept` and no quota, which is 0. The replica of
+        a member who is no admin counts only after `approve`.
+        """
+
+    @verb(page=True)
+    def remove(self, group: str, device: str | None = None) -> None:
+        """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk."""
+
+    @verb(page=True)
+    def approve(self, group: str, device: str) -> r.Done:
+        """Let a member's replica count (admins). Other replicas may then delete what it reports to have."""
+
+    @verb(page=True, asks=Asks.EACH_CLUSTER)
+    def local(self) -> list[r.KeepReport]:
+        """List the replicas on this device."""
+
+    @verb(page=True)
+    def redundancy(self, group: str) -> r.Safety:
+        """Report whether a group tolerates the loss of any one device (members). Raises if no tracker answers."""
+
+    @verb()
+    def last_copies(self, group: str, *, computer: str = "this") -> r.LastCopies:
+        """Count what only one `computer` has: "this", a device, or "all" of your devices together."""
+
+    @verb(page=True)
+    def list(self, group: str) -> r.Keepers:
+        """List the replicas of a group, with its replication factor (members)."""

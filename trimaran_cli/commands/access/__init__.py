@@ -1,0 +1,1 @@
+"""Commands for accounts, devices, groups, invites and keys."""

@@ -1,0 +1,128 @@
+"""The `register`, `login`, `logout` and `passwd` commands."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from peer.settings import peer_settings
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.hints import NEXT_COMPUTER
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, Yes
+from trimaran_cli.commands.common.impact import dry_run, revoking_keys
+from trimaran_cli.commands.common.passwords import current_password, is_password_given, new_password
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+
+def register(
+    user: UserName,
+    /,
+    *,
+    password_stdin: PasswordFromStdin = False,
+    invite: Annotated[
+        str,
+        Parameter(
+            env_var="TRIMARAN_INVITE",
+            help="The invite, if the cluster requires one. Other users of this device can see a command line.",
+        ),
+    ] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create an account, and log in on this device.
+
+    The command prompts for a password, unless you set TRIMARAN_PASSWORD or use --password-stdin.
+
+    For example:
+
+        trimaran register ana --trackers https://a:7000,https://b:7000 --ca ca.pem
+    """
+    out = Output.of(common)
+    peer_settings(common)  # Fail before the password prompt if no tracker is configured.
+    password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
+    with CommandClient(common) as client:
+        report = client.account.register(user, password, invite=invite, on_note=out.note)
+    out.answer(report, f"Registered and logged in as {report.user}.")
+
+
+def login(
+    user: UserName, /, *, password_stdin: PasswordFromStdin = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Log in on this device, and resume sharing its files.
+
+    The command prompts for the password, unless you set TRIMARAN_PASSWORD or use --password-stdin. On a new device, use
+    `trimaran join` with a device invite instead.
+
+    For example:
+
+        trimaran login ana
+    """
+    out, report = Output.of(common), None
+    if not common.tracker_urls:
+        raise usage_error(
+            "No tracker is known.", f"A new device logs in with a device invite. {NEXT_COMPUTER}"
+        )
+    with CommandClient(common) as client:
+        try:
+            if not is_password_given(password_stdin):
+                report = client.account.login(user, on_note=out.note)
+        except TrimaranError as error:
+            if error.code == "bad-credentials":
+                out.note(f"The password that is stored for {user} no longer works.")
+                out.note(f"If you have no other password, use a device invite. {NEXT_COMPUTER}")
+            elif error.code != "password-needed":
+                raise
+        report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
+    out.answer(report, f"Logged in as {report.user}.")
+
+
+def logout(*, common: CommonOptions = DEFAULTS) -> None:
+    """Log out. This device stops sharing.
+
+    For example:
+
+        trimaran logout
+    """
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.account.logout(), "Logged out.")
+
+
+def passwd(
+    *, password_stdin: PasswordFromStdin = False, yes: Yes = False, common: CommonOptions = DEFAULTS
+) -> None:
+    """Change your password, and revoke all other sessions of your account.
+
+    Your access keys are revoked too. If devices are using them, the command asks first, and a script must pass `--yes`.
+
+    The command prompts for the current and the new password. Scripts can set TRIMARAN_PASSWORD and TRIMARAN_NEW_PASSWORD,
+    or use --password-stdin with one password on each line. An account that `trimaran start` or `join` created has a
+    random password, so only the new one is needed.
+
+    For example:
+
+        trimaran passwd
+    """
+    out = Output.of(common)
+    with (
+        CommandClient(common) as client,
+        revoking_keys(out, dry_run(out, client.devices.consequences, yes=yes).keys, yes=yes),
+    ):
+        if (saved := client.account.saved()).user is None:
+            client.account.whoami()  # Fail with a login hint before the password prompt.
+        password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")
+        new = new_password(password_stdin)
+        try:
+            done = client.account.change_password(new, password=password)
+        except TrimaranError as error:
+            if error.code != "bad-credentials" or password is not None:
+                raise
+            # This device was added by invite, and its stored password is not the one that the user chose for the
+            # account. The first line of stdin was then the current password.
+            if password_stdin:
+                password, new = new, new_password(password_stdin)
+            else:
+                password = current_password(password_stdin, "Current password: ")
+            done = client.account.change_password(new, password=password)
+    out.answer(done, "Password changed.")

@@ -1,0 +1,138 @@
+"""The `device` commands."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.reports import OwnPeer
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import Yes
+from trimaran_cli.commands.common.impact import dry_run, note_unaware_peers, revoking_keys
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+app = App(name="device", help="List and remove the devices on which you are logged in.")
+
+
+@app.command(name="list")
+def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
+    """List your devices. Each home in which you have logged in counts as one.
+
+    For example:
+
+        trimaran device list
+    """
+    with CommandClient(common) as client:
+        devices = client.devices.list()
+    names = {device.peer_id: device.name or device.peer_id for device in devices}
+    rows = []
+    for device in devices:
+        name = names[device.peer_id]
+        if device.copy_of in names:
+            name += f" (copy of {names[device.copy_of]})"
+        state = "online" if device.running else "offline"
+        if device.current:
+            state = "this device"
+        rows.append(
+            (name, format_time(device.since), state, _origin(device, names), ", ".join(device.addresses))
+        )
+    Output.of(common).answer_table(
+        devices, ("DEVICE", "SINCE", "STATE", "ADDED BY", "ADDRESSES"), rows, empty="You have no devices."
+    )
+
+
+@app.command
+def remove(
+    device: Annotated[str, Parameter(help="The device's name or peer id.")],
+    /,
+    *,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Remove one of your devices, such as a stolen one. Its session, password and transfers are revoked at once.
+
+    So are your unused invites, your access keys, and homes that were copied from the device, except this one. Downloaded
+    files stay on its disk. The command lists the devices that a thief may have added, and says what to do if the removed
+    device ran a tracker.
+
+    For example:
+
+        trimaran device remove laptop
+    """
+    out = Output.of(common)
+    removed = added = after = None
+    question = f"Remove the device {device}, and the homes that were copied from it?"
+    with CommandClient(common) as client:
+        with suppress(TrimaranError):  # The removal fails with a more useful error.
+            removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
+        impact = dry_run(
+            out, lambda: client.devices.consequences(removed.peer_id if removed else ""), yes=yes
+        )
+        with revoking_keys(out, impact.keys, yes=yes, question=question):
+            done = client.devices.remove(device)
+        with suppress(TrimaranError):  # The device is removed even if these checks fail.
+            added = _possibly_added_by(removed, client.devices.list()) if removed else None
+            after = client.devices.after_removal()
+    unaware, trackers = (after.unaware, after.trackers) if after else (None, None)
+    out.answer(
+        {"revision": done.revision, "unaware": unaware, "trackers": trackers, "added": added},
+        f"Removed the device {device}.",
+    )
+    note_unaware_peers(out, unaware, device)
+    if added is None:
+        out.note(
+            f"Devices that {device} added still have access. To list them: {command_line('device list')}"
+        )
+    elif added:
+        out.note(
+            f"{device} may have added these devices. If it was stolen, remove each one that is newer than the theft, "
+            "even if you recognize its name:"
+        )
+        for other in added:
+            name = other.name or other.peer_id
+            out.note(f"  {name}, since {format_time(other.since)}: {command_line('device remove', name)}")
+    if trackers:
+        _note_trackers(out, device, trackers)
+
+
+def _origin(device: OwnPeer, names: dict[str, str]) -> str:
+    """Describe which devices added this one, for the column ADDED BY."""
+    origins = []
+    if device.added_through:
+        origins.append(f"{device.added_through} (removed)")
+    if inviter := names.get(device.added_by or ""):
+        origins.append(inviter)
+    return ", from ".join(origins) or "-"
+
+
+def _possibly_added_by(removed: OwnPeer, devices: list[OwnPeer]) -> list[OwnPeer]:
+    """Return the devices that a thief of `removed` may have added, with an invite or with its password."""
+    found = {
+        device.peer_id
+        for device in devices
+        if device.added_through == (removed.name or removed.peer_id)
+        or (not device.added_by and device.since >= removed.since)
+    }
+    # Add the devices that those devices added, transitively.
+    while more := {device.peer_id for device in devices if device.added_by in found} - found:
+        found |= more
+    return [device for device in devices if device.peer_id in found and not device.current]
+
+
+def _note_trackers(out: Output, device: str, trackers: dict[str, str]) -> None:
+    """Explain how to evict a stolen tracker. The cluster knows who owns each node, but not on which device it runs."""
+    named = " or ".join(f"{node} ({url})" for node, url in trackers.items())
+    node = next(iter(trackers)) if len(trackers) == 1 else "NODE"
+    out.note(
+        f"If {device} ran your tracker {named}, it has the CA key and still controls the cluster. "
+        "To lock it out, run these commands on a device with another tracker:"
+    )
+    out.note(f"  {command_line('cluster remove', node)}")
+    out.note(f"  {command_line('cluster rotate-ca')}")
+    out.note(f"Then check what a thief may have changed: {command_line('cluster log')}")

@@ -1,0 +1,125 @@
+"""The `key` commands."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from state_machine.schema.names import is_key_user
+from trimaran.formatting import format_time
+from trimaran.hints import command_line
+from trimaran.reports import AccessKey, Consequences, SourceReport, SwarmPeer
+from trimaran.values import parse_time
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
+from trimaran_cli.commands.common.impact import dry_run, revoking_keys
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+app = App(
+    name="key", help="Create, list and revoke access keys, with which servers and CI jobs access a group."
+)
+
+KeyName = Annotated[str, Parameter(help="The key's name, such as ci.", validator=check_name)]
+
+
+@app.command
+def create(
+    group: GroupName,
+    /,
+    *,
+    name: KeyName,
+    write: Annotated[bool, Parameter(help="Also allow sharing files, and replacing any file.")] = False,
+    expires: Annotated[
+        str | None,
+        Parameter(metavar="TIME", help="The key's lifetime, like 30d. By default it never expires."),
+    ] = None,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create an access key, with which devices download a group's files without an account (admins).
+
+    Put the key in `TRIMARAN_KEY`, or in a file named by `TRIMARAN_KEY_FILE`. One key serves up to 10,000 devices. It is
+    revoked when you stop being an admin, change your password, or remove one of your devices.
+
+    For example:
+
+        trimaran key create crew --name ci --expires 90d
+    """
+    out = Output.of(common)
+    seconds = None if expires is None else parse_time(expires, "--expires")
+    with CommandClient(common) as client:
+        created = client.keys.create(group, name, write=write, valid_seconds=seconds)
+    until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
+    out.answer(created, str(created.key))
+    if not out.json:
+        out.note(
+            f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once."
+        )
+        out.note(f"Put it in TRIMARAN_KEY on any device, and run: {command_line('ls', group)}")
+        out.note(
+            "It is revoked when you stop being an admin, change your password, or remove one of your devices."
+        )
+        out.note(f"To revoke it: {command_line('key revoke', group, name)}")
+    if created.warning:
+        out.note(created.warning)
+
+
+@app.command(name="list")
+def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List a group's access keys, with the number of devices that use each now and within the last hour (admins).
+
+    For example:
+
+        trimaran key list crew
+    """
+    with CommandClient(common) as client:
+        keys = client.keys.list(group)
+    Output.of(common).answer_table(
+        keys,
+        ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
+        [
+            (
+                key.name,
+                "write" if key.write else "read",
+                key.made_by,
+                format_time(key.made_at),
+                _expiry(key),
+                key.running,
+                key.computers,
+            )
+            for key in keys
+        ],
+        empty=f"{group} has no access keys. To create one: {command_line('key create', group, name='NAME')}",
+    )
+
+
+def _expiry(key: AccessKey) -> str:
+    if key.expires_at is None:
+        return "never"
+    return format_time(key.expires_at) + (" (expired)" if key.is_expired else "")
+
+
+@app.command
+def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Revoke an access key (admins). Transfers to its devices stop at once, but downloaded files stay.
+
+    If devices are using the key, the command asks first, and a script must pass `--yes`.
+
+    For example:
+
+        trimaran key revoke crew ci
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        impact = dry_run(out, lambda: Consequences(keys=client.keys.list(group)), yes=yes)
+        in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
+        with revoking_keys(out, in_use, yes=yes):
+            out.answer(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
+
+
+def peer_label(peer: SourceReport | SwarmPeer) -> str:
+    """Return a peer's display name. Many devices share an access key, so their labels include the device."""
+    if is_key_user(peer.user):
+        return f"{peer.user}/{peer.computer or peer.peer_id[:12]}"
+    return peer.user or peer.peer_id[:12]

@@ -1,0 +1,221 @@
+"""The `member` commands."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Annotated, Literal
+
+from cyclopts import App, Parameter
+
+from trimaran.client import Client
+from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_time
+from trimaran.hints import command_line
+from trimaran.reports import Consequences, Role
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import AsOperator, GroupName, OperatorFolder, UserName, Yes
+from trimaran_cli.commands.common.impact import dry_run, note_unaware_peers, revoking_keys
+from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+app = App(name="member", help="List, accept and remove the members of a group, and change their roles.")
+
+UserNames = Annotated[str, Parameter(name="USER", help="One or more user names.")]
+
+
+@app.command(name="list")
+def list_members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List a group's members and banned devices. Admins also see the pending join requests.
+
+    For example:
+
+        trimaran member list crew
+    """
+    with CommandClient(common) as client:
+        listed = client.members.list(group)
+    rows: list[tuple[str, ...]] = [
+        (member.user, member.role, format_time(member.since), "active") for member in listed.members
+    ]
+    rows += [
+        (request.user, request.role, format_time(request.requested_at), "pending")
+        for request in listed.requests
+    ]
+    for device in listed.banned:
+        reporters = f", reported by {', '.join(device.witnesses)}" if device.witnesses else ""
+        rows.append((device.user, "-", "-", f"banned device {device.peer_id}{reporters}"))
+    Output.of(common).answer_table(
+        listed,
+        ("USER", "ROLE", "SINCE", "STATE"),
+        rows,
+        empty=f"{group} is owned by {listed.owner} and has {format_count(listed.member_count, 'member')}. "
+        "Only members can list them.",
+    )
+
+
+@app.command
+def accept(
+    group: GroupName,
+    /,
+    *users: UserNames,
+    role: Annotated[Literal["member", "reader"], Parameter(help="The role to grant (member).")] = "member",
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Accept join requests (admins).
+
+    For example:
+
+        trimaran member accept crew ben cho
+        trimaran member accept crew dev --role reader
+    """
+
+    def accept_user(client: Client, user: str) -> None:
+        Output.of(common).answer(
+            client.members.accept(group, user, role), f"{user} is now a {role} of {group}."
+        )
+
+    return _for_each_user(common, users, accept_user)
+
+
+@app.command
+def remove(
+    group: GroupName,
+    /,
+    *users: UserNames,
+    pending: Annotated[bool, Parameter(help="Reject all pending join requests.")] = False,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Remove members, or reject join requests (admins). A rejected user can ask again after a day.
+
+    Online devices stop sending to a removed member at once. The command lists the devices that have not confirmed the
+    removal: they stop when they reach a tracker, at the latest after the group's token lifetime.
+
+    The group's invites and the member's access keys are revoked. The command asks first if devices are using those keys,
+    or if the member has the last copy of a file.
+
+    For example:
+
+        trimaran member remove crew ben
+        trimaran member remove crew --pending
+    """
+    out = Output.of(common)
+
+    def remove_user(client: Client, user: str) -> None:
+        impact = dry_run(out, lambda: client.groups.consequences(group, "kick", user), yes=yes)
+        with revoking_keys(
+            out, impact.keys, yes=yes, question=f"Remove {user}?" if impact.last_copies else ""
+        ):
+            removal = client.members.remove(group, user)
+        if not removal.was_member:
+            out.answer({"revision": removal.revision}, f"Rejected {user}'s request to join {group}.")
+            return
+        unaware = None
+        with suppress(TrimaranError):  # The member is removed even if this check fails.
+            unaware = client.members.unaware_peers(group, user)
+        out.answer({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
+        note_unaware_peers(out, unaware, user)
+        if removal.invites_revoked:
+            invites = format_count(removal.invites_revoked, "invite")
+            out.note(
+                f"Revoked {invites} to {group}. To create a new one: {command_line('invite create', group)}"
+            )
+
+    if not pending:
+        return _for_each_user(common, users, remove_user)
+    if users:
+        raise usage_error("Name users or pass --pending, but not both.", "Nothing was done.")
+    with CommandClient(common) as client:
+        out.answer(client.members.reject_all(group), f"Rejected all requests to join {group}.")
+    return 0
+
+
+@app.command
+def unban(group: GroupName, /, *users: UserNames, common: CommonOptions = DEFAULTS) -> int:
+    """Unban the devices of these users (admins). To unban a single device, give its peer id instead of a user.
+
+    A device is banned when several members report corrupt pieces from it. It can then neither download nor upload in
+    this group.
+
+    For example:
+
+        trimaran member unban crew ben
+    """
+
+    def unban_user(client: Client, user: str) -> None:
+        Output.of(common).answer(client.members.unban(group, user), f"Unbanned {user} in {group}.")
+
+    return _for_each_user(common, users, unban_user)
+
+
+@app.command(name="role")
+def set_role(
+    group: GroupName,
+    user: UserName,
+    role: Annotated[Role, Parameter(help="The new role.")],
+    /,
+    *,
+    as_operator: AsOperator = False,
+    operator: OperatorFolder = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> Awaitable[None] | None:
+    """Change a member's role.
+
+    - `reader` can only download. Making a member a reader (admins) removes that user's replicas, and revokes the invites
+      with which the user could rejoin as a member.
+    - `member` can also share files. Demoting an admin (owner, or that admin) revokes the admin's invites, access keys
+      and replica approvals.
+    - `admin` can also manage members. The owner can promote a member.
+    - `owner` can also configure and delete the group. The previous owner becomes an admin. If the owner is gone, a
+      cluster operator can appoint a new one.
+
+    For example:
+
+        trimaran member role crew ben admin
+        trimaran member role crew cho owner --as-operator
+    """
+    out = Output.of(common)
+    message = f"{user} now has the role {role} in {group}."
+
+    async def appoint_owner() -> None:
+        from trimaran_cli.operator_access import operator_client  # noqa: PLC0415 - slow to load
+
+        async with operator_client(common, operator) as client:
+            out.answer({"revision": (await client.assign_group(group, user)).revision}, message)
+
+    if as_operator:
+        if role != "owner":
+            raise usage_error("An operator can assign only the role owner.", "Nothing was done.")
+        return appoint_owner()
+    impact = Consequences()
+    with CommandClient(common) as client:
+        if role == "owner":
+            confirm(f"Only {user} can undo this. Make {user} the owner of {group}?", yes=yes)
+        elif role != "admin":
+            impact = dry_run(out, lambda: client.groups.consequences(group, role, user), yes=yes)
+        with revoking_keys(out, impact.keys, yes=yes):
+            out.answer(client.members.role(group, user, role), message)
+    if impact.links:
+        out.note(f"Revoked {format_count(impact.links, 'invite')} to {group}.")
+    return None
+
+
+def _for_each_user(
+    common: CommonOptions, users: tuple[str, ...], change: Callable[[Client, str], None]
+) -> int:
+    """Apply a change to each user, continuing after a rejected one. Return the exit code of the first failure."""
+    if not users:
+        raise usage_error("Name at least one user.", "Nothing was done.")
+    exit_code = 0
+    with CommandClient(common) as client:
+        for user in dict.fromkeys(users):
+            try:
+                change(client, user)
+            except (ConflictError, DeniedError, NotFoundError) as error:
+                if len(users) == 1:
+                    raise
+                Output.of(common).error(error)
+                exit_code = exit_code or error.exit_code
+    return exit_code

@@ -1,0 +1,1 @@
+"""Parameter types, prompts and input helpers that commands share."""

@@ -1,0 +1,70 @@
+"""Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from trimaran.errors import TrimaranError, UnavailableError, usage_error
+from trimaran.formatting import format_count, format_names, format_time
+from trimaran.hints import command_line
+from trimaran.reports import AccessKey, Consequences, UnawarePeers
+from trimaran_cli.output import Output
+
+from .prompts import confirm
+
+
+def dry_run(out: Output, fetch_impact: Callable[[], Consequences], *, yes: bool) -> Consequences:
+    """Return the impact of a change, and warn about the files that would lose their last copy."""
+    impact = Consequences()
+    try:
+        impact = fetch_impact()
+    except UnavailableError:
+        if not yes:
+            raise  # Otherwise a short outage would skip the confirmation.
+    except TrimaranError:
+        pass  # The change itself fails with a more useful error.
+    if not out.json:
+        for warning in impact.last_copies:
+            out.note(warning)
+    return impact
+
+
+@contextmanager
+def revoking_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: str = "") -> Iterator[None]:
+    """Wrap a change that revokes these access keys: confirm it first, and report the revoked keys afterwards.
+
+    `question` is asked even if no key is in use. Scripts are normally not asked, but must pass `--yes` to disconnect
+    online devices.
+    """
+    online = sum(key.running for key in keys)
+    names = format_names([f"{key.name} of {key.group} ({key.running} online)" for key in keys], shown=10)
+    effect = f"{format_count(len(keys), 'access key')}: {names}."
+    if online and not yes and not sys.stdin.isatty():
+        raise usage_error(
+            f"This would disconnect {format_count(online, 'device')} by revoking {effect} Nothing was done.",
+            "To go ahead, add --yes. Or give the devices another key first: "
+            + command_line("key create", keys[0].group, name="NAME"),
+            code="keys-in-use",
+        )
+    if online or question:
+        warning = f"This revokes {effect} " if keys else ""
+        confirm(warning + (question or "Continue?"), yes=yes)
+    yield
+    if keys:
+        out.note(f"Revoked {effect}")
+    if online:
+        out.note(f"Disconnected {format_count(online, 'device')}, which `rollout` no longer counts.")
+
+
+def note_unaware_peers(out: Output, unaware: UnawarePeers | None, removed: str) -> None:
+    """Warn about the devices that may still serve a removed member or device. `unaware` is None if that is unknown."""
+    if unaware is None:
+        out.note("Could not check which devices have confirmed the removal.")
+    elif unaware.peers and unaware.until:
+        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
+        out.note(
+            f"These devices have not confirmed the removal: {names}. They may send files to {removed} until they "
+            f"reach a tracker, or at the latest until {format_time(unaware.until)}."
+        )

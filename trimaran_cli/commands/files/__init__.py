@@ -1,0 +1,1 @@
+"""Commands for shares, transfers, sync, replicas and links."""

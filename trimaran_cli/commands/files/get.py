@@ -1,0 +1,292 @@
+"""The `get` command, which downloads shares, send links and torrents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from cyclopts import Parameter
+
+from trimaran.client import own_umask
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
+from trimaran.hints import command_line
+from trimaran.reports import GetChoices, GetReport, Meeting
+from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.access.key import peer_label
+from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
+from trimaran_cli.commands.common.discovery import NO_MEETING_OPTIONS, MeetingOptions
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+from .cat import STDOUT, write_to_stdout
+
+CALLS_MAX = 200  # The limit on concurrent downloads. Each needs a thread and a socket.
+
+
+def get(
+    *shared: Annotated[
+        str,
+        Parameter(
+            name="GROUP/NAME",
+            required=True,
+            help="One or more shared files or folders. GROUP/FOLDER/PATH is one file in a folder. Or a magnet link, or a "
+            "torrent file.",
+        ),
+    ],
+    output: Annotated[
+        LocalPath,
+        Parameter(
+            name=["--output", "-o"],
+            metavar="DIR",
+            help="Download into this folder. With `-`, write to stdout, as `trimaran cat` does.",
+        ),
+    ] = Path(),
+    group: Annotated[
+        str | None,
+        Parameter(
+            name=["--group", "-g"],
+            help="Share a downloaded torrent with this group.",
+            validator=check_name,
+        ),
+    ] = None,
+    include: Annotated[
+        tuple[str, ...],
+        Parameter(
+            metavar="PATTERN",
+            help="Download only these files of a folder, as in a .gitignore. May be repeated.",
+        ),
+    ] = (),
+    limit_download: DownloadLimit = "",
+    seed: Annotated[
+        bool, Parameter(help="Keep seeding afterwards: until `stop`, or for a send link until Ctrl-C.")
+    ] = False,
+    replace: Annotated[
+        bool,
+        Parameter(help="Update an existing copy. Local changes go to the trash."),
+    ] = False,
+    checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
+    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Download shares from all their peers at once, verifying every byte.
+
+    After an interruption, run the same command again: it downloads only what is missing. A file gets its final name only when
+    it is complete. If several downloads fail, the exit code is that of the first.
+
+    A link from `send` needs no account. This device then uploads to other recipients until they are done.
+
+    Magnet links and torrent files use public BitTorrent, where every participant sees this device's address. They need the
+    `torrent` extra. In your clone: `pipx install --force '.[torrent]'`.
+
+    For example:
+
+        trimaran get crew/model.safetensors
+        trimaran get crew/dataset@3 --include 'train/*.parquet' --output data
+        trimaran get crew/dataset --replace
+    """
+    out, rate = Output.of(common), parse_rate(limit_download or "0")
+    source, *others = {source_of(name) for name in shared}
+    if len(shared) > 1 and (others or source is not Source.IN_GROUP):
+        raise usage_error("A link cannot be combined with other downloads.", "Run one command for each link.")
+    with CommandClient(common) as client:
+        if output == STDOUT:
+            unsupported = {
+                "--include": include,
+                "--limit-download": rate,
+                "--seed": seed,
+                "--replace": replace,
+                "--checksum": checksum,
+            }
+            if option := next(filter(unsupported.get, unsupported), None):
+                raise usage_error(f"{option} cannot be used with `-o -`.", "Remove it.")
+            write_to_stdout(client, shared, meeting.places, has_bar=not out.quiet)
+            return Exit.DONE
+        if source is Source.FILE_LINK:
+            choices = GetChoices(
+                only=include,
+                replace=replace,
+                checksum=checksum,
+                down_bytes_per_second=rate,
+                umask=own_umask(),
+            )
+            _receive(client, shared[0], output, choices, meeting.places, out, seed=seed)
+            return Exit.DONE
+        if source is Source.TORRENT:
+            unsupported = {
+                "--include": include,
+                "--replace": replace,
+                "--checksum": checksum,
+                "--seed without --group": seed and not group,
+            }
+            if option := next(filter(unsupported.get, unsupported), None):
+                raise usage_error(
+                    f"{option} cannot be used with magnet links and torrent files.", "Remove it."
+                )
+            _get_torrent(client, shared[0], output, rate, group, out)
+            exit_code: int = Exit.DONE
+        else:
+            selected = _selected(shared, include)
+            with ProgressDisplay(out) as display:
+                get_one = partial(
+                    client.get,
+                    to=output,
+                    replace=replace,
+                    checksum=checksum,
+                    down_bytes_per_second=rate,
+                    on_progress=display.update,
+                )
+                calls: list[Callable[[], GetReport]] = [
+                    partial(get_one, name, include=patterns) for name, patterns in selected.items()
+                ]
+                exit_code = _get_all(client, calls, out, display)
+        if seed and exit_code == Exit.DONE:
+            client.start(on_note=out.note)
+            out.note(f"The daemon keeps seeding. To stop it: {command_line('stop')}")
+        return exit_code
+
+
+def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
+    """Merge the arguments into include patterns by GROUP/NAME. An empty tuple selects the whole share."""
+    selected: dict[str, tuple[str, ...]] = {}
+    whole = set()
+    for argument in shared:
+        group, name, path = parse_path_in_group(argument)
+        patterns = (pattern_of(path),) if path else include
+        key = f"{group}/{name}"
+        if not patterns:
+            whole.add(key)
+        selected[key] = () if key in whole else (*selected.get(key, ()), *patterns)
+    return selected
+
+
+def _get_all(
+    client: CommandClient, downloads: list[Callable[[], GetReport]], out: Output, display: ProgressDisplay
+) -> int:
+    """Run the downloads concurrently, and print their results in order. Return the exit code of the first failure."""
+    exit_code = Exit.DONE
+    with ThreadPoolExecutor(CALLS_MAX) as threads:
+        futures = [threads.submit(download) for download in downloads]
+        try:
+            for future in futures:
+                try:
+                    report = future.result()
+                    with display.hidden():
+                        _print_report(out, report)
+                except TrimaranError as error:
+                    out.error(error)
+                    exit_code = exit_code or error.exit_code
+        except BaseException:  # On Ctrl-C, cancel the calls so that the threads can exit.
+            client.close()
+            raise
+    return exit_code
+
+
+def _receive(
+    client: CommandClient,
+    link: str,
+    to: Path,
+    choices: GetChoices,
+    meeting: Meeting,
+    out: Output,
+    *,
+    seed: bool,
+) -> None:
+    """Download a send link, print the result as soon as it is complete, and keep uploading to other recipients."""
+    reports: list[GetReport] = []
+
+    def on_ready(report: GetReport) -> None:
+        display.close()
+        _print_report(out, report)
+        reports.append(report)
+
+    try:
+        with ProgressDisplay(out) as display:
+            client.receive(
+                link,
+                to,
+                choices,
+                seed=seed,
+                meeting=meeting,
+                on_ready=on_ready,
+                on_progress=display.update,
+                on_note=out.note,
+            )
+    except KeyboardInterrupt:
+        if not reports:  # Once the download is complete, Ctrl-C only stops the seeding.
+            raise
+
+
+def _get_torrent(
+    client: CommandClient, source: str, to: Path, rate: int, group: str | None, out: Output
+) -> None:
+    """Download a magnet link or torrent file. With a group, share it there when it is complete."""
+    if group:
+        client.ls(group)  # Fail before the download if the user is not a member.
+    out.note("BitTorrent is public: every peer in this swarm can see this device's address.")
+    with ProgressDisplay(out) as display:
+        report = client.get_torrent(source, to, down_bytes_per_second=rate, on_progress=display.update)
+    document = msgspec.to_builtins(report)
+    lines = [
+        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
+    ]
+    if group:
+        out.note(
+            f"{report.path} is complete. If sharing it fails, use: {command_line('share', 'PATH', group=group)}"
+        )
+        with ProgressDisplay(out) as display:
+            shared = client.share(report.path, group, on_progress=display.update)
+        document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
+        when = " when a tracker is reachable" if shared.is_waiting else ""
+        lines.append(f"  shared as {shared.group}/{shared.name}{when}")
+    out.answer(document, lambda: out.lines(*lines))
+
+
+def _print_report(out: Output, report: GetReport) -> None:
+    document = msgspec.to_builtins(report)
+    for field in ("sha256", "is_own_copy", "kept_path"):
+        if not getattr(report, field):
+            del document[field]
+    lines = [
+        f"{report.path}: {format_size(report.size_bytes)}, verified, in {format_duration(report.seconds)}"
+    ]
+    if report.is_own_copy and report.group:
+        sharing = command_line("share", report.path, group=report.group)
+        lines.append(f"  It was already present, and is not seeded. To seed it: {sharing}")
+    if report.trashed:
+        yours = (
+            f", with your changes to {format_names(report.trashed_changes)}" if report.trashed_changes else ""
+        )
+        listing = command_line("trash list", report.path)
+        lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
+    if report.obeyed:
+        lines.append(
+            f"  Warning: {format_names(report.obeyed)} can make other programs run code. Review it first."
+        )
+    if report.outdated_files:
+        whole = command_line("get", f"{report.group}/{report.name}", replace=True)
+        lines.append(
+            f"  The folder has {format_count(report.outdated_files, 'file')} of another version. To update all: {whole}"
+        )
+    if report.received_bytes and report.seconds > 0:
+        rate = format_rate(report.received_bytes / report.seconds)
+        lines.append(f"  received {format_size(report.received_bytes)} at {rate}")
+    if report.reused_bytes:
+        lines.append(f"  reused {format_size(report.reused_bytes)} from files on this device")
+    for source in sorted(report.sources, key=lambda source: -source.bytes):
+        percentage = f"{source.bytes / max(1, report.received_bytes):.0%}"
+        # The peers of a send link have no accounts, so only their addresses mean anything to the user.
+        sender = source.address if source.address and not report.group else peer_label(source)
+        lines.append(
+            f"  from {sender}: {format_size(source.bytes)} ({percentage}), "
+            f"{format_count(source.pieces, 'piece')}"
+        )
+    if report.sha256:
+        lines.append(f"  sha256 {report.sha256}")
+    out.answer(document, lambda: out.lines(*lines))

@@ -1,0 +1,233 @@
+"""The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.client import Client
+from trimaran.errors import NotFoundError, usage_error
+from trimaran.formatting import format_names, format_size, format_time
+from trimaran.hints import command_line
+from trimaran.reports import Difference, Done
+from trimaran.values import parse_shared_name, split_version
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import SharedName, Yes
+from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+from .ls import format_copies, format_device
+
+FileId = Annotated[
+    int | None, Parameter(metavar="ID", help="Which deleted share of this name, as listed by `ls --deleted`.")
+]
+Orphaned = Annotated[
+    bool, Parameter(help="On a replica: the versions that the trackers lost when they were restored.")
+]
+
+
+def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List the versions of a share, oldest first.
+
+    AVAILABLE says whether an online peer has all of a version. A replaced version stays listed for at least 30 days.
+    Versions that a synced folder published are pruned to one per hour, and after a day to one per day.
+
+    For example:
+
+        trimaran log crew/model
+    """
+    with CommandClient(common) as client:
+        versions = client.log(shared)
+    rows = [
+        (
+            version.version,
+            version.shared_by,
+            format_time(version.shared_at),
+            format_size(version.size_bytes),
+            "yes" if version.seeders else "no",
+            format_copies(version.copies),
+            version.message,
+        )
+        for version in versions
+    ]
+    columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
+    Output.of(common).answer_table(versions, columns, rows, empty=f"{shared} has no versions.")
+
+
+def diff(
+    shared: Annotated[str, Parameter(name="GROUP/NAME@N", help="The earlier version.")],
+    other: Annotated[
+        str | None, Parameter(name="GROUP/NAME@M", help="The later version. Defaults to the current one.")
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """List the files that differ between two versions.
+
+    No content is downloaded, but an online peer must have at least a part of each version.
+
+    For example:
+
+        trimaran diff crew/model@2
+        trimaran diff crew/model@2 crew/model@5
+    """
+    with CommandClient(common) as client:
+        found = client.diff(shared, other)
+    rows = [
+        (
+            change.change,
+            f"{change.old_path} -> {change.path}" if change.old_path else change.path,
+            _sizes(change),
+        )
+        for change in found
+    ]
+    Output.of(common).answer_table(
+        found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content."
+    )
+
+
+def _sizes(difference: Difference) -> str:
+    sizes = (format_size(size) for size in (difference.old_bytes, difference.new_bytes) if size is not None)
+    return " -> ".join(dict.fromkeys(sizes))
+
+
+def mv(
+    shared: SharedName,
+    new_name: Annotated[str, Parameter(help="Its new name.")],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Rename a share within its group.
+
+    Synced folders rename their working copies without a download. Public links to the share are revoked.
+
+    The history stays, but a version number is never reused under one name. If the new name has been used before, the versions
+    get new numbers, and the command lists them.
+
+    For example:
+
+        trimaran mv crew/draft.odt report.odt
+    """
+    with CommandClient(common) as client:
+        file = client.mv(shared, new_name)
+    out, renamed = Output.of(common), f"{file.group}/{file.name}"
+    lines = [f"Renamed {shared} to {renamed}."]
+    if file.renumbered:
+        changes = format_names([f"{old} is now {new}" for old, new in reversed(file.renumbered)])
+        lines += [
+            f"Its versions have new numbers, because {renamed} has already used the old ones: {changes}.",
+            f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
+        ]
+    out.answer(file, lambda: out.lines(*lines))
+
+
+def rm(
+    shared: SharedName,
+    /,
+    *,
+    purge: Annotated[bool, Parameter(help="Also erase it from the replicas now (admins).")] = False,
+    file_id: FileId = None,
+    orphaned: Orphaned = False,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Delete a share, or one version of it, from its group.
+
+    The share's owner and the group's admins can do this. Members keep their working copies. Replicas retain the share
+    for 30 days, during which `restore` brings it back. Without a replica it cannot be restored.
+
+    GROUP/NAME@N withdraws only that version, which its author can do too. It must not be the current version.
+
+    `--purge` also works on a share that is already deleted. With `--file-id` or `--orphaned` it leaves the current
+    share of that name alone.
+
+    For example:
+
+        trimaran rm crew/model
+        trimaran rm crew/model@3
+        trimaran rm crew/leaked.env --purge
+    """
+    _, version = split_version(parse_shared_name(shared)[1])
+    keeps_current = file_id is not None or orphaned
+    if keeps_current and not purge:
+        raise usage_error("--file-id and --orphaned need --purge.")
+    if purge and version is not None:
+        raise usage_error(
+            "--purge is for a whole share. A withdrawn version is always erased from the replicas."
+        )
+    out = Output.of(common)
+    if not purge:
+        confirm(f"Only a replica can restore it. Delete {shared} from the group, for all members?", yes=yes)
+        with CommandClient(common) as client:
+            out.answer(
+                client.rm(shared), f"Deleted {shared} from the group. Members keep their working copies."
+            )
+        return
+    confirm(f"This cannot be undone. Purge {shared} from the group and its replicas?", yes=yes)
+    with CommandClient(common) as client:
+        if keeps_current:
+            done = client.purge(shared, file_id=file_id, orphaned=orphaned)
+        else:
+            done = _delete_and_purge(client, out, shared)
+    out.answer(done, f"Purged {shared}. Members keep their working copies.")
+
+
+def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
+    try:
+        file_id = client.files.info(shared).file_id
+    except NotFoundError:  # The share is already deleted.
+        return client.purge(shared)
+    done = client.rm(shared)
+    out.note(f"Deleted {shared} from the group.")  # This holds even if the purge is denied.
+    with suppress(NotFoundError):  # No replica held it.
+        done = client.purge(shared, file_id=file_id)
+    return done
+
+
+def restore(
+    shared: Annotated[
+        str, Parameter(name="GROUP/NAME", help="A deleted share, or with @N an earlier version.")
+    ],
+    /,
+    *,
+    message: Annotated[
+        str, Parameter(name=["--message", "-m"], help="With @N: one line for the history.")
+    ] = "",
+    file_id: FileId = None,
+    orphaned: Orphaned = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Bring back an earlier version or a deleted share.
+
+    GROUP/NAME@N publishes the content of that version as a new version. An online peer must have all of it, in a working
+    copy or in its trash. Synced folders update automatically, and other working copies with `get --replace`.
+
+    GROUP/NAME restores a deleted share with its history from the replicas (admins).
+
+    Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
+    `status`. On such a replica, `--orphaned` publishes them again.
+
+    For example:
+
+        trimaran restore crew/model@3 -m "Version 4 fails on long inputs"
+        trimaran restore crew/dataset
+    """
+    out = Output.of(common)
+    group, name = parse_shared_name(shared)
+    is_deleted = split_version(name)[1] is None and not orphaned
+    with CommandClient(common) as client:
+        deleted = client.files.deleted(group) if is_deleted else []
+        share = client.restore(shared, message=message, file_id=file_id, orphaned=orphaned)
+    out.answer(share, f"Restored {shared} as version {share.version}.")
+    for warning in share.warnings:
+        out.note(warning)
+    for entry in deleted:
+        if entry.file_id == share.file_id and all(replica.off_since for replica in entry.keepers):
+            out.note(
+                f"It is available when a replica is online: {', '.join(map(format_device, entry.keepers))}."
+            )

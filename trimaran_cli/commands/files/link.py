@@ -1,0 +1,129 @@
+"""The `link` commands: public links, with which anybody can download a share over HTTP."""
+
+from __future__ import annotations
+
+import ipaddress
+from typing import Annotated
+from urllib.parse import urlsplit
+
+from cyclopts import App, Parameter
+
+from trimaran.formatting import format_size, format_time
+from trimaran.hints import command_line
+from trimaran.reports import GuestLinkReport
+from trimaran.values import parse_time
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.commands.common.arguments import SharedName, check_not_empty
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+app = App(name="link", help="Create, list and revoke public download links.")
+
+
+@app.command
+def create(
+    shared: SharedName,
+    /,
+    *,
+    valid: Annotated[
+        str,
+        Parameter(name="--expires", metavar="TIME", help="Expire after this time, like 12h. Defaults to 7d."),
+    ] = "7d",
+    torrent: Annotated[
+        str, Parameter(metavar="FILE", help="Also write a .torrent, for BitTorrent clients.")
+    ] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Create a public link, with which anybody can download a share without Trimaran or an account.
+
+    The link works in browsers and in programs like curl and aria2. The group's owner must allow public links (see
+    `group config`). This device serves the download, so its daemon must be running and reachable.
+
+    The link stops working when it expires or is revoked, when the share is deleted or unshared, and when you leave the group.
+
+    For example:
+
+        trimaran link create crew/trailer.mp4 --expires 12h
+        trimaran link create crew/dataset --torrent dataset.torrent
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        with ProgressDisplay(out) as display:
+            link = client.links.create(
+                shared,
+                valid_seconds=parse_time(valid, "--expires"),
+                torrent=torrent or None,
+                on_progress=display.update,
+            )
+        out.answer(link, lambda: _print_link(out, link))
+        if link.torrent:
+            out.note(f"{link.torrent} contains the link. You can send that file instead.")
+
+
+def _print_link(out: Output, link: GuestLinkReport) -> None:
+    until = format_time(link.expires_at)
+    out.lines(link.url, "", f"Anybody with this link can download {link.group}/{link.name} until {until}.")
+    if not link.encrypted:
+        out.lines("The link uses plain HTTP, so others on the network can read the link and the file.")
+    if _is_local(link.url):
+        out.lines("The link has a private address, so it works only on your local network.")
+    out.lines(f"To revoke it: {command_line('link revoke', link.link_id)}")
+
+
+def _is_local(url: str) -> bool:
+    """Return whether the URL's host is a private IP address."""
+    try:
+        return ipaddress.ip_address(urlsplit(url).hostname or "").is_private
+    except ValueError:
+        return False  # The host is a DNS name.
+
+
+@app.command(name="list")
+def list_links(*, common: CommonOptions = DEFAULTS) -> int:
+    """List the public links of this device.
+
+    For example:
+
+        trimaran link list
+    """
+    out = Output.of(common)
+
+    def show(found: list[GuestLinkReport]) -> None:
+        rows = [
+            (
+                link.link_id,
+                f"{link.group}/{link.name}",
+                format_time(link.expires_at),
+                format_size(link.fetched_bytes),
+                link.url,
+            )
+            for link in found
+        ]
+        out.table(
+            ("ID", "NAME", "EXPIRES", "FETCHED", "LINK"),
+            rows,
+            empty=f"This device has no public links. To create one: {command_line('link create', 'GROUP/NAME')}",
+        )
+        for reason in dict.fromkeys(link.reason for link in found if link.reason):
+            out.note(f"Not all links work now: {reason}.")
+
+    return show_each_cluster(common, out, lambda client: client.links.list(), show)
+
+
+@app.command
+def revoke(
+    link: Annotated[str, Parameter(help="The link, or its id.", validator=check_not_empty)],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Revoke a public link, and abort the downloads that use it.
+
+    For example:
+
+        trimaran link revoke 3f9c2a1b
+    """
+    with CommandClient(common) as client:
+        revoked = client.links.revoke(link)
+    Output.of(common).answer(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")

@@ -1,0 +1,176 @@
+"""The `ls` command: the shares of a group, the files in a share, deleted shares, and the peers of a share."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.client import Client
+from trimaran.errors import TrimaranError, usage_error
+from trimaran.formatting import format_count, format_size, format_time
+from trimaran.hints import command_line
+from trimaran.reports import Computer, CopyCount, FileInfo
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.access.key import peer_label
+from trimaran_cli.commands.common.arguments import check_name
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output, abridged
+
+HOLDERS_SHOWN_MAX = 30
+
+
+def ls(
+    path: Annotated[
+        str | None,
+        Parameter(
+            name="PATH",
+            help="GROUP, GROUP/NAME, or a folder within a share. Defaults to your only group.",
+            validator=lambda kind, given: check_name(kind, given and given.partition("/")[0]),
+        ),
+    ] = None,
+    /,
+    *,
+    deleted: Annotated[bool, Parameter(help="List the group's deleted shares instead.")] = False,
+    peers: Annotated[bool, Parameter(help="Show which peers have the share GROUP/NAME.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """List the shares of a group, or the files in a share.
+
+    COPIES includes offline devices. A share is at risk unless two devices that were online within a day have it.
+    While no tracker is reachable, the list comes from this device's cache.
+
+    A deleted share can be restored for 30 days, if a replica holds it. Members who are not admins see only the shares
+    that were deleted after they joined.
+
+    For example:
+
+        trimaran ls crew
+        trimaran ls crew/dataset/train
+        trimaran ls crew/dataset --peers
+        trimaran ls crew --deleted
+    """
+    is_share = path is not None and "/" in path
+    if peers and not is_share:
+        raise usage_error(
+            "--peers needs a share.", f"For example: {command_line('ls', 'GROUP/NAME', peers=True)}"
+        )
+    if deleted and is_share:
+        raise usage_error(
+            "--deleted needs a group.", f"For example: {command_line('ls', 'GROUP', deleted=True)}"
+        )
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        path = path or client.only_group()
+        if peers:
+            share = client.files.info(path)
+            out.answer(share, lambda: _print_peers(out, share))
+            _note_if_cached(out, share.as_of)
+        elif deleted:
+            _list_deleted(client, out, path)
+        elif is_share:
+            _list_files(client, out, path)
+        else:
+            _list_shares(client, out, path)
+
+
+def _list_shares(client: Client, out: Output, group: str) -> None:
+    shares = client.ls(group)
+    hint = f" To share one: {command_line('share', 'PATH', group=group)}"
+    with suppress(TrimaranError):
+        if not shares and not out.json and client.members.list(group).role == "reader":
+            hint = ""
+    rows = [
+        (
+            share.name,
+            share.kind,
+            format_size(share.size_bytes),
+            share.pieces,
+            share.seeders,
+            share.leechers,
+            format_copies(share.copies),
+            share.shared_by,
+        )
+        for share in shares
+    ]
+    columns = ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY")
+    out.answer_table(shares, columns, rows, empty=f"{group} has no files yet.{hint}")
+    _note_if_cached(out, shares[0].as_of if shares else None)
+
+
+def _list_files(client: Client, out: Output, path: str) -> None:
+    top = client.files.stat(path)
+    entries = client.files.entries(top, recursive=True) if top.kind == "folder" else [top]
+    files = sorted((entry.path or entry.name, entry.size_bytes) for entry in entries if entry.kind == "file")
+    out.answer_table(
+        [{"path": name, "size_bytes": size_bytes} for name, size_bytes in files],
+        ("SIZE", "NAME"),
+        [(format_size(size_bytes), name) for name, size_bytes in files],
+        empty=f"{path} has no files.",
+    )
+    if files and not out.json:
+        share = "/".join(path.split("/")[:2])
+        out.note(f"To download some of them: {command_line('get', f'{share}/PATH')}")
+
+
+def _list_deleted(client: Client, out: Output, group: str) -> None:
+    shares = client.files.deleted(group)
+    rows = [
+        (
+            share.name,
+            share.file_id,
+            format_size(share.size_bytes),
+            share.versions,
+            share.removed_by,
+            format_time(share.kept_until),
+            ", ".join(map(format_device, share.keepers)) or "none",
+        )
+        for share in shares
+    ]
+    columns = ("NAME", "ID", "SIZE", "VERSIONS", "DELETED BY", "RETAINED UNTIL", "REPLICAS")
+    out.answer_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
+    if any(share.keepers for share in shares) and not out.json:
+        out.note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
+
+
+def _print_peers(out: Output, share: FileInfo) -> None:
+    pieces = f"{format_count(share.pieces, 'piece')} of {format_size(share.piece_bytes)}"
+    rows = [
+        ("Share", f"{share.group}/{share.name} ({share.kind}, shared by {share.shared_by})"),
+        ("Size", f"{format_size(share.size_bytes)} in {pieces}"),
+        ("Manifest", share.manifest_id),
+        ("Swarm", f"{format_count(share.seeders, 'seeder')}, {format_count(share.leechers, 'leecher')}"),
+    ]
+    if share.copies is not None:
+        replicas = f"{share.copies.kept} of {format_count(share.copies.wanted, 'replica')}"
+        rows.append(("Copies", f"{format_copies(share.copies)}; {replicas}"))
+    holders = sorted(share.holders, key=lambda holder: not holder.kept)
+    devices = [format_device(holder) + (", replica" if holder.kept else "") for holder in holders]
+    rows += [("Devices", line) for line in abridged(devices, HOLDERS_SHOWN_MAX, "--json lists all")]
+    out.labelled(rows)
+    out.lines("")
+    out.table(
+        ("PEER", "USER", "COMPLETE"),
+        [(peer.peer_id[:12], peer_label(peer), "yes" if peer.complete else "no") for peer in share.peers],
+        empty="No online peer has it.",
+    )
+
+
+def _note_if_cached(out: Output, as_of: str | None) -> None:
+    if as_of is not None:
+        out.note(f"No tracker is reachable. This list was cached on {format_time(as_of)}.")
+
+
+def format_copies(copies: CopyCount | None) -> str:
+    """Return a table cell such as "3 (2 online)"."""
+    if copies is None:
+        return "-"
+    online = f" ({copies.online} online)" if copies.online != copies.all else ""
+    return f"{copies.all}{online}{', at risk' if copies.at_risk else ''}"
+
+
+def format_device(device: Computer) -> str:
+    """Return USER/DEVICE, and since when the device has been offline, if it is."""
+    offline = f" (offline since {format_time(device.off_since)})" if device.off_since else ""
+    return f"{device.user}/{device.computer}{offline}"

@@ -1,0 +1,221 @@
+"""The `replica` commands: devices that store a group's files with their history."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_count, format_names, format_size, format_time
+from trimaran.hints import command_line
+from trimaran.home import has_tracker
+from trimaran.reports import JoinReport, Keeper, KeepReport
+from trimaran.values import parse_size
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name, check_not_empty
+from trimaran_cli.commands.common.impact import dry_run
+from trimaran_cli.commands.common.prompts import agrees, confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+SHOWN_MAX = 10
+_DEVICE_HELP = "DEVICE, USER/DEVICE or a peer id, as listed by `replica list GROUP`."
+
+app = App(name="replica", help="Store a group's files on several devices, for redundancy.")
+
+
+@app.command
+def add(
+    group: GroupName,
+    folder: Annotated[
+        str, Parameter(name="DIR", help="A new or empty folder. Defaults to ~/Trimaran/GROUP-kept.")
+    ] = "",
+    /,
+    *,
+    quota: Annotated[str, Parameter(metavar="SIZE", help="Use at most this much space, like 50G.")] = "",
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Store a replica of a group's files on this device.
+
+    Choose a device that is usually on. It downloads each under-replicated share with its history, and retains deleted
+    shares for 30 days. Current versions are plain, read-only files in DIR. They are verified monthly and repaired from other
+    peers. Nothing is erased if you are removed from the group or the group is deleted.
+
+    The replica of a member who is not an admin counts after `replica approve`. Run this command again to change the
+    quota, or after moving DIR.
+
+    For example:
+
+        trimaran replica add crew /mnt/backup/crew --quota 500G
+    """
+    quota_bytes = parse_size(quota) if quota else None
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes)
+    out.answer(report, lambda: _print_local(out, [report]))
+
+
+@app.command
+def remove(
+    group: GroupName,
+    device: Annotated[
+        str | None, Parameter(help=f"{_DEVICE_HELP} Defaults to this device.", validator=check_not_empty)
+    ] = None,
+    /,
+    *,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Remove a replica from a group. Its files stay on disk.
+
+    You can remove your own replicas, and admins can remove any. Other replicas download what they lack, so leave the device
+    on until `status` reports redundancy again.
+
+    For example:
+
+        trimaran replica remove crew
+        trimaran replica remove crew ben/nas
+    """
+    out, name = Output.of(common), device or "this device"
+    with CommandClient(common) as client:
+        impact = dry_run(out, lambda: client.groups.consequences(group, "unkeep", device or ""), yes=True)
+        if impact.last_copies:
+            confirm(f"Remove the replica of {group} on {name}?", yes=yes)
+        client.replicas.remove(group, device)
+    out.answer({"group": group}, f"Removed the replica of {group} on {name}. Its files stay on disk.")
+
+
+@app.command(name="list")
+def list_replicas(
+    group: Annotated[
+        str | None,
+        Parameter(help="The group. Without it, list the replicas on this device.", validator=check_name),
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """List the replicas of a group, or those on this device.
+
+    For example:
+
+        trimaran replica list crew
+        trimaran replica list
+    """
+    out = Output.of(common)
+    if group is None:
+        return show_each_cluster(
+            common, out, lambda client: client.replicas.local(), lambda reports: _print_local(out, reports)
+        )
+    with CommandClient(common) as client:
+        listed = client.replicas.list(group)
+    out.answer_table(
+        listed,
+        ("REPLICA", "FILES", "STATE"),
+        [
+            (f"{replica.user}/{replica.computer}", replica.files, _state(replica))
+            for replica in listed.keepers
+        ],
+        empty=f"{group} has no replicas. Any member but a reader can add one, on a device that is usually on: {command_line('replica add', group)}",
+    )
+    return 0
+
+
+@app.command
+def approve(
+    group: GroupName,
+    device: Annotated[str, Parameter(help=_DEVICE_HELP)],
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Let a member's replica count towards redundancy (admins).
+
+    Approve only devices that you trust: other replicas may delete a version because this one reports to have it.
+
+    For example:
+
+        trimaran replica approve crew ben/nas
+    """
+    with CommandClient(common) as client:
+        done = client.replicas.approve(group, device)
+    Output.of(common).answer(done, f"Approved the replica of {group} on {device}.")
+
+
+def _state(replica: Keeper) -> str:
+    if not replica.accepted:
+        return "awaiting approval"
+    if replica.off_since:
+        offline = f"offline since {format_time(replica.off_since)}"
+        return offline if replica.counts else f"{offline}, no longer counted"
+    if not replica.counts:
+        return "banned"
+    return "full" if replica.full else "online"
+
+
+def _print_local(out: Output, reports: list[KeepReport]) -> None:
+    if not reports:
+        out.note(f"This device has no replicas. To add one: {command_line('replica add', 'GROUP')}")
+    for report in reports:
+        out.lines(
+            replica_summary(report),
+            *(f"  {line}" for line in replica_problems(report)),
+            *(f"  skipped: {share.name}: {share.why}" for share in report.held_back[:SHOWN_MAX]),
+            *(f"  {share.name} is in {share.path}" for share in report.elsewhere[:SHOWN_MAX]),
+        )
+        if max(len(report.held_back), len(report.elsewhere), len(report.forgotten)) > SHOWN_MAX:
+            out.lines("  and more; --json lists all")
+
+
+def replica_summary(report: KeepReport) -> str:
+    """Return one line with the location, contents and size of a replica on this device."""
+    quota = f" of {format_size(report.room_bytes)}" if report.room_bytes else ""
+    pending = f", {report.coming} pending" if report.coming else ""
+    shares = format_count(report.files, "share")
+    return f"{report.group} in {report.folder}: {shares}{pending}, {format_size(report.used_bytes)}{quota}"
+
+
+def replica_problems(report: KeepReport) -> list[str]:
+    """Return a line for each problem of a replica on this device that needs the user."""
+    group = report.group
+    lines = [f"{group}: stopped: {report.reason}"] if report.reason else []
+    if report.is_full:
+        lines.append(
+            f"{group}: full. Free disk space, or raise the quota: {command_line('replica add', group, quota='SIZE')}"
+        )
+    for orphan in report.forgotten[:SHOWN_MAX]:
+        shared = f"{group}/{orphan.name}"
+        lines.append(
+            f"{shared}: the trackers have lost version {format_names(list(map(str, orphan.versions)))}. "
+            f"Erase with `{command_line('rm', shared, purge=True, orphaned=True)}`, "
+            f"or publish again: {command_line('restore', shared, orphaned=True)}"
+        )
+    return lines
+
+
+def offer_replica(client: CommandClient, out: Output, report: JoinReport) -> None:
+    """Suggest a replica after `join`. A device with a tracker is usually on, so its user is asked directly."""
+    if out.json or report.asked or report.role == "reader":
+        return
+    groups = [report.group] if report.group else report.groups
+    excluded = set()
+    with suppress(TrimaranError):
+        own = client.groups.list(own=True)
+        groups = groups or [group.name for group in own if group.role]
+        excluded = {group.name for group in own if group.role == "reader"}
+        if not report.home:  # Otherwise the name refers to a group in another cluster.
+            excluded |= {replica.group for replica in client.replicas.local()}
+    if not groups:
+        out.note(
+            f"When you are in a group, this device can store a replica: {command_line('replica add', 'GROUP')}"
+        )
+    for group in [name for name in groups if name not in excluded][:SHOWN_MAX]:
+        may_ask = sys.stdin.isatty() and not report.home and has_tracker(client.home_of(group))
+        if may_ask and agrees(f"Also store a replica of {group} on this device, for redundancy?"):
+            _print_local(out, [client.replicas.add(group)])
+        else:
+            command = command_line("replica add", group, home=report.home)
+            out.note(f"If this device is usually on, it can store a replica of {group}: {command}")

@@ -1,0 +1,227 @@
+"""The `share` and `unshare` commands."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from peer.settings import peer_settings
+from trimaran.errors import Exit, TrimaranError, usage_error
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import shell_line
+from trimaran.reports import ShareReport
+from trimaran.values import parse_time
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import LocalPath, SharedName, Yes, check_name, check_not_empty
+from trimaran_cli.commands.common.piped_input import is_stream, opened_stream
+from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+
+def share(
+    *paths: Annotated[
+        LocalPath,
+        Parameter(name="PATH", required=True, help="One or more files or folders, or `-` for stdin."),
+    ],
+    group: Annotated[
+        str | None,
+        Parameter(
+            name=["--group", "-g"],
+            help="The target group. Defaults to your only group.",
+            validator=check_name,
+        ),
+    ] = None,
+    name: Annotated[
+        str | None, Parameter(help="The share's name. Defaults to the file name.", validator=check_not_empty)
+    ] = None,
+    replace: Annotated[
+        bool, Parameter(help="Replace different content that is shared under this name.")
+    ] = False,
+    force: Annotated[
+        bool, Parameter(help="Replace it even if that undoes a newer version of another member.")
+    ] = False,
+    message: Annotated[
+        str, Parameter(name=["--message", "-m"], help="One line about this version, for its history.")
+    ] = "",
+    exclude: Annotated[
+        tuple[str, ...],
+        Parameter(
+            metavar="PATTERN", help="Ignore these files of a folder, as in a .gitignore. May be repeated."
+        ),
+    ] = (),
+    allow_secret: Annotated[
+        tuple[str, ...],
+        Parameter(metavar="PATTERN", help="Share these files although they look secret. May be repeated."),
+    ] = (),
+    dereference: Annotated[
+        bool | None,
+        Parameter(
+            negative="--no-dereference", help="Share the targets of links that lead out of the folder."
+        ),
+    ] = None,
+    wait: Annotated[bool, Parameter(help="Wait until the group's replicas have it.")] = False,
+    timeout: Annotated[
+        str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
+    ] = "",
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """Share files or folders with a group.
+
+    Each path becomes its own share, which the daemon serves. If the group already has the same content under that name,
+    this device becomes another seeder. A missing group is created, after a confirmation if you have other groups. If some
+    paths are rejected, the others are still shared, and the exit code is that of the first error.
+
+    Temporary files (`.DS_Store`, `Thumbs.db`, `.~lock.*#`, `*.swp`) are ignored; `--exclude '!NAME'` includes them. If files
+    look secret (`.env`, `.ssh`, `.git`, private keys), nothing is shared until you name each with `--exclude` or
+    `--allow-secret`. A new version inherits the patterns of the previous one; `'!PATTERN'` removes one. A relative symbolic
+    link within the folder is shared as a link. Any other link needs `--dereference`.
+
+    While no tracker is reachable, the share is queued. `status` shows it, and `unshare` cancels it.
+
+    `--wait` needs a replica on another device. When it returns, you can switch this device off.
+
+    `-` shares standard input, and saves it in `~/Trimaran/GROUP`. To publish each change automatically, use
+    `sync add --mode send-only`.
+
+    For example:
+
+        trimaran share model.safetensors --group crew
+        trimaran share build --replace -m "Release 2.1" --wait
+        pg_dump app | trimaran share - --name db.sql --replace
+    """
+    if any(map(is_stream, paths)) and (len(paths) > 1 or exclude):
+        raise usage_error(
+            "Standard input cannot be combined with other paths or with --exclude. Nothing was read."
+        )
+    if timeout and not wait:
+        raise usage_error("--timeout requires --wait.", "Add: --wait")
+    timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
+    if name is not None and len(paths) > 1:
+        raise usage_error("--name accepts only one path.", "Share each path with a separate command.")
+    if len({path.absolute().name for path in paths}) < len(paths):
+        raise usage_error(
+            "Two of the paths have the same name. Nothing was done.",
+            "Share one of them separately, with --name.",
+        )
+    peer_settings(common)  # Fail once if no tracker is configured, instead of once for each path.
+    for path in paths:
+        path.expanduser().stat()  # If a name with spaces was not quoted, fail before sharing anything.
+    out, errors = Output.of(common), []
+    with CommandClient(common) as client:
+        group = group or client.only_group()
+
+        def share_one(path: Path, *, creates_group: bool) -> ShareReport:
+            if is_stream(path):  # Never prompt here, because the reply would be read from the piped data.
+                with opened_stream(path, name) as (source, given_name), ProgressDisplay(out) as display:
+                    return client.share_stream(
+                        source,
+                        given_name,
+                        group,
+                        replace=replace or force,
+                        message=message,
+                        creates_group=yes,
+                        wait=wait,
+                        timeout_seconds=timeout_seconds,
+                        on_progress=display.update,
+                    )
+            try:
+                with ProgressDisplay(out) as display:
+                    return client.share(
+                        path,
+                        group,
+                        name=name,
+                        replace=replace,
+                        force=force,
+                        message=message,
+                        exclude=exclude,
+                        # Naming one file is consent to share it, but several may come from the shell's `*`.
+                        allow_secrets=allow_secret if allow_secret or len(paths) > 1 else None,
+                        dereference=dereference,
+                        creates_group=creates_group,
+                        wait=wait,
+                        timeout_seconds=timeout_seconds,
+                        on_progress=display.update,
+                    )
+            except TrimaranError as error:
+                if error.code != "new-group":
+                    raise
+                confirm(f"{error.message} Create {group}?", yes=False)  # The name may be a typo.
+            return share_one(path, creates_group=True)
+
+        for path in paths:
+            try:
+                _print_share(out, share_one(path, creates_group=yes or not sys.stdin.isatty()))
+            except TrimaranError as error:
+                if len(paths) == 1 or error.code in (
+                    "declined",
+                    "unauthenticated",
+                    "cluster-unavailable",
+                    "no-keeper",
+                    "timeout",
+                ):
+                    raise
+                out.error(error)
+                errors.append(error)
+        if wait and not errors and not out.json:
+            out.lines("You can switch this device off.")
+    return errors[0].exit_code if errors else Exit.DONE
+
+
+def _print_share(out: Output, report: ShareReport) -> None:
+    if report.is_group_new:
+        out.note(f"Created the group {report.group}. You are its owner.")
+    size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"
+    shared = f"{report.group}/{report.name}"
+    if report.is_waiting:
+        message = f"{shared} ({size}) is queued. Its latest content is shared when a tracker is reachable."
+    else:
+        message = f"Sharing {shared}: {size}."
+    out.answer(report, message)
+    for warning in report.warnings:
+        out.note(warning)
+    if report.saved_at and not out.json:
+        out.note(f"It is saved as {report.saved_at}.")
+    if report.version > 1 and not out.json:
+        out.note(f"This is version {report.version}.")
+    if report.keepers and not out.json:
+        out.note(f"Stored on {format_count(report.keepers, 'replica')}.")
+    if report.kept:
+        out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
+    if report.left_out:
+        out.note(f"Ignored by patterns: {format_count(report.left_out, 'name')}.")
+
+
+def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Stop serving a share from this device. No file is deleted.
+
+    With the name of a group that was deleted or that you have left, forget all of its shares, downloads and synced folders.
+
+    For example:
+
+        trimaran unshare crew/model.safetensors
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        if shared and "/" not in shared:
+            confirm(f"Remove all of {shared} from this device, and delete its unfinished downloads?", yes=yes)
+            count = client.files.forget(shared)
+            out.answer(
+                {"removed": count}, f"Removed {format_count(count, 'transfer')} of {shared}. The files stay."
+            )
+        else:
+            try:
+                done = client.unshare(shared)
+            except TrimaranError as error:
+                if error.code != "last-copy":
+                    raise
+                if not out.json:
+                    out.note(error.message)
+                confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
+                done = client.unshare(shared, force=True)
+            out.answer(done, f"{shared} is no longer shared from this device.")

@@ -1,0 +1,178 @@
+"""The `transfer` commands, which list and control downloads and shares, and `verify`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.formatting import format_rate, format_size
+from trimaran.hints import command_line
+from trimaran.reports import PsRow, State
+from trimaran.values import parse_shared_name
+from trimaran_cli.client import CommandClient, show_each_cluster
+from trimaran_cli.commands.common.arguments import SharedName, Yes
+from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+WATCH_SECONDS = 1.0
+CLEAR_SCREEN = "\x1b[H\x1b[J"
+_LEGEND = {"[C]": "C: complete, and seeded while the daemon runs.", "[D]": "D: in progress."}
+_RUNNING = frozenset({State.HASHING, State.DOWNLOADING, State.VERIFYING})
+
+
+app = App(name="transfer", help="List, pause, resume and cancel transfers.")
+
+
+@app.command(name="list")
+def list_transfers(
+    *,
+    watch: Annotated[bool, Parameter(help="Print it again whenever it changes, until Ctrl-C.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> int:
+    """List the downloads and shares of this device.
+
+    [D] is downloading. [C] is complete, and is served while the daemon runs. The reason for any other state is printed below
+    the list.
+
+    For example:
+
+        trimaran transfer list --watch
+    """
+    out = Output.of(common)
+    if not watch:
+        return show_each_cluster(
+            common, out, lambda client: client.transfers.list(), lambda rows: print_rows(out, rows)
+        )
+    printed: list[PsRow] | None = None
+    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop watching.
+        while True:
+            with CommandClient(common) as client:
+                rows = client.transfers.list()
+            if rows != printed:
+                if sys.stdout.isatty() and not out.json:
+                    print(CLEAR_SCREEN, end="")
+                out.answer(rows, partial(print_rows, out, rows))
+                printed = rows
+            time.sleep(WATCH_SECONDS)
+    return 0
+
+
+@app.command
+def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Pause a download. Complete pieces are kept and still served.
+
+    For example:
+
+        trimaran transfer pause crew/dataset
+    """
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.transfers.pause(shared), f"{shared} is paused.")
+
+
+@app.command
+def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Resume a paused download.
+
+    For example:
+
+        trimaran transfer resume crew/dataset
+    """
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.transfers.resume(shared), f"{shared} is resumed.")
+
+
+@app.command
+def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Cancel a download, and delete its partial data.
+
+    For example:
+
+        trimaran transfer cancel crew/dataset
+    """
+    parse_shared_name(shared)  # Reject an invalid name before prompting.
+    confirm(f"Cancel {shared}, and delete its partial data?", yes=yes)
+    with CommandClient(common) as client:
+        Output.of(common).answer(client.transfers.cancel(shared), f"{shared} is cancelled.")
+
+
+def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """Check every byte of this device's copy of a share.
+
+    The exit code is 8 if the content has changed.
+
+    For example:
+
+        trimaran verify crew/dataset
+    """
+    with CommandClient(common) as client:
+        row = client.verify(shared)
+    Output.of(common).answer(
+        row, f"{shared}: {format_size(row.done_bytes)} of {format_size(row.size_bytes)} verified"
+    )
+
+
+def print_rows(out: Output, rows: list[PsRow]) -> None:
+    """Print the table of transfers, followed by the reasons for any unusual states."""
+    versions = Counter((row.group, row.name) for row in rows)
+    repeated = [row for row in rows if versions[row.group, row.name] > 1]
+
+    def name_of(row: PsRow) -> str:
+        return f"{row.group}/{row.name}" + (f"@{row.version}" if row in repeated else "")
+
+    out.table(
+        ("STATE", "NAME", "DONE", "SIZE", "DOWN", "UP", "SENT", "PEERS"),
+        [
+            (
+                _state_label(row.state),
+                name_of(row),
+                f"{100 * row.done_bytes // row.size_bytes if row.size_bytes else 100}%",
+                format_size(row.size_bytes),
+                format_rate(row.rate_bytes_per_second),
+                format_rate(row.upload_bytes_per_second),
+                format_size(row.uploaded_bytes),
+                row.peers,
+            )
+            for row in rows
+        ],
+        empty="This device has no downloads and no shares.",
+    )
+    labels = {_state_label(row.state) for row in rows}
+    legend = [explanation for label, explanation in _LEGEND.items() if label in labels]
+    if legend:
+        out.note(" ".join(legend))
+    reasons = [f"{name_of(row)}: {row.reason}" for row in rows if row.reason]
+    reasons += [new_version_line(row) for row in rows if row.has_new_version]
+    if reasons:
+        out.lines("", *reasons)
+    for reachability in {row.reachability for row in rows if row.reachability}:
+        out.lines("", reachability)
+    if repeated:
+        out.lines(
+            "",
+            f"Some files have several versions. To see which one the group has: {command_line('ls', 'GROUP/NAME', peers=True)}",
+        )
+        out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
+
+
+def new_version_line(row: PsRow) -> str:
+    """Return a notice that the share is outdated, with the command that updates this working copy."""
+    shared = f"{row.group}/{row.name}"
+    path = Path(row.path)
+    command = command_line(
+        "get", shared, replace=True, output=path if row.is_source and path.name != row.name else path.parent
+    )
+    return f"{shared} has a new version. To get it: {command}"
+
+
+def _state_label(state: State) -> str:
+    if state in _RUNNING:
+        return "[D]"
+    return "[C]" if state is State.COMPLETE else f"[{state.value}]"

@@ -1,0 +1,104 @@
+"""The `trash` commands: files on this device that an update has replaced or deleted."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import App, Parameter
+
+from trimaran.formatting import format_count, format_names, format_size, format_time
+from trimaran.hints import command_line
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import Yes
+from trimaran_cli.commands.common.prompts import confirm
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+Below = Annotated[Path | None, Parameter(name="PATH", help="Only files that were at or below this path.")]
+
+app = App(name="trash", help="List, restore and delete the files that updates have replaced on this device.")
+
+
+@app.command(name="list")
+def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> None:
+    """List the files that updates have replaced or deleted on this device.
+
+    They stay for 30 days, in `.trimaran/trash` beside each download. When space runs out, `replaced` files are evicted early.
+    Files that were `dropped`, or that you had `changed` or `shared`, never are.
+
+    For example:
+
+        trimaran trash list ~/Trimaran/crew
+    """
+    with CommandClient(common) as client:
+        listed = client.trash.list(below)
+    rows = [
+        (
+            item.id,
+            format_time(item.trashed_at),
+            item.reason,
+            item.version,
+            format_size(item.size_bytes),
+            item.path,
+        )
+        for item in listed
+    ]
+    out = Output.of(common)
+    out.answer_table(
+        listed, ("ID", "WHEN", "WHY", "VERSION", "SIZE", "PATH"), rows, empty="The trash is empty."
+    )
+    if listed and not out.json:
+        out.note(f"To restore one: {command_line('trash restore', 'ID')}")
+
+
+@app.command
+def restore(
+    what: Annotated[
+        Path, Parameter(name="ID|PATH", help="An id from the list, or the path of a file or folder.")
+    ],
+    /,
+    *,
+    output: Annotated[
+        Path | None, Parameter(name=["--output", "-o"], help="Put it into this folder, not where it was.")
+    ] = None,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Move files out of the trash.
+
+    A path restores the newest copy of each file at or below it. Nothing is overwritten: if a path is in use, its file
+    stays in the trash.
+
+    For example:
+
+        trimaran trash restore ~/Trimaran/crew/plan.odt --output recovered
+    """
+    with CommandClient(common) as client:
+        found = client.trash.restore(what, output)
+    out, restored = Output.of(common), [item for item in found if not item.stays]
+    where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
+    out.answer(found, f"Restored {where}.")
+    if staying := [item.path for item in found if item.stays]:
+        out.note(
+            f"Still in the trash, because the path is in use: {format_names(staying)}. "
+            f"To restore it elsewhere: {command_line('trash restore', what, output='restored')}"
+        )
+
+
+@app.command
+def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
+    """Permanently delete the files in the trash.
+
+    For example:
+
+        trimaran trash empty ~/Trimaran/crew
+    """
+    with CommandClient(common) as client:
+        listed = client.trash.list(below)
+        if listed:
+            own = sum(item.reason in ("changed", "shared") for item in listed)
+            yours = f", {own} of them your own" if own else ""
+            confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
+        deleted = client.trash.empty(below)
+    size = format_size(sum(item.size_bytes for item in deleted))
+    Output.of(common).answer(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

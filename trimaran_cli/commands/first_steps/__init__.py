@@ -1,1 +1,0 @@
-"""The commands that set up a device: `start`, `stop` and `join`."""

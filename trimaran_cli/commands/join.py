@@ -1,0 +1,121 @@
+"""The `join` command, which redeems a group, device or tracker invite."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from trimaran.errors import TrimaranError
+from trimaran.formatting import format_count, format_size
+from trimaran.hints import command_line
+from trimaran.reports import JoinReport
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import check_name
+from trimaran_cli.commands.common.prompts import ask_text, confirm, with_name
+from trimaran_cli.commands.files.replica import offer_replica
+from trimaran_cli.common_options import DEFAULTS, CommonOptions
+from trimaran_cli.output import Output
+
+FILES_SHOWN_MAX = 5
+
+
+def join(
+    link: Annotated[
+        str, Parameter(help="The invite. Omit it to be prompted, which keeps it out of the shell history.")
+    ] = "",
+    /,
+    *,
+    name: Annotated[
+        str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
+    ] = None,
+    base_port: Annotated[
+        int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
+    ] = 0,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Redeem an invite to join a group, or add a device or tracker.
+
+    With a group invite, you choose a name and need no password. The daemon then runs until `trimaran stop`. The group
+    may be in another cluster than your other groups; commands select the cluster by the group's name.
+
+    A device invite (`trimaran invite create --device`) logs this device in to your existing account.
+
+    A tracker invite (`trimaran invite create --tracker`) adds a tracker on this device. A device without an account
+    logs in as the invite's creator or, with `--name`, gets a new account.
+
+    For example:
+
+        trimaran join --name ben
+    """
+    out = Output.of(common)
+    text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the invite: ")
+    with CommandClient(common) as client:
+
+        def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinReport:
+            try:
+                return client.join(
+                    text,
+                    name=name,
+                    takes_group_name=takes_group_name,
+                    tracker_port=base_port or None,
+                    on_note=out.note,
+                )
+            except TrimaranError as error:
+                if error.code != "group-name-taken" or not sys.stdin.isatty():
+                    raise
+                confirm(
+                    f"{error.message} Files shared under that name will go to different people. Join?",
+                    yes=False,
+                )
+            return use_link(name, takes_group_name=True)
+
+        report = with_name(name, use_link)
+    tracker = report.tracker
+    if report.group is None and tracker is None:
+        out.answer(
+            {"user": report.user, "computer": report.computer, "groups": report.groups},
+            f"Logged in as {report.user} on the device {report.computer}. "
+            f"Your groups: {', '.join(report.groups) or 'none yet'}.",
+        )
+    elif tracker is None:
+        fields = ["user", "group", "role", "asked"]
+        if not report.asked:
+            fields += ["members", "files"]
+        out.answer(
+            {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
+        )
+    elif tracker.admitted:
+        out.answer(
+            tracker,
+            f"This device now runs a tracker, and is logged in as {report.user}. {tracker.health}",
+        )
+    else:
+        out.answer(
+            tracker,
+            f"This device is logged in as {report.user}. The other trackers cannot reach its tracker at {tracker.raft} yet. "
+            "Open that port in the firewall, and the tracker will join automatically.",
+        )
+    with CommandClient(common) as client:
+        offer_replica(client, out, report)
+
+
+def _group_lines(report: JoinReport) -> list[str]:
+    """Describe the joined group, and suggest the next commands."""
+    group, files, home = report.group, report.files, report.home
+    if report.asked:
+        return [
+            f"You have asked to join {group}. When an admin accepts, see its files with: {command_line('ls', group, home=home)}"
+        ]
+    size = format_size(sum(file.size_bytes for file in files))
+    people = "1 person" if report.members == 1 else f"{report.members} people"
+    lines = [f"You are in {group}: {people}, {format_count(len(files), 'file')} ({size})."]
+    lines += [f"  {file.name}  {format_size(file.size_bytes)}" for file in files[:FILES_SHOWN_MAX]]
+    if not files and report.role == "reader":
+        return [*lines, f"To sync future files: {command_line('sync add', group, home=home)}"]
+    if not files:
+        return [*lines, f"To share a file: {command_line('share', 'FILE', group=group, home=home)}"]
+    lines.append(f"To get one: {command_line('get', f'{group}/{files[0].name}', home=home)}")
+    return [*lines, f"To sync all files: {command_line('sync add', group, home=home)}"]

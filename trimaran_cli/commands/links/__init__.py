@@ -1,1 +1,0 @@
-"""The commands for public links and send links, whose recipients need no account."""

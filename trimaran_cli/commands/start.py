@@ -1,0 +1,143 @@
+"""The `start` and `stop` commands, which control the daemon."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from state_machine.schema.names import is_key_user
+from trimaran.hints import command_line, shell_line
+from trimaran.home import BACKGROUND_LOG, has_tracker
+from trimaran.reports import StartReport
+from trimaran_cli.client import CommandClient
+from trimaran_cli.commands.common.arguments import (
+    Advertise,
+    DownloadLimit,
+    Listen,
+    MapPort,
+    UploadLimit,
+    check_name,
+)
+from trimaran_cli.commands.common.prompts import with_name
+from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
+from trimaran_cli.output import Output
+
+
+def start(
+    *,
+    name: Annotated[
+        str | None, Parameter(help="Your name, if this home has no account yet.", validator=check_name)
+    ] = None,
+    foreground: Annotated[
+        bool, Parameter(help="Run the daemon in this process until Ctrl-C, for containers and services.")
+    ] = False,
+    listen: Listen = "",
+    advertise: Advertise = "",
+    limit_upload: UploadLimit = "",
+    limit_download: DownloadLimit = "",
+    base_port: Annotated[
+        int, Parameter(help="The port of a new tracker (the first free one from 7000 on).")
+    ] = 0,
+    map_port: MapPort = False,
+    at_login: Annotated[bool, Parameter(help="Also start the daemon at each login.")] = False,
+    common: CommonOptions = DEFAULTS,
+) -> Awaitable[None] | None:
+    """Keep the daemon running until `trimaran stop`.
+
+    Every command starts the daemon on demand, but it then exits as soon as it has nothing to share or sync. After `start`
+    it stays, seeds what you have downloaded, and runs this home's tracker. Flags such as `--listen` are saved as settings,
+    except with `--foreground`.
+
+    The first time, you only choose a name. If no cluster is known, a tracker is created on this device, so that you can
+    invite others to your groups. Only invited people get an account there.
+
+    For example:
+
+        trimaran start
+        trimaran start --foreground --listen 0.0.0.0:7300
+    """
+    out = Output.of(common)
+    options = common.with_flags(
+        listen=listen,
+        advertise=advertise,
+        map_port=map_port,
+        limit_upload=limit_upload,
+        limit_download=limit_download,
+    )
+
+    def begin() -> None:
+        with CommandClient(options) as client:
+            start_as = partial(
+                client.start, tracker_port=base_port or None, at_login=at_login, on_note=out.note
+            )
+            report = start_as(name=name) if foreground else with_name(name, lambda name: start_as(name=name))
+        if foreground:
+            out.answer(
+                report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
+            )
+        else:
+            _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
+
+    if not foreground:
+        begin()
+        return None
+    from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
+
+    return run_in_foreground(options, begin, out.note)
+
+
+def _print_report(out: Output, report: StartReport, router_log: Path | None) -> None:
+    lines = [f"The daemon is already running (process {report.pid})."]
+    if report.started:
+        lines = _started_lines(report, router_log)
+    if report.login_file is not None:
+        lines.append(f"It starts at each login. Service file: {report.login_file}")
+        if sys.platform == "linux":
+            lines.append(
+                f"To start it at boot, without a login: {shell_line('loginctl', 'enable-linger', login_name())}"
+            )
+    out.answer(report, lambda: out.lines(*lines))
+
+
+def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
+    lines = [f"The daemon is running as {report.user}. To stop it: {command_line('stop')}"]
+    if report.has_tracker:
+        lines.append("It also runs the tracker, which other peers need to find your files.")
+        if report.outside_url is not None:
+            lines.append(f"Everyone on the internet can reach the tracker at {report.outside_url}.")
+        elif router_log is not None:
+            lines.append(
+                f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
+            )
+    lines.append(f"To open the web UI: {command_line('ui')}")
+    if is_key_user(report.user):
+        return lines
+    return [
+        *lines,
+        f"Next:  {command_line('share', 'FILE', group='GROUP')}     then     {command_line('invite create', 'GROUP')}",
+    ]
+
+
+def stop(*, common: CommonOptions = DEFAULTS) -> None:
+    """Stop the daemon, and the tracker of this home if it has one.
+
+    It does not start at the next login either. Sharing and syncing resume with `trimaran start`, or with the next command
+    that transfers files.
+
+    For example:
+
+        trimaran stop
+    """
+    with CommandClient(common) as client:
+        was_running = client.stop()
+    if was_running:
+        stopped = "the daemon and its tracker" if has_tracker(common.home_folder) else "the daemon"
+        message = f"Stopped {stopped}. To start again: {command_line('start')}"
+    else:
+        message = "The daemon is not running."
+    Output.of(common).answer({"stopped": was_running}, message)

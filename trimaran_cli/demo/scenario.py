@@ -1,0 +1,137 @@
+"""The demo's scenario: cho downloads a file from ana and ben, while a tracker and a seeder are killed."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from trimaran.errors import NotFoundError
+from trimaran.formatting import format_count, format_rate, format_size
+from trimaran.reports import GetReport, Progress
+from trimaran_cli.output import Output
+from trimaran_cli.progress import ProgressDisplay
+
+from .faults import Kills
+from .files import make_library_archive, sha256_of
+from .lost_device import lose_the_sharers_computer
+from .narrator import Narrator
+from .network import Network
+from .revocation import remove_member_during_download
+
+GROUP = "crew"
+USERS = ("ana", "ben", "cho")
+DOWNLOAD_SECONDS = 9.0
+
+
+@dataclass
+class Story:
+    """The steps of the demo, in order. If `kill` is false, no process is killed."""
+
+    network: Network
+    narrator: Narrator
+    out: Output
+    kill: bool
+
+    async def run(self, given_file: Path | None) -> dict[str, Any]:
+        """Run all steps. Returns the measurements, as they are printed with `--json`."""
+        file, _ = await asyncio.gather(self._prepare_file(given_file), self._start_trackers())
+        await self._start_peers()
+        await self._create_group()
+        size_bytes = await self._share(file)
+        report, killed = await self._download(file.name, size_bytes)
+        sha256_source, sha256_copy = await self._compare(file, Path(report.path))
+        revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
+        is_kept = await lose_the_sharers_computer(self.network, self.narrator) if self.kill else None
+        return {
+            "path": str(file),
+            "size_bytes": size_bytes,
+            "sha256_source": sha256_source,
+            "sha256_copy": sha256_copy,
+            "equal": sha256_source == sha256_copy and is_kept is not False,
+            "got_after_sharer_was_lost": is_kept,
+            "seconds": report.seconds,
+            "received_bytes": report.received_bytes,
+            "sources": report.sources,
+            "refused_after_kick_seconds": revocation_seconds,
+            **killed,
+        }
+
+    async def _prepare_file(self, given_file: Path | None) -> Path:
+        if given_file is None:
+            file = self.network.folder / "python-library.tar"
+            await asyncio.to_thread(make_library_archive, file)
+            return file
+        if not given_file.exists():
+            raise NotFoundError(f"There is no {given_file}.", code="no-such-path", hint="Check --file.")
+        return given_file
+
+    async def _start_trackers(self) -> None:
+        await self.network.start_trackers()
+        status = await self.network.status()
+        self.narrator.tell(
+            f"Three trackers run on this device. Their leader is {status.leader}.",
+            *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
+        )
+
+    async def _start_peers(self) -> None:
+        await asyncio.gather(*(self.network.start_peer(user) for user in USERS))
+        peers = [(user, self.network.peers[user]) for user in USERS]
+        self.narrator.tell(
+            "Three users run a peer each.",
+            *(f"{user}  {peer.listen}  process {peer.pid}" for user, peer in peers),
+        )
+
+    async def _create_group(self) -> None:
+        await self.network.create_group(GROUP, "ana", USERS[1:])
+        self.narrator.tell(f"ana created the group {GROUP}, and accepted ben and cho as members.")
+
+    async def _share(self, file: Path) -> int:
+        """Share the file from two peers. Returns its size."""
+        with ProgressDisplay(self.out) as display:
+            size_bytes = await self.network.share("ana", GROUP, file, display.update)
+            await self.network.share("ben", GROUP, file, display.update)
+        self.narrator.tell(f"ana and ben share {file.name}, {format_size(size_bytes)}.")
+        return size_bytes
+
+    async def _download(self, name: str, size_bytes: int) -> tuple[GetReport, dict[str, Any]]:
+        """Download the file as cho. Return the result, and a record of the killed processes."""
+        bytes_per_second = max(1 << 16, int(size_bytes / DOWNLOAD_SECONDS))
+        self.narrator.tell(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
+        kills = Kills(self.network, self.narrator)
+        with ProgressDisplay(self.out) as display:
+
+            def on_progress(progress: Progress) -> None:
+                display.update(progress)
+                if self.kill:
+                    kills.on_progress(progress)
+
+            try:
+                report = await self.network.get(
+                    "cho", GROUP, name, on_progress, bytes_per_second=bytes_per_second
+                )
+                if self.kill:
+                    await kills.finish()
+            finally:
+                kills.cancel()
+        self.narrator.tell(
+            f"Complete: {format_size(report.received_bytes)} in {report.seconds:.1f} s, every piece verified. Sources:",
+            *(
+                f"{source.user or source.peer_id[:12]}  {format_size(source.bytes)}  "
+                f"{format_count(source.pieces, 'piece')}  {source.bytes / max(1, report.received_bytes):.0%}"
+                for source in sorted(report.sources, key=lambda source: -source.bytes)
+            ),
+        )
+        return report, kills.report
+
+    async def _compare(self, source: Path, copy: Path) -> tuple[str, str]:
+        """Print and return the SHA-256 of the original and of the copy."""
+        of_source = await asyncio.to_thread(sha256_of, source)
+        of_copy = await asyncio.to_thread(sha256_of, copy)
+        self.narrator.tell(
+            f"sha256 of ana's file  {of_source}",
+            f"sha256 of cho's copy  {of_copy}",
+            style="green" if of_source == of_copy else "red",
+        )
+        return of_source, of_copy
