@@ -122,7 +122,7 @@ def write_load(cluster: Cluster, clients: int, seconds: int) -> dict[str, float]
 
 def _run_wrk(cluster: Cluster, script: str, clients: int, seconds: int) -> tuple[dict[str, float], float]:
     """Return the results of `wrk`, and the CPU seconds that all nodes used during the run."""
-    leader = cluster.until_led()
+    leader = cluster.wait_for_leader()
     before = cluster.cpu_seconds()
     result = load_generator.run(cluster.urls[leader], script, cluster.folder, clients, seconds, cluster.name)
     return result, cluster.cpu_seconds() - before
@@ -143,7 +143,7 @@ def kill_leaders(clusters: list[Cluster], trials: int, record: Callable[..., Non
 
 def kill_leader(cluster: Cluster, trial: int) -> float:
     """Kill the leader, and return the seconds until another node acknowledges a write. Then restart the old leader."""
-    leader = cluster.until_led()
+    leader = cluster.wait_for_leader()
     others = [number for number in range(3) if number != leader]
     assert cluster.write_once(others[0], trial * 1000, 10), "the write before the kill failed"
     started_at = time.monotonic()

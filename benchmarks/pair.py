@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from testkit import network_namespaces
-from testkit.cli_users import Person, first_answer
+from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import Host
 from testkit.peers.processes import PASSWORD
 from testkit.processes import ROOT, Process, wait_until
@@ -143,5 +143,5 @@ def started(folder: Path, variables: Mapping[str, str] | None = None) -> Iterato
             peers.append(person.start("start", "--foreground", "--listen", f"{person.host.address}:0"))
             stack.callback(peers[-1].kill)
         for peer in peers:
-            first_answer(peer)
+            first_json_output(peer)
         yield Pair(sharer, receiver, bridge, processes[0], peers, folder / "arrivals")

@@ -21,7 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from benchmarks.pair import GROUP, WAIT_SECONDS_MAX, Pair, check, started
-from benchmarks.versions import MB, MIB, Figure, Scenarios, Trial, run_scenarios, write_random
+from benchmarks.versions import MB, MIB, Measurement, Scenarios, Trial, run_scenarios, write_random
 from testkit.network_namespaces import Unavailable
 
 COLUMNS, CHOSEN_COLUMN = 20, 7
@@ -65,7 +65,7 @@ def write_table(path: Path, rows: int, rows_in_group: int) -> int:
     return sum(group.column(CHOSEN_COLUMN).total_compressed_size for group in groups)
 
 
-def one_column(rows_in_group: int, trial: Trial) -> Iterator[Figure]:
+def one_column(rows_in_group: int, trial: Trial) -> Iterator[Measurement]:
     """Measure the read amplification of loading one Parquet column through fsspec."""
     if not all(map(find_spec, ("fsspec", "pandas", "pyarrow"))):
         raise Unavailable("fsspec, pandas or pyarrow is not installed")
@@ -81,10 +81,10 @@ def one_column(rows_in_group: int, trial: Trial) -> Iterator[Figure]:
 
     moved_bytes = statistics.median(wire_bytes() for _ in range(trial.rounds))
     beside = f"{moved_bytes / MB:.1f} MB for {column_bytes / MB:.1f}"
-    yield Figure("bytes on the wire for a byte of the column", moved_bytes / column_bytes, 2, beside)
+    yield Measurement("bytes on the wire for a byte of the column", moved_bytes / column_bytes, 2, beside)
 
 
-def cat(trial: Trial) -> Iterator[Figure]:
+def cat(trial: Trial) -> Iterator[Measurement]:
     """Compare the throughput of `cat` with that of `get`, and measure the reader's memory."""
     source, size_bytes = trial.source, int(1024 * MIB * trial.scale)
     write_random(source, size_bytes)
@@ -116,10 +116,10 @@ def cat(trial: Trial) -> Iterator[Figure]:
     timings = [(cat_seconds(), get_seconds()) for _ in range(trial.rounds)]
     cat_median, get_median = map(statistics.median, zip(*timings, strict=True))
     beside = f"cat: {cat_median:.2f} s, get: {get_median:.2f} s"
-    yield Figure(
+    yield Measurement(
         "throughput of cat relative to get", get_median / cat_median, 0.7, beside, is_more_better=True
     )
-    yield Figure("MB of the reading peer's memory", max(peaks_bytes) / MB, 200)
+    yield Measurement("MB of the reading peer's memory", max(peaks_bytes) / MB, 200)
 
 
 SCENARIOS: Scenarios = {

@@ -27,7 +27,7 @@ from typing import Any
 
 from benchmarks import results
 from benchmarks.contenders.bittorrent import Libtorrent
-from benchmarks.contenders.contender import Contender, Distance, Run, Work
+from benchmarks.contenders.contender import Contender, WanLink, Run, Work
 from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
 from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing
@@ -50,7 +50,7 @@ class Scenario:
     files: int = 1
     bound_seconds: Callable[[int], float] | None = None  # The theoretical minimum time for a given size.
     full_only: bool = False
-    distance: Distance | None = None
+    distance: WanLink | None = None
 
 
 def loopback(leechers: int) -> Topology:
@@ -99,9 +99,9 @@ SCENARIOS = (
     Scenario("flash-crowd", "32 MiB to 32, one seeder, 5 MB/s of upload each", 32 * MIB, _CROWD,
              (Trimaran, Libtorrent), bound_seconds=_CROWD_BOUND, full_only=True),
     Scenario("far", "128 MiB over 100 Mbit/s and 100 ms round-trip time", 128 * MIB, loopback(1), (Trimaran, Libtorrent),
-             bound_seconds=lambda size: size / 12.5e6, distance=Distance(0.1, 12_500_000)),
+             bound_seconds=lambda size: size / 12.5e6, distance=WanLink(0.1, 12_500_000)),
     Scenario("near", "512 MiB over 1 Gbit/s and 20 ms round-trip time", 512 * MIB, loopback(1), (Trimaran, Libtorrent),
-             bound_seconds=lambda size: size / 125e6, distance=Distance(0.02, 125_000_000)),
+             bound_seconds=lambda size: size / 125e6, distance=WanLink(0.02, 125_000_000)),
     Scenario("one-by-one", "200 files of 1 to 200 KiB, each shared and fetched separately", 20 * MIB, loopback(1),
              (TrimaranOneByOne, RsyncOneByOne), files=200),
     Scenario("folder", "10,000 files of 1 to 200 KiB, to a fresh target", 1000 * MIB, loopback(1),

@@ -48,7 +48,7 @@ class Trial:
 
 
 @dataclass(frozen=True)
-class Figure:
+class Measurement:
     """One measurement and its goal."""
 
     what: str
@@ -62,7 +62,7 @@ class Figure:
         return self.measured >= self.goal if self.is_more_better else self.measured <= self.goal
 
 
-Scenarios = dict[str, Callable[[Trial], Iterator[Figure]]]
+Scenarios = dict[str, Callable[[Trial], Iterator[Measurement]]]
 
 
 class RsyncCompressed(Rsync):
@@ -99,7 +99,7 @@ def write_random(path: Path, size_bytes: int) -> None:
             file.write(os.urandom(min(MIB, size_bytes - start)))
 
 
-def next_release(old: str, new: str, trial: Trial) -> Iterator[Figure]:
+def next_release(old: str, new: str, trial: Trial) -> Iterator[Measurement]:
     """Compare the traffic for updating one release of a package to the next with that of `rsync -z`."""
     if reason := Rsync.missing():
         raise Unavailable(reason)
@@ -125,7 +125,7 @@ def next_release(old: str, new: str, trial: Trial) -> Iterator[Figure]:
             rsync.stop()
         check(source, rsync.targets()[0])
         check(source, pair.arrivals / source.name)
-    yield Figure("MB on the wire", ours, 2 * theirs + 0.5, f"rsync -z: {theirs:.2f}")
+    yield Measurement("MB on the wire", ours, 2 * theirs + 0.5, f"rsync -z: {theirs:.2f}")
 
 
 def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Counters, list[int]]:
@@ -165,23 +165,23 @@ def watched_change(trial: Trial, files: int, file_bytes: int) -> tuple[float, Co
         return seconds, cost, [peer.peak_bytes() for peer in pair.peers]
 
 
-def one_byte(trial: Trial) -> Iterator[Figure]:
+def one_byte(trial: Trial) -> Iterator[Measurement]:
     _, cost, _ = watched_change(trial, 1000, 2 * MB)
-    yield Figure("MB on the wire", cost.wire / MB, 1)
-    yield Figure("MB that the publisher reads", cost.sharer_read / MB, 20)
-    yield Figure("MB that the publisher writes", cost.sharer_written / MB, 20)
-    yield Figure("MB that the receiver reads", cost.receiver_read / MB, 20)
-    yield Figure("MB that the receiver writes", cost.receiver_written / MB, 20)
+    yield Measurement("MB on the wire", cost.wire / MB, 1)
+    yield Measurement("MB that the publisher reads", cost.sharer_read / MB, 20)
+    yield Measurement("MB that the publisher writes", cost.sharer_written / MB, 20)
+    yield Measurement("MB that the receiver reads", cost.receiver_read / MB, 20)
+    yield Measurement("MB that the receiver writes", cost.receiver_written / MB, 20)
 
 
-def many_files(trial: Trial) -> Iterator[Figure]:
+def many_files(trial: Trial) -> Iterator[Measurement]:
     seconds, _, (sharer_bytes, receiver_bytes) = watched_change(trial, 100_000, 1000)
-    yield Figure("seconds after the debounce delay", seconds - DEBOUNCE_SECONDS, 10)
-    yield Figure("MB of the publisher's memory", sharer_bytes / MB, 300)
-    yield Figure("MB of the receiver's memory", receiver_bytes / MB, 300)
+    yield Measurement("seconds after the debounce delay", seconds - DEBOUNCE_SECONDS, 10)
+    yield Measurement("MB of the publisher's memory", sharer_bytes / MB, 300)
+    yield Measurement("MB of the receiver's memory", receiver_bytes / MB, 300)
 
 
-def large_file(trial: Trial) -> Iterator[Figure]:
+def large_file(trial: Trial) -> Iterator[Measurement]:
     """Measure deduplication: an insertion into a large file, a rename, and the same content under another name."""
     source, large = trial.source, trial.source / "large.bin"
     write_random(large, int(512 * MIB * trial.scale))
@@ -202,11 +202,11 @@ def large_file(trial: Trial) -> Iterator[Figure]:
             rest = file.read()
             file.seek(offset)
             file.writelines([os.urandom(32), rest])
-        yield Figure("MB on the wire, 32 bytes inserted", sent_mb("first"), 2)
+        yield Measurement("MB on the wire, 32 bytes inserted", sent_mb("first"), 2)
         large.rename(source / "renamed.bin")
-        yield Figure("MB on the wire, file renamed", sent_mb("first"), 2)
+        yield Measurement("MB on the wire, file renamed", sent_mb("first"), 2)
         write_random(source / "notes.txt", 101)  # Otherwise both shares would have the same manifest.
-        yield Figure("MB on the wire, another share name", sent_mb("second"), 2)
+        yield Measurement("MB on the wire, another share name", sent_mb("second"), 2)
 
 
 SCENARIOS: Scenarios = {
@@ -218,7 +218,7 @@ SCENARIOS: Scenarios = {
 }
 
 
-def row_of(scenario: str, figure: Figure) -> dict[str, Any]:
+def row_of(scenario: str, figure: Measurement) -> dict[str, Any]:
     return {
         "scenario": scenario,
         "what": figure.what,

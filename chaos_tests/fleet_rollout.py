@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from testkit.cli_users import Person, first_answer
+from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import Host, Unavailable, limited
 from testkit.processes import Process, wait_until
 from testkit.trackers.processes import Trackers
@@ -70,7 +70,7 @@ class Fleet:
         self.ana = Person(folder / "ana", host=own, variables=cluster | variables)
         self.ana.answer("register", "ana")
         self.ana.answer("group", "create", "crew")
-        first_answer(self.start(self.ana, "start", "--foreground"))
+        first_json_output(self.start(self.ana, "start", "--foreground"))
         key = self.ana.answer("key", "create", "crew", "--name", "fleet")["key"]
         self.servers: list[Person] = []
         for number, host in enumerate(hosts, 1):
@@ -97,7 +97,7 @@ class Fleet:
             HOOK,
         )
         process = self.start(person, *words)
-        first_answer(process)
+        first_json_output(process)
         return process
 
     def kill_server_and_leader(self, threshold_bytes: int) -> None:

@@ -56,10 +56,10 @@ class Fault(msgspec.Struct, kw_only=True):
     target: str
     begin_ns: int
     end_ns: int
-    bit: bool = False  # An effect was observed.
+    had_effect: bool = False  # An effect was observed.
     detail: str = ""
-    gone_ns: tuple[int, int] = (0, 0)  # The interval in which the targets were down, if the fault records it.
-    wrong: str = ""  # Describes incorrect behaviour that the fault exposed.
+    outage_ns: tuple[int, int] = (0, 0)  # The interval in which the targets were down, if the fault records it.
+    violation: str = ""  # Describes incorrect behaviour that the fault exposed.
 
 
 class Sample(msgspec.Struct, kw_only=True, gc=False):
@@ -71,12 +71,12 @@ class Sample(msgspec.Struct, kw_only=True, gc=False):
     term: int
     revision: int = 0
     # A hash of the latest idempotency keys. Rejected commands change the state without raising the revision.
-    remembered: str = ""
+    idempotency_hash: str = ""
     digest: str = ""
     leader: str | None = None
 
 
-class Watched(msgspec.Struct, kw_only=True):
+class WatchRecord(msgspec.Struct, kw_only=True):
     """One message of one watch stream."""
 
     at_ns: int
@@ -113,7 +113,7 @@ class Presence(msgspec.Struct, kw_only=True, gc=False):
     seen: bool
 
 
-class Life(msgspec.Struct, kw_only=True, gc=False):
+class Uptime(msgspec.Struct, kw_only=True, gc=False):
     """An interval in which a peer could announce itself: from its start until it was killed, paused or partitioned."""
 
     peer_id: str
@@ -135,10 +135,10 @@ class History(msgspec.Struct, kw_only=True):
     operations: list[Operation] = []
     faults: list[Fault] = []
     samples: list[Sample] = []
-    watched: list[Watched] = []
+    watched: list[WatchRecord] = []
     transfers: list[Transfer] = []
     presences: list[Presence] = []
-    lives: list[Life] = []
+    lives: list[Uptime] = []
     loads: list[Load] = []
     end_ns: int = 0
     healed_ns: int = 0  # When all faults were healed, or 0 if the run never got there.
@@ -148,10 +148,10 @@ _KINDS: dict[str, tuple[str, type]] = {
     "operation": ("operations", Operation),
     "fault": ("faults", Fault),
     "sample": ("samples", Sample),
-    "watched": ("watched", Watched),
+    "watched": ("watched", WatchRecord),
     "transfer": ("transfers", Transfer),
     "presence": ("presences", Presence),
-    "life": ("lives", Life),
+    "life": ("lives", Uptime),
     "load": ("loads", Load),
 }
 _NAMES = {kind: name for name, (_, kind) in _KINDS.items()}
@@ -204,7 +204,7 @@ class Recorder:
         operation.end_ns = self.now_ns()
         self._write("operation", operation)
 
-    def add(self, record: Fault | Sample | Watched | Transfer | Presence | Life | Load) -> None:
+    def add(self, record: Fault | Sample | WatchRecord | Transfer | Presence | Uptime | Load) -> None:
         kind = _NAMES[type(record)]
         getattr(self.history, _KINDS[kind][0]).append(record)
         self._write(kind, record)

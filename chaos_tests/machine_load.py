@@ -8,19 +8,19 @@ import resource
 
 from chaos_tests.history import History, Load, Recorder
 
-NAP_SECONDS = 0.5  # The sleeps are back to back, so any stall of the harness delays one of them.
+LOAD_SAMPLE_SECONDS = 0.5  # The sleeps are back to back, so any stall of the harness delays one of them.
 
 
-async def feel(recorder: Recorder) -> None:
+async def sample_load(recorder: Recorder) -> None:
     """Record the load average and this event loop's lag, until cancelled."""
     while True:
         before = recorder.now_ns()
-        await asyncio.sleep(NAP_SECONDS)
-        late = (recorder.now_ns() - before) / 1e9 - NAP_SECONDS
+        await asyncio.sleep(LOAD_SAMPLE_SECONDS)
+        late = (recorder.now_ns() - before) / 1e9 - LOAD_SAMPLE_SECONDS
         recorder.add(Load(at_ns=before, runnable=os.getloadavg()[0], late_seconds=late))
 
 
-def told(history: History) -> str:
+def describe_load(history: History) -> str:
     """Summarize the recorded load in one line."""
     late = sorted(load.late_seconds * 1000 for load in history.loads) or [0.0]
     runnable = [load.runnable for load in history.loads] or [0.0]
@@ -30,7 +30,7 @@ def told(history: History) -> str:
     )
 
 
-def used() -> str:
+def describe_cpu_usage() -> str:
     """Summarize the CPU time of this process and its reaped children in one line."""
     own, others = (resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
     seconds = [usage.ru_utime + usage.ru_stime for usage in (own, others)]

@@ -38,7 +38,7 @@ class Profile:
     client_pause_seconds: float = 0.15  # The mean pause after each operation.
 
     @property
-    def is_whole(self) -> bool:
+    def is_full_length(self) -> bool:
         """Whether the run is long enough to require an effect from every kind of fault."""
         return self.every_kind and self.seconds >= EVERY_KIND_SECONDS_MIN
 
@@ -67,8 +67,8 @@ NAMESPACES = Profile(
     seconds=150, nodes=5, groups=3, users_per_group=4, peers=4, files=1, file_bytes=24 << 20, upload_rate="1M",
     kinds=(
         "isolate the leader", "isolate the leader, incoming", "isolate the leader, outgoing", "halves", "bridge",
-        "majorities ring", "lost packets", "kill the leader", "pause 2 s", tracker_faults.MINORITY_GONE,
-        tracker_faults.MAJORITY_GONE, "replace a node",
+        "majorities ring", "lost packets", "kill the leader", "pause 2 s", tracker_faults.MINORITY_OUTAGE,
+        tracker_faults.MAJORITY_OUTAGE, "replace a node",
     ),
     operations_per_second_min=5, linearizability_seconds=60,
 )  # fmt: skip

@@ -64,7 +64,7 @@ class Trial(Struct, kw_only=True):
     served_bytes: int
     cut: int  # Responses that were cut off midway.
     refused: int
-    witness_bytes: int  # Bytes that the second member received after the revocation.
+    bystander_bytes: int  # Bytes that the second member received after the revocation.
     held: bool  # The trial passed.
 
 
@@ -143,7 +143,7 @@ class Setup:
             await asyncio.sleep(0.5)  # Wait until the new leader is recorded.
         return watched_tracker
 
-    async def hurt(self, node_id: str, fault: str) -> None:
+    async def inject_fault(self, node_id: str, fault: str) -> None:
         """Inject one of `FAULTS` into a tracker."""
         if fault == "killed":
             await self.cluster.kill(node_id)
@@ -153,8 +153,8 @@ class Setup:
             self.cluster.links.users[node_id].cut()
             for other in self.cluster.node_ids:
                 if other != node_id:
-                    self.cluster.way(node_id, other).set(held=True)
-                    self.cluster.way(other, node_id).set(held=True)
+                    self.cluster.directed_link(node_id, other).set(held=True)
+                    self.cluster.directed_link(other, node_id).set(held=True)
 
     async def enable_seeder(self) -> None:
         async with operator.client(self.cluster) as client:
@@ -204,7 +204,7 @@ async def running_setup(
             seeder.kill()
         await cluster.tear_down()
         recorder.close()
-        cluster.keep_logs(out)
+        cluster.save_logs(out)
         cluster.small_disks.unmount()
         shutil.rmtree(cluster.folder, ignore_errors=True)
 
@@ -239,7 +239,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
                 raise TimeoutError(f"trial {number}: nothing is served: {requester.answers}")
             await asyncio.sleep(0.01)
         if fault:
-            await setup.hurt(faulty_node, fault)
+            await setup.inject_fault(faulty_node, fault)
             await asyncio.sleep(setup.rng.uniform(0.0, 0.15))
         before, requested_at = requester.bytes, time.monotonic()
         if method == "kick":
@@ -272,7 +272,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
         return Trial(
             number=number, method=method, fault=fault, led=led, acknowledged_seconds=round(acknowledged - requested_at, 3),
             seconds=round(seconds, 3), bar_seconds=limit_seconds,
-            served_bytes=requester.bytes - before, cut=requester.cut, refused=refused, witness_bytes=bystander_bytes,
+            served_bytes=requester.bytes - before, cut=requester.cut, refused=refused, bystander_bytes=bystander_bytes,
             held=seconds < limit_seconds and refused > 0 and is_bystander_unaffected,
         )  # fmt: skip
     finally:

@@ -32,7 +32,7 @@ from chaos_tests.checkers.verdict import Verdict, held, violated
 from chaos_tests.faults import fault, peer_faults, tracker_faults
 from chaos_tests.faults.schedule import Schedule
 from chaos_tests.history import History, Recorder
-from chaos_tests.peers.swarm import LIES, Swarm
+from chaos_tests.peers.swarm import CORRUPTION_FAULT, Swarm
 from chaos_tests.profiles import CANARY, CANARY_OFF, NAMESPACES, NIGHTLY, REQUESTS_KEPT, SMOKE, Profile
 from chaos_tests.trackers import packet_loss
 from chaos_tests.trackers.api_client import Api
@@ -100,13 +100,13 @@ async def run(
             await reader.login(cluster.node_ids[0], "swarm-0", PASSWORD)
             tasks.append(asyncio.create_task(swarm.observe(reader, cluster.node_ids, stop_reading)))
         for number, group in enumerate(workload.groups):
-            for index, user in enumerate(workload.cast[group]):
+            for index, user in enumerate(workload.users_by_group[group]):
                 client_seed, pause = seed * 1000 + number * 10 + index, profile.client_pause_seconds
                 clients.append(asyncio.create_task(workload.run_client(group, user, client_seed, pause)))
             for watcher in range(2):
                 tasks.append(asyncio.create_task(workload.watch(group, watcher)))
         print(f"set up in {recorder.now_ns() / 1e9:.1f} s; faults for {profile.seconds:.0f} s", flush=True)
-        tasks.append(asyncio.create_task(machine_load.feel(recorder)))
+        tasks.append(asyncio.create_task(machine_load.sample_load(recorder)))
         begin = recorder.now_ns()
         downloads = await _under_faults(profile, seed, cluster, swarm, recorder)
         cluster.heal()
@@ -116,7 +116,7 @@ async def run(
         await _stop_clients(workload, clients)
         await _settle(cluster, recorder, downloads)
         if swarm:
-            swarm.tell_lies(begin)
+            swarm.record_corruption_fault(begin)
         is_complete = True
     # An aborted run still gets its partial history checked.
     except Exception as error:
@@ -129,7 +129,7 @@ async def run(
         stop_reading.set()
         if workload:
             workload.stopping.set()
-            workload.hang_up.set()
+            workload.stop_watching.set()
         await asyncio.sleep(0.5)
         errors += await shutdown.end([*tasks, *clients])
         if swarm:
@@ -164,8 +164,8 @@ async def _stop_clients(workload: Workload, clients: list[asyncio.Task[None]]) -
 
 def _save_artifacts(cluster: TrackerCluster, out: Path) -> None:
     """Copy logs and data folders next to the history."""
-    cluster.keep_logs(out)
-    cluster.keep_data(out / "data")
+    cluster.save_logs(out)
+    cluster.save_data_directories(out / "data")
 
 
 def _clean(cluster: TrackerCluster, swarm: Swarm | None) -> None:
@@ -192,11 +192,11 @@ def _required_fault_kinds(
     profile: Profile, cluster: TrackerCluster, swarm: Swarm | None, history: History
 ) -> set[str]:
     """Return the kinds of fault that must have had an effect."""
-    if not profile.is_whole:
+    if not profile.is_full_length:
         return {injected.kind for injected in history.faults}
     kinds = {name for name in profile.kinds if tracker_faults.KINDS[name].needs(cluster) is None}
     if swarm:
-        kinds |= {*peer_faults.usable(swarm, profile.peer_kinds), LIES}
+        kinds |= {*peer_faults.usable(swarm, profile.peer_kinds), CORRUPTION_FAULT}
     return kinds
 
 
@@ -220,9 +220,9 @@ async def _under_faults(
     downloads: list[asyncio.Task[object]] = []
     peer_fault_task: asyncio.Task[None] | None = None
     if swarm:
-        cluster.downloads_go_on = swarm.has_running_download
+        cluster.is_download_running = swarm.has_running_download
         kinds = peer_faults.usable(swarm, profile.peer_kinds)
-        peer_fault_task = asyncio.create_task(peer_faults.hurt(swarm, kinds, until, cluster.peers_rest))
+        peer_fault_task = asyncio.create_task(peer_faults.inject_faults(swarm, kinds, until, cluster.peer_fault_lock))
         # Short runs do one round of downloads, and long runs repeat them.
         rounds_until = until if profile.raft_settings else 0
         downloads.append(asyncio.create_task(swarm.rounds(profile.file_bytes, rounds_until)))
@@ -234,8 +234,8 @@ async def _under_faults(
         await asyncio.sleep(pause)
         if peer_fault_task and peer_fault_task.done():
             peer_fault_task.result()  # Fail early if the peer fault loop has crashed.
-        for ended in await cluster.restart_ended():
-            print(f"{recorder.now_ns() / 1e9:7.1f} s  {ended.wrong}", flush=True)
+        for ended in await cluster.restart_exited():
+            print(f"{recorder.now_ns() / 1e9:7.1f} s  {ended.violation}", flush=True)
         schedule.done(name, await _inject(cluster, name, rng))
     if tracker_faults.UPGRADE in usable:
         await _inject(cluster, tracker_faults.UPGRADE, rng)
@@ -248,8 +248,8 @@ async def _inject(cluster: TrackerCluster, name: str, rng: random.Random) -> boo
     """Inject one tracker fault, and return whether it had an effect."""
     print(f"{cluster.recorder.now_ns() / 1e9:7.1f} s  {name}", flush=True)
     done = await fault.run(cluster, tracker_faults.KINDS[name], rng)
-    print(f"           {done.target} {done.detail}{'' if done.bit else '  (no effect)'}", flush=True)
-    return done.bit
+    print(f"           {done.target} {done.detail}{'' if done.had_effect else '  (no effect)'}", flush=True)
+    return done.had_effect
 
 
 async def _settle(cluster: TrackerCluster, recorder: Recorder, downloads: list[asyncio.Task[object]]) -> None:
@@ -284,9 +284,9 @@ def check(history: History, profile: Profile, nodes: set[str], kinds: set[str]) 
         product.check_leases(history.presences, history.lives, LEASE_SECONDS + LEASE_SLACK_SECONDS, 5.0),
         product.check_transfers(history.transfers),
         product.check_deadlines(operations, history.loads),
-        availability.check_minority_gone(history, tracker_faults.MINORITY_GONE),
-        availability.check_majority_gone(
-            history, tracker_faults.MAJORITY_GONE, profile.peer_kinds, must_see_downloads=profile.is_whole
+        availability.check_minority_outage(history, tracker_faults.MINORITY_OUTAGE),
+        availability.check_majority_outage(
+            history, tracker_faults.MAJORITY_OUTAGE, profile.peer_kinds, must_see_downloads=profile.is_full_length
         ),
         product.check_nodes(history.faults),
     ]
@@ -296,14 +296,14 @@ def check(history: History, profile: Profile, nodes: set[str], kinds: set[str]) 
         MODELS,
         profile.linearizability_seconds,
     )
-    verdicts.append(product.check_honesty(history, profile.operations_per_second_min, kinds))
+    verdicts.append(product.check_run_validity(history, profile.operations_per_second_min, kinds))
     return verdicts
 
 
 def summarize(history: History, verdicts: list[Verdict]) -> dict[str, str]:
     """Return the rows of the report that a run prints."""
     ends = Counter(operation.end for operation in history.operations)
-    kinds = Counter(injected.kind for injected in history.faults if injected.bit)
+    kinds = Counter(injected.kind for injected in history.faults if injected.had_effect)
     completed = [transfer for transfer in history.transfers if transfer.got_sha256]
     return {
         "seed": str(history.seed),
@@ -312,8 +312,8 @@ def summarize(history: History, verdicts: list[Verdict]) -> dict[str, str]:
         "watch messages": f"{len(history.watched):,}",
         "effective faults": ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "none",
         "downloads": f"{len(completed)} of {len(history.transfers)}, {sum(transfer.size_bytes for transfer in completed):,} bytes",
-        "machine": machine_load.told(history),
-        "CPU time": machine_load.used(),
+        "machine": machine_load.describe_load(history),
+        "CPU time": machine_load.describe_cpu_usage(),
         "violations": str(sum(verdict.result == "violated" for verdict in verdicts)),
         "inconclusive": str(sum(verdict.result == "unknown" for verdict in verdicts)),
     }

@@ -54,7 +54,7 @@ class Unknown:
     message: str
 
 
-ProposalEnd = Applied | Rejected | Unknown
+ProposalOutcome = Applied | Rejected | Unknown
 
 
 class BarrierError(Exception):
@@ -98,7 +98,7 @@ class NodeStatus:
     reachable: bool  # Whether the reporting node is connected to this member.
     applied: int  # The last applied log index; 0 if unknown.
     committed: int  # The last committed log index that the member has; 0 if unknown.
-    log_level: int = 0  # The highest cluster version that the member supports; 0 if unknown.
+    cluster_version: int = 0  # The highest cluster version that the member supports; 0 if unknown.
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +114,7 @@ class ConsensusStatus:
     applied: int
     disk_full: bool = False
     nodes: Sequence[NodeStatus] = field(default_factory=tuple)
-    runs_twice: bool = False  # Another process is running with this node's data, or with a clone of it.
+    has_clone: bool = False  # Another process is running with this node's data, or with a clone of it.
     # This node's state differs from the majority's, and it is waiting for a snapshot.
     is_diverged: bool = False
 
@@ -139,15 +139,15 @@ class StateLoader(Protocol):
         """Replace the current state with the loaded state. Raises `ValueError` if the input is incomplete."""
 
 
-class Replica(Protocol):
+class ReplicatedStateMachine(Protocol):
     """The state machine that Raft replicates. Its state must depend only on the commands applied to it."""
 
     @property
-    def log_level(self) -> int:
+    def cluster_version(self) -> int:
         """The active cluster version. A node that does not support this version receives no entries."""
 
     @property
-    def log_level_max(self) -> int:
+    def cluster_version_max(self) -> int:
         """The highest cluster version that this build supports."""
 
     @property
@@ -184,7 +184,7 @@ class Consensus(Protocol):
     async def stop(self) -> None:
         """Transfer leadership if this node is the leader, complete all pending calls, and close the files."""
 
-    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd:
+    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalOutcome:
         """Replicate and apply a command. Any node accepts proposals; a follower forwards them to the leader."""
 
     async def read_barrier(self, *, deadline_seconds: float) -> None:

@@ -155,7 +155,7 @@ def not_signed_in(hint: str | None = None) -> TrimaranError:
     )
 
 
-def in_quarantine(group: str, peer_id: str) -> TrimaranError:
+def banned_error(group: str, peer_id: str) -> TrimaranError:
     """Return the error for a peer that is banned from a group for sending corrupt pieces."""
     return DeniedError(
         f"This peer is banned in {group}: several members reported that it sent corrupt pieces. It cannot "

@@ -29,7 +29,7 @@ from peer.paths import PATH_BYTES_MAX, fold
 from trimaran.errors import ConflictError
 from trimaran.rpc.files import LINKS_MAX
 
-KEPT_BYTES_MAX: Final = 16 << 20  # Capacity of the listing cache. The largest listing takes 1.6 MB.
+LISTING_CACHE_BYTES_MAX: Final = 16 << 20  # Capacity of the listing cache. The largest listing takes 1.6 MB.
 NUMBERS_MAX: Final = 12  # Numbers per name that sort numerically. Later numbers sort as text.
 STEPS_MAX: Final = 4_000_000  # Limits the path components visited for one listing, against hostile links.
 NOWHERE: Final = -1  # Sentinel row: the path does not exist.
@@ -275,7 +275,7 @@ class Listings:
             if key not in self._cache:
                 self._cache[key] = rows, size_bytes
                 self._cache_bytes += size_bytes
-            while self._cache_bytes > KEPT_BYTES_MAX:
+            while self._cache_bytes > LISTING_CACHE_BYTES_MAX:
                 self._cache_bytes -= self._cache.popitem(last=False)[1][1]
         return rows
 

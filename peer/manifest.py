@@ -27,7 +27,7 @@ from msgspec import Meta, Struct
 
 from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, hash_of
 from peer.compression import DecompressionError, compress, decompress
-from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths, each_with_folders
+from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths, iter_with_folders
 
 Kind: TypeAlias = Literal["file", "folder"]
 
@@ -61,7 +61,7 @@ class ManifestError(ValueError):
         self.path = path
 
 
-class OtherManifestError(ValueError):
+class ManifestMismatchError(ValueError):
     """The bytes do not match the requested manifest id. Another peer may have the correct bytes."""
 
 
@@ -159,15 +159,15 @@ class Manifest:
     ) -> Manifest:
         """Decode a compressed manifest. Pass `is_checked` to skip validating one that this peer saved itself.
 
-        Raises OtherManifestError if the bytes do not match the id, and ManifestError if they match but are
+        Raises ManifestMismatchError if the bytes do not match the id, and ManifestError if they match but are
         invalid.
         """
         try:
             encoded = decompress(compressed, MANIFEST_BYTES_MAX)
         except DecompressionError as error:
-            raise OtherManifestError(str(error)) from None
+            raise ManifestMismatchError(str(error)) from None
         if hash_of(encoded).hex() != manifest_id:
-            raise OtherManifestError("the bytes have another hash")
+            raise ManifestMismatchError("the bytes have another hash")
         try:
             wire = _decoder.decode(encoded)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -184,7 +184,7 @@ class Manifest:
         as soon as the estimate exceeds `EXPANDED_BYTES_MAX`, so this method itself uses bounded memory.
         """
         total = sum(_string_bytes(link.target) for link in self.links)
-        for path in each_with_folders(self.paths()):
+        for path in iter_with_folders(self.paths()):
             total += _ENTRY_BYTES + _string_bytes(f"{share_name}/{path}")
             if total > EXPANDED_BYTES_MAX:
                 raise ManifestError(
@@ -226,7 +226,7 @@ class Manifest:
                 yield number, max(0, start - first), min(size_bytes, end - first)
             number += 1
 
-    def stretch(self, index: int) -> tuple[int, int]:
+    def piece_range(self, index: int) -> tuple[int, int]:
         """Return the byte range of the concatenated files in which the chunks of a piece start."""
         return index * self.piece_bytes, min(self.size_bytes, (index + 1) * self.piece_bytes)
 

@@ -21,7 +21,7 @@ PART_BYTES_MAX: Final = 255  # ext4, xfs, btrfs, zfs; APFS and NTFS allow 255 ch
 PATH_BYTES_MAX: Final = 1_024
 PATH_DEPTH_MAX: Final = 64
 # The metadata folder next to downloads. It holds their trash, and shows that a synced folder's disk is mounted.
-MARK: Final = ".trimaran"
+METADATA_FOLDER: Final = ".trimaran"
 
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
 # HFS+ ignores these characters in a name (Apple Technical Note TN1150).
@@ -96,10 +96,10 @@ def check_link(path: str, target: str) -> None:
 
 def staging_name(digits: str) -> str:
     """Return the name of a download's hidden staging folder, derived from at least 16 hex digits."""
-    return f"{MARK}-{digits[:16]}-{digits[-8:]}.part"
+    return f"{METADATA_FOLDER}-{digits[:16]}-{digits[-8:]}.part"
 
 
-def is_own_name(name: str) -> bool:
+def is_internal_name(name: str) -> bool:
     """Whether a name is exactly that of Trimaran's metadata folder or of a staging folder, for any group."""
     return _INTERNAL_NAME.fullmatch(name) is not None
 
@@ -108,7 +108,7 @@ def is_reserved_name(name: str) -> bool:
     """Whether any common file system would treat a name as one of Trimaran's internal names."""
     # The first test spares most names of a large manifest the cost of Unicode normalization.
     may_be_hidden = name[0] == "." or _HFS_IGNORED.match(name) is not None
-    return may_be_hidden and is_own_name(canonical_name(name))
+    return may_be_hidden and is_internal_name(canonical_name(name))
 
 
 def check_paths(files: Iterable[str], empty_folders: Iterable[str]) -> None:
@@ -158,7 +158,7 @@ def with_folders(paths: Iterable[str]) -> list[str]:
     return list(found)
 
 
-def each_with_folders(paths: Iterable[str]) -> Iterator[str]:
+def iter_with_folders(paths: Iterable[str]) -> Iterator[str]:
     """Yield the paths and the folders above them, without keeping the folders in memory.
 
     The result has the same items as `with_folders`, unless a path is repeated or is also the folder of another one.

@@ -18,7 +18,7 @@ PATTERN_CHARS_MAX: Final = 1_024
 
 # Temporary and metadata files of editors and operating systems. `share` ignores them unless "!NAME" includes
 # them again.
-LEFT_BEHIND: Final = (
+DEFAULT_IGNORES: Final = (
     ".DS_Store",
     ".directory",
     "Thumbs.db",

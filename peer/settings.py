@@ -20,7 +20,7 @@ ANY_ADDRESS: Final = "0.0.0.0:0"
 Compress: TypeAlias = Literal["auto", "always", "never"]
 
 
-class FollowOptions(Struct, frozen=True, kw_only=True):
+class SyncOptions(Struct, frozen=True, kw_only=True):
     """The options of a synced folder. Patterns use `.gitignore` syntax, and a limit of 0 is unlimited.
 
     They are saved in the home by field name, so a new field needs a default.
@@ -35,7 +35,7 @@ class FollowOptions(Struct, frozen=True, kw_only=True):
     mirror: bool = False  # The group's version always wins, and local changes go to the trash.
 
 
-class GuestAddress(Struct, frozen=True, kw_only=True):
+class PublicLinkAddress(Struct, frozen=True, kw_only=True):
     """Where public links are served. Saved in the home by field name, so a new field needs a default."""
 
     listen: str = ""  # HOST:PORT. If empty, all addresses and a free port, which is then reused.
@@ -90,7 +90,7 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
-    guests: GuestAddress = GuestAddress()
+    guests: PublicLinkAddress = PublicLinkAddress()
     downloads_max: int = 8  # The most concurrent downloads, not counting stalled ones.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
@@ -125,7 +125,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         down_bytes_per_second=values["limit_download"],
         compress=values["compress"],
         map_port=values["map_port"],
-        guests=GuestAddress(
+        guests=PublicLinkAddress(
             listen=values["link_listen"],
             url=next(iter(values["link_url"]), ""),
             certificate=values["link_cert"],

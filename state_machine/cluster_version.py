@@ -15,15 +15,15 @@ from __future__ import annotations
 
 from typing import Final
 
-FIRST_LEVEL: Final = 1  # The cluster version of the first release.
-LEVEL: Final = 1  # The highest cluster version that this release supports.
+FIRST_CLUSTER_VERSION: Final = 1  # The cluster version of the first release.
+CLUSTER_VERSION_MAX: Final = 1  # The highest cluster version that this release supports.
 
 
-class NewerLogError(ValueError):
+class UnsupportedClusterVersionError(ValueError):
     """A newer release wrote the log or a snapshot. This node must stop until it is upgraded."""
 
-    def __init__(self, level: int) -> None:
+    def __init__(self, cluster_version: int) -> None:
         super().__init__(
-            f"The cluster version is {level}, but this release of Trimaran supports only up to {LEVEL}. "
+            f"The cluster version is {cluster_version}, but this release of Trimaran supports only up to {CLUSTER_VERSION_MAX}. "
             "Install the version that the other nodes run, then restart this node. Its data directory is unchanged."
         )

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from . import limits
-from .cluster_version import LEVEL, NewerLogError
+from .cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
 from .commands import AnyCommand, Entry
 from .errors import Error
 from .outcomes import Refused
@@ -23,7 +23,7 @@ def encode(
     command: AnyCommand, *, caller: str = "", request_id: str = "", request_hash: bytes = b""
 ) -> bytes:
     """Return the log entry to propose. `request_hash` is the SHA-256 of the HTTP method, route and body."""
-    return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_level))
+    return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_cluster_version))
 
 
 def decode(data: bytes) -> Entry | Refused:
@@ -38,18 +38,18 @@ def decode(data: bytes) -> Entry | Refused:
     try:
         entry = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        if (level := _cluster_version_in(data)) is not None and level > LEVEL:
-            raise NewerLogError(level) from None
+        if (cluster_version := _cluster_version_in(data)) is not None and cluster_version > CLUSTER_VERSION_MAX:
+            raise UnsupportedClusterVersionError(cluster_version) from None
         return Refused(Error.MALFORMED_COMMAND)
-    if entry.level > LEVEL:
-        raise NewerLogError(entry.level)
+    if entry.cluster_version > CLUSTER_VERSION_MAX:
+        raise UnsupportedClusterVersionError(entry.cluster_version)
     return entry
 
 
 def _cluster_version_in(data: bytes) -> int | None:
     """Return the cluster version of an entry that could not be decoded, or None if it has none."""
     try:
-        _command, _caller, _request_id, _request_hash, level, *_ = msgspec.msgpack.decode(data, type=list)
+        _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(data, type=list)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError):
         return None
-    return level if type(level) is int else None
+    return cluster_version if type(cluster_version) is int else None

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.hints import command_line
 
-from .schema.names import is_key_user, message_fault, name_fault, quoted
+from .schema.names import is_key_user, message_error, name_error, quoted
 
 Parameters = Mapping[str, str | int | bool]
 
@@ -308,7 +308,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         "Check whether the request took effect. If not, try again with a new request id.",
     ),
     Error.INVALID_NAME: _Template(
-        Code.INVALID, lambda params: name_fault(params.name, f"{params.kind} name") or "", "name", _OTHER_NAME
+        Code.INVALID, lambda params: name_error(params.name, f"{params.kind} name") or "", "name", _OTHER_NAME
     ),
     Error.NAME_TOO_LONG: _Template(
         Code.OVER_LIMIT,
@@ -589,7 +589,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         hint="Try again after the group's token lifetime.",
     ),
     Error.INVALID_MESSAGE: _Template(
-        Code.INVALID, lambda params: message_fault(params.message) or "", "message", "Write one short line."
+        Code.INVALID, lambda params: message_error(params.message) or "", "message", "Write one short line."
     ),
     Error.VERSION_NOT_FOUND: _Template(
         Code.NOT_FOUND, "{name} in {group} has no version {version}", "version", _see_versions

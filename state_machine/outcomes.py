@@ -74,9 +74,9 @@ class FactDropped(msgspec.Struct, frozen=True, array_like=True):
     reason: DropReason
 
 
-class AnnounceValue(msgspec.Struct, frozen=True, array_like=True):
+class AnnounceResult(msgspec.Struct, frozen=True, array_like=True):
     """The result of one announcement. `AnnouncePeers` returns a tuple of these results, in order."""
 
     known: bool  # If False, the peer is not bound to this user (see `PutPeer`), and nothing was accepted.
-    whole_wanted: bool  # The peer must send a full announcement next.
+    needs_full_announcement: bool  # The peer must send a full announcement next.
     dropped: tuple[FactDropped, ...] = ()

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from .cluster_version import LEVEL
+from .cluster_version import CLUSTER_VERSION_MAX
 from .state.rows import Operator, Revocation, revocation_key
 from .state.state import State
 
@@ -43,7 +43,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     former nodes within minutes, but keeps those of a current node until the last session has expired.
     """
     state.revision += REVISIONS_AHEAD
-    state.level = LEVEL  # The only node runs this release.
+    state.cluster_version = CLUSTER_VERSION_MAX  # The only node runs this release.
     # These invites may have been used or revoked since the state was saved.
     for invite in state.all_invites("tracker", "account", "device"):
         state.invites.drop(invite.scope, invite.secret_hash)

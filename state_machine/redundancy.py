@@ -11,7 +11,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from . import limits
-from .copies import Census
+from .copies import CopyCounter
 from .rules.content.removed_files import may_see
 from .schema.timestamps import rfc3339
 from .schema.views import ComputerView, KeeperView, RemovedView, WeakVersion
@@ -21,12 +21,12 @@ from .state.state import State
 NAMES_SHOWN_MAX: Final = 5
 
 
-def replica_views(state: State, census: Census, group: str) -> list[KeeperView]:
+def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[KeeperView]:
     return [
         KeeperView(
-            **census.device_fields(peer_id),
+            **copy_counter.device_fields(peer_id),
             accepted=replica.is_accepted,
-            counts=peer_id in census.keepers,
+            counts=peer_id in copy_counter.keepers,
             full=replica.is_full,
             files=len(state.claims.rows(keeper_key(group, peer_id))),
         )
@@ -35,7 +35,7 @@ def replica_views(state: State, census: Census, group: str) -> list[KeeperView]:
 
 
 def removed_view(
-    state: State, census: Census, group: str, key: str, row: RemovedFile, now_ms: int
+    state: State, copy_counter: CopyCounter, group: str, key: str, row: RemovedFile, now_ms: int
 ) -> RemovedView:
     kept_until_ms = row.removed_ms + limits.REMOVED_KEPT_MS
     return RemovedView(
@@ -46,20 +46,20 @@ def removed_view(
         version=row.versions[-1].number,
         removed_by=row.removed_by,
         removed_at=rfc3339(row.removed_ms),
-        kept_until=rfc3339(kept_until_ms),
+        retained_until=rfc3339(kept_until_ms),
         expired=kept_until_ms < now_ms,
         purged=row.is_purged,
         removal=int(key),
         keepers=[
-            ComputerView(**census.device_fields(peer_id)) for peer_id in state.keepers_of_removed(group, row)
+            ComputerView(**copy_counter.device_fields(peer_id)) for peer_id in state.keepers_of_removed(group, row)
         ],
     )
 
 
-def count_removed_only_on(state: State, census: Census, group: str, user: str, peer_ids: set[str]) -> int:
+def count_removed_only_on(state: State, copy_counter: CopyCounter, group: str, user: str, peer_ids: set[str]) -> int:
     """Count the removed files that the user may see, and that only the given peers store."""
     return sum(
-        census.are_last(peer_ids, set(state.keepers_of_removed(group, row)))
+        copy_counter.are_last(peer_ids, set(state.keepers_of_removed(group, row)))
         for key, row in state.removed_files.rows(group).items()
         if not row.is_purged and may_see(state, group, user, key, row)
     )
@@ -86,46 +86,46 @@ class RiskAssessment:
     weakest: WeakVersion | None = None
     _worst: _Severity = field(default_factory=_Severity)
 
-    def add(self, census: Census, name: str, history: list[File]) -> None:
+    def add(self, copy_counter: CopyCounter, name: str, history: list[File]) -> None:
         *earlier, current = history
         self.files += 1
-        if census.is_at_risk(name, current):
+        if copy_counter.is_at_risk(name, current):
             self.names_at_risk.append(name)
-        held = [version for version in history if any(census.holders(name, version))]
+        held = [version for version in history if any(copy_counter.holders(name, version))]
         missing = set(earlier).difference(held)
         if self.kept_since_ms:
             self.lost += sum(version.shared_ms >= self.kept_since_ms for version in missing)
-        worst = max(_weak_versions(census, name, current, held), key=itemgetter(0), default=None)
+        worst = max(_weak_versions(copy_counter, name, current, held), key=itemgetter(0), default=None)
         if worst is None:
             return
         self.weak += 1
         severity, version = worst
         # Building the view reads all copies, so it is built only for a new worst case.
         if self.weakest is None or severity > self._worst:
-            self.weakest = _weak_view(census, name, version, severity, held)
+            self.weakest = _weak_view(copy_counter, name, version, severity, held)
             self._worst = severity
 
 
 def _weak_versions(
-    census: Census, name: str, current: File, held: list[File]
+    copy_counter: CopyCounter, name: str, current: File, held: list[File]
 ) -> Iterator[tuple[_Severity, File]]:
     """Yield the weak versions of a file with their severity. `held` are the versions that some peer has."""
     # A missing current version is reported if nothing else is left, or if an earlier version is online to
     # revert to. Otherwise an offline earlier version is reported first.
-    if current not in held[-1:] and (not held or any(census.is_online(name, version) for version in held)):
+    if current not in held[-1:] and (not held or any(copy_counter.is_online(name, version) for version in held)):
         yield _Severity(is_gone=True, is_current=True), current
     for version in reversed(held):
-        if len(census.kept_now_on(name, version)) < 2:
+        if len(copy_counter.online_replica_devices(name, version)) < 2:
             yield (
-                _Severity(is_off=not census.is_online(name, version), is_current=version is current),
+                _Severity(is_off=not copy_counter.is_online(name, version), is_current=version is current),
                 version,
             )
 
 
 def _weak_view(
-    census: Census, name: str, version: File, severity: _Severity, held: list[File]
+    copy_counter: CopyCounter, name: str, version: File, severity: _Severity, held: list[File]
 ) -> WeakVersion:
-    last_held = max((candidate.number for candidate in held if census.is_online(name, candidate)), default=0)
+    last_held = max((candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0)
     if severity.is_gone:
         return WeakVersion(
             name=name,
@@ -133,15 +133,15 @@ def _weak_view(
             is_current=True,
             holder=None,
             last_held=last_held,
-            is_claimed=census.is_offered(name, version),
+            is_claimed=copy_counter.is_offered(name, version),
         )
-    holders = sorted(census.holders(name, version), key=census.off_ms)
-    offline = sorted(filter(census.off_ms, holders), key=lambda peer_id: peer_id not in census.keepers)
+    holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
+    offline = sorted(filter(copy_counter.offline_ms, holders), key=lambda peer_id: peer_id not in copy_counter.keepers)
     return WeakVersion(
         name=name,
         version=version.number,
         is_current=severity.is_current,
-        holder=census.holder_view(holders[0], name, version),
+        holder=copy_counter.holder_view(holders[0], name, version),
         last_held=last_held,
-        off=[census.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
+        off=[copy_counter.holder_view(peer_id, name, version) for peer_id in offline[:NAMES_SHOWN_MAX]],
     )

@@ -15,25 +15,25 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final, Literal
 
 from . import limits
-from .copies import Census
+from .copies import CopyCounter
 from .rules.content.files import find_file
-from .rules.devices.access_keys import rivals_of, spare_peers
+from .rules.devices.access_keys import eviction_candidates, evictable_peers
 from .schema.invites import KeyGrant
-from .schema.sync_reports import FollowerReport, Standing
-from .schema.views import FollowerView, RolloutAnswer
+from .schema.sync_reports import SyncReport, SyncStatus
+from .schema.views import SyncStatusView, RolloutResponse
 from .state.rows import File, swarm_key
 from .state.state import State
 
-FOLLOWERS_SHOWN_MAX: Final = 100
+SYNCING_PEERS_SHOWN_MAX: Final = 100
 LONG_OFF_MS: Final = 3_600_000
 _KEY_EXPIRED: Final = "its access key has expired, and it cannot sync until it has a new one"
 # Devices that need attention come first.
-_ORDER: Final = ("failed", "off", "fetching", "long_off", "done", "unwanted")
+_ORDER: Final = ("failed", "off", "fetching", "long_offline", "done", "unwanted")
 
 
 def summarize(
     state: State,
-    census: Census,
+    copy_counter: CopyCounter,
     group: str,
     name: str,
     version: File,
@@ -41,7 +41,7 @@ def summarize(
     key: str,
     now_ms: int,
     is_locked_out: Callable[[str], bool],
-) -> RolloutAnswer:
+) -> RolloutResponse:
     """Count the devices by sync status, and list first the devices that need attention.
 
     If `key` is not empty, only the devices of the access key with that name count. `is_locked_out(peer_id)`
@@ -50,14 +50,14 @@ def summarize(
     """
     counts, rows = Counter[str](), []
     expired = {row.key_user for row in state.invites_of(KeyGrant, group).values() if row.has_expired(now_ms)}
-    for peer_id, standing, why in standings(state, group, name, version, key):
-        if standing != "unwanted" and census.peer(peer_id).user in expired:
-            standing, why = "failed", _KEY_EXPIRED
-        is_long_off = standing == "off" and census.off_ms(peer_id) >= LONG_OFF_MS
-        kind = "long_off" if is_long_off and not is_locked_out(peer_id) else standing
+    for peer_id, sync_status, why in sync_statuses(state, group, name, version, key):
+        if sync_status != "unwanted" and copy_counter.peer(peer_id).user in expired:
+            sync_status, why = "failed", _KEY_EXPIRED
+        is_long_off = sync_status == "off" and copy_counter.offline_ms(peer_id) >= LONG_OFF_MS
+        kind = "long_offline" if is_long_off and not is_locked_out(peer_id) else sync_status
         counts[kind] += 1
-        rows.append((_ORDER.index(kind), not why, census.peer(peer_id).name, peer_id, standing, why))
-    return RolloutAnswer(
+        rows.append((_ORDER.index(kind), not why, copy_counter.peer(peer_id).name, peer_id, sync_status, why))
+    return RolloutResponse(
         group=group,
         name=name,
         version=version.number,
@@ -65,17 +65,17 @@ def summarize(
         done=counts["done"],
         fetching=counts["fetching"],
         failed=counts["failed"],
-        off=counts["off"] + counts["long_off"],
-        long_off=counts["long_off"],
+        off=counts["off"] + counts["long_offline"],
+        long_offline=counts["long_offline"],
         unwanted=counts["unwanted"],
         is_list_full=is_list_full(state, group, key),
         followers=[
-            FollowerView(
-                **census.device_fields(peer_id),
-                standing=standing,
+            SyncStatusView(
+                **copy_counter.device_fields(peer_id),
+                sync_status=sync_status,
                 why=why,
             )
-            for *_, peer_id, standing, why in heapq.nsmallest(FOLLOWERS_SHOWN_MAX, rows)
+            for *_, peer_id, sync_status, why in heapq.nsmallest(SYNCING_PEERS_SHOWN_MAX, rows)
         ],
     )
 
@@ -89,52 +89,52 @@ def is_list_full(state: State, group: str, key: str = "") -> bool:
     for access_key in state.invites_of(KeyGrant, group).values():
         if key not in ("", access_key.id):
             continue
-        candidates = rivals_of(state, access_key.key_user)
+        candidates = eviction_candidates(state, access_key.key_user)
         if candidates is None or candidates in checked:
             continue
-        if not any(spare_peers(state, candidates)):
+        if not any(evictable_peers(state, candidates)):
             return True
         checked.append(candidates)
-    return len(state.followers.rows(group)) >= limits.FOLLOWERS_PER_GROUP_MAX
+    return len(state.sync_reports.rows(group)) >= limits.SYNCING_PEERS_PER_GROUP_MAX
 
 
-def standings(
+def sync_statuses(
     state: State, group: str, name: str, version: File, key: str = ""
-) -> Iterator[tuple[str, Standing | Literal["off"], str]]:
+) -> Iterator[tuple[str, SyncStatus | Literal["off"], str]]:
     """Yield (peer id, sync status, reason) for each syncing device, or only for those of the access key `key`."""
     versions = [listed for listed in state.history(group, name) if listed.number >= version.number]
     revisions = [max(listed.revision, listed.renamed_revision or 0) for listed in versions]
     members: Collection[str] = state.members.rows(group).keys()
     if key:
         members = [row.key_user for row in state.invites_of(KeyGrant, group).values() if row.id == key]
-    for peer_id, follower in state.followers.rows(group).items():
+    for peer_id, follower in state.sync_reports.rows(group).items():
         if (peer := state.peers.get(peer_id)) is None or peer.user not in members:
             continue  # The device is filtered out, or its access key was revoked.
         if peer_id not in state.leases:
             yield peer_id, "off", ""
         elif seen := bisect_right(revisions, follower.report.seen_revision):
             latest = versions[seen - 1]
-            holding = state.holding(swarm_key(group, name, latest.manifest_id), peer_id)
+            swarm_entry = state.swarm_entry(swarm_key(group, name, latest.manifest_id), peer_id)
             is_part = follower.report.has_patterns and latest.kind == "folder"
-            is_held = holding is not None and (holding.complete or is_part)
-            standing, why = _reported_status(follower.report, name, latest.first_revision, is_held=is_held)
+            is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
+            sync_status, why = _reported_status(follower.report, name, latest.first_revision, is_held=is_held)
             # A missing swarm entry proves nothing, because a quota may have excluded the entry.
-            if standing == "done" and holding is not None and not is_held:
-                standing, why = "fetching", ""
-            yield peer_id, standing, why
+            if sync_status == "done" and swarm_entry is not None and not is_held:
+                sync_status, why = "fetching", ""
+            yield peer_id, sync_status, why
         else:
             yield peer_id, "fetching", ""
 
 
 def _reported_status(
-    report: FollowerReport, name: str, file_id: int, *, is_held: bool
-) -> tuple[Standing, str]:
+    report: SyncReport, name: str, file_id: int, *, is_held: bool
+) -> tuple[SyncStatus, str]:
     for note in report.notes:
         if note.name == name:
-            return note.standing, note.why
+            return note.sync_status, note.why
     for span in report.spans:
         if span.first_file_id <= file_id <= span.last_file_id:
-            return span.standing, ""
+            return span.sync_status, ""
     if report.others == "unwanted" and is_held:
         return "done", ""
     return report.others, report.why

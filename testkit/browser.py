@@ -8,7 +8,7 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 PICTURES = ROOT / "docs" / "pictures"
-WANTS_PICTURES = bool(os.environ.get("TRIMARAN_PICTURES"))
+WANTS_SCREENSHOTS = bool(os.environ.get("TRIMARAN_PICTURES"))
 AXE = ROOT / ".venv/axe/node_modules/axe-core/axe.min.js"  # `make test-slow` installs it
 _COLOUR_RULES = {"runOnly": ["color-contrast", "link-in-text-block"]}
 _VIOLATIONS = """async (options) => (await axe.run({resultTypes: ["violations"], ...options})).violations.flatMap((rule) =>
@@ -52,7 +52,7 @@ async def assert_accessible(page: Any) -> None:
         assert not violations, f"{scheme}: " + "\n".join(violations)
 
 
-async def take_picture(page: Any, name: str) -> None:
+async def take_screenshot(page: Any, name: str) -> None:
     """Save a screenshot for the documentation if `TRIMARAN_PICTURES` is set."""
-    if WANTS_PICTURES:
+    if WANTS_SCREENSHOTS:
         await page.screenshot(path=PICTURES / f"{name}.png")

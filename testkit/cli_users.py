@@ -13,12 +13,12 @@ from typing import Any
 
 import orjson
 
-from testkit.forked_cli import INSTALLED, run_warm
+from testkit.forked_cli import INSTALLED, run_forked
 from testkit.network_namespaces import LOOPBACK, Host
 from testkit.processes import Process, wait_until
 
 ROOT = Path(__file__).parents[1]
-FILES_OF_AN_UNUSED_HOME = {"lock", "manifests", "background.log", "peer.log"}  # Every daemon creates them.
+UNUSED_HOME_FILES = {"lock", "manifests", "background.log", "peer.log"}  # Every daemon creates them.
 
 
 @dataclass
@@ -47,7 +47,7 @@ class Person:
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Run a command non-interactively and capture its output. Uses the fork server where possible."""
         if not (INSTALLED or self.host.prefix) and self.python_path == str(ROOT):
-            return run_warm(list(words), self.environment, stdin, 120, self.home.parent)
+            return run_forked(list(words), self.environment, stdin, 120, self.home.parent)
         return subprocess.run(
             [*self.host.prefix, sys.executable, "-m", "trimaran", *words],
             input=stdin,
@@ -93,7 +93,7 @@ class Person:
         return result.returncode, orjson.loads(result.stderr.splitlines()[-1])["error"]["message"]
 
 
-def first_answer(command: Process) -> Any:
+def first_json_output(command: Process) -> Any:
     """Wait for the first JSON document from a command started with `Person.start`, and return the document."""
 
     def documents() -> list[str]:

@@ -29,7 +29,7 @@ INSTALLED = bool(os.environ.get("TRIMARAN_INSTALLED") or os.environ.get("TRIMARA
 _replaced_streams: list[object] = []
 
 
-def run_warm(
+def run_forked(
     argv: list[str], environment: Mapping[str, str], stdin: str, timeout_seconds: float, cwd: Path
 ) -> subprocess.CompletedProcess[str]:
     """Run `trimaran` with these arguments, and capture its output. Raises `TimeoutError`."""

@@ -18,7 +18,7 @@ from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 import msgspec
 
 from trimaran import reports as r
-from trimaran.daemon.autostart import do_not_start_at_login, start_at_login
+from trimaran.daemon.autostart import disable_autostart, enable_autostart
 from trimaran.daemon.connection import Connection
 from trimaran.daemon.lifecycle import stop_daemon
 from trimaran.daemon.routing import Clusters
@@ -32,18 +32,18 @@ from trimaran.rpc.devices import Devices
 from trimaran.rpc.files import Files, Links, Transfers, Trash
 from trimaran.rpc.groups import Groups, Invites, Keys
 from trimaran.rpc.members import Members
-from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
 from trimaran.rpc.replicas import Replicas
 from trimaran.rpc.sync import Sync
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
-from trimaran.spool import NOTHING_KEPT, Spool, not_saved
+from trimaran.spool import INPUT_DISCARDED, Spool, not_saved
 from trimaran.values import Source, parse_path_in_group, pattern_of, source_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Client(Subject):
+class Client(RpcNamespace):
     """A client for all clusters of a home, the directory with this device's keys and state. Create it with `connect`.
 
     Methods block, never print or prompt, and raise `TrimaranError`. Ctrl-C cancels a call and keeps its completed
@@ -86,7 +86,7 @@ class Client(Subject):
 
     # --- files ----------------------------------------------------------------------------------
 
-    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def share(
         self,
         path: AnyPath,
@@ -104,7 +104,7 @@ class Client(Subject):
         wait: bool = False,
         timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
-    ) -> r.ShareReport:
+    ) -> r.ShareResult:
         """Share a file or a folder with a group. `group` is optional if you are in only one.
 
         Files that match a pattern of `exclude` (as in `.gitignore`) are ignored. A folder with files that look secret
@@ -141,7 +141,7 @@ class Client(Subject):
         wait: bool = False,
         timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
-    ) -> r.ShareReport:
+    ) -> r.ShareResult:
         """Read `source`, such as a pipe, to its end and share the content. The options are those of `share`.
 
         The content is saved in `~/Trimaran/GROUP`, at the result's `saved_at`, and the previous version's file moves
@@ -150,7 +150,7 @@ class Client(Subject):
         """
         group = group or self._clusters.only_group()
         name = unicodedata.normalize("NFC", name)
-        folder = Path(self._folder_for_copy(group, name, replace, message, creates_group, wait))
+        folder = Path(self._prepare_stream(group, name, replace, message, creates_group, wait))
         try:
             with Spool(folder) as spool:
                 spool.fill(source, name, on_progress)
@@ -158,11 +158,11 @@ class Client(Subject):
         except OSError as error:
             raise not_saved(error, folder) from error
         except KeyboardInterrupt as error:
-            error.add_note(NOTHING_KEPT)
+            error.add_note(INPUT_DISCARDED)
             raise
-        shared: list[r.ShareReport] = []
+        shared: list[r.ShareResult] = []
         try:
-            return self._share_copy(
+            return self._share_spooled(
                 path,
                 group,
                 name,
@@ -193,14 +193,14 @@ class Client(Subject):
                     error.details += (note,)
             raise
 
-    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
-    def _folder_for_copy(
+    @verb(routing=Routing.UNAMBIGUOUS_GROUP)
+    def _prepare_stream(
         self, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
     ) -> str:
         """Validate everything that does not depend on the content, and return the folder in which to spool it."""
 
-    @verb(asks=Asks.UNAMBIGUOUS_GROUP)
-    def _share_copy(
+    @verb(routing=Routing.UNAMBIGUOUS_GROUP)
+    def _share_spooled(
         self,
         path: AnyPath,
         group: str,
@@ -211,8 +211,8 @@ class Client(Subject):
         wait: bool = False,
         timeout_seconds: float | None = None,
         on_progress: r.OnProgress | None = None,
-        on_shared: Callable[[r.ShareReport], None] | None = None,
-    ) -> r.ShareReport:
+        on_shared: Callable[[r.ShareResult], None] | None = None,
+    ) -> r.ShareResult:
         """Share a spooled file, and move it to its final name. `on_shared` is called before waiting for replicas."""
 
     def get(
@@ -224,10 +224,10 @@ class Client(Subject):
         replace: bool = False,
         checksum: bool = False,
         down_bytes_per_second: int = 0,
-        meeting: r.Meeting = r.NO_MEETING,
+        discovery: r.Discovery = r.NO_DISCOVERY,
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
-    ) -> r.GetReport:
+    ) -> r.DownloadResult:
         """Download into the folder `to`, and return when all content is verified.
 
         Calling it again resumes the download.
@@ -237,7 +237,7 @@ class Client(Subject):
         files go to the trash, and files that you added stay. `checksum` adds the SHA-256 of a single file to the
         result. `discovery` enables LAN or DHT discovery for a send link.
         """
-        choices = r.GetChoices(
+        choices = r.DownloadOptions(
             only=include,
             replace=replace,
             checksum=checksum,
@@ -248,9 +248,9 @@ class Client(Subject):
         source = source_of(shared)
         if source is Source.TORRENT:
             raise usage_error("That is a magnet link or a torrent file.", "Download it with `get_torrent`.")
-        if source is Source.FILE_LINK:
+        if source is Source.SEND_LINK:
             return self.receive(
-                shared, to, choices, meeting=meeting, on_progress=on_progress, on_note=on_note
+                shared, to, choices, discovery=discovery, on_progress=on_progress, on_note=on_note
             )
         group, name, path = parse_path_in_group(shared)
         if path and include:
@@ -263,8 +263,8 @@ class Client(Subject):
 
     @verb()
     def _get(
-        self, group: str, name: str, to: AnyPath, choices: r.GetChoices, on_progress: r.OnProgress | None
-    ) -> r.GetReport:
+        self, group: str, name: str, to: AnyPath, choices: r.DownloadOptions, on_progress: r.OnProgress | None
+    ) -> r.DownloadResult:
         """Download a share of a group."""
 
     def open(self, shared: str | r.Entry) -> OpenFile:
@@ -330,7 +330,7 @@ class Client(Subject):
         """
 
     @verb()
-    def verify(self, shared: str) -> r.PsRow:
+    def verify(self, shared: str) -> r.Transfer:
         """Check every byte of this device's copy of GROUP/NAME. Raises `IntegrityError` if it has changed."""
 
     @verb(page=True)
@@ -360,7 +360,7 @@ class Client(Subject):
         self,
         path: AnyPath,
         *,
-        on_ready: Callable[[r.SendReport], None] | None,
+        on_ready: Callable[[r.SendResult], None] | None,
         name: str | None = None,
         valid_seconds: int | None = None,
         exclude: Sequence[str] = (),
@@ -371,7 +371,7 @@ class Client(Subject):
         addresses: Sequence[str] = (),
         map_port: bool = False,
         up_bytes_per_second: int = 0,
-        meeting: r.Meeting = r.NO_MEETING,
+        discovery: r.Discovery = r.NO_DISCOVERY,
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
     ) -> None:
@@ -389,14 +389,14 @@ class Client(Subject):
         self,
         link: str,
         to: AnyPath,
-        choices: r.GetChoices,
+        choices: r.DownloadOptions,
         *,
         seed: bool = False,
-        meeting: r.Meeting = r.NO_MEETING,
-        on_ready: Callable[[r.GetReport], None] | None = None,
+        discovery: r.Discovery = r.NO_DISCOVERY,
+        on_ready: Callable[[r.DownloadResult], None] | None = None,
         on_progress: r.OnProgress | None = None,
         on_note: r.OnNote | None = None,
-    ) -> r.GetReport:
+    ) -> r.DownloadResult:
         """Download from a send link, and call `on_ready` when the content is complete.
 
         The call then keeps uploading while other recipients are downloading or, with `seed`, until Ctrl-C.
@@ -409,7 +409,7 @@ class Client(Subject):
         *,
         on_data: Callable[[bytes], None],
         on_ready: Callable[[r.Entry], None] | None = None,
-        meeting: r.Meeting = r.NO_MEETING,
+        discovery: r.Discovery = r.NO_DISCOVERY,
     ) -> None:
         """Stream the single file of a send link, like `files.read`. `on_ready` first receives its name and size."""
 
@@ -420,7 +420,7 @@ class Client(Subject):
         *,
         down_bytes_per_second: int = 0,
         on_progress: r.OnProgress | None = None,
-    ) -> r.TorrentReport:
+    ) -> r.TorrentResult:
         """Download a magnet link or a torrent file. Requires the extra `torrent`.
 
         This uses public BitTorrent, so every peer in the swarm sees this device's address.
@@ -433,7 +433,7 @@ class Client(Subject):
     @verb()
     def _get_torrent(
         self, source: str, to: AnyPath, down_bytes_per_second: int, on_progress: r.OnProgress | None
-    ) -> r.TorrentReport:
+    ) -> r.TorrentResult:
         """Download a magnet link, or a torrent file given by its absolute path."""
 
     # --- this device ----------------------------------------------------------------------------
@@ -446,7 +446,7 @@ class Client(Subject):
         at_login: bool = False,
         on_note: r.OnNote | None = None,
         **settings: str | bool | None,
-    ) -> r.StartReport:
+    ) -> r.StartResult:
         """Keep the home's daemons running until `stop`. `settings`, such as `listen=`, are saved if they work.
 
         A home without an account needs your `name` (`name-needed`). If the home has no cluster, a tracker is created
@@ -458,8 +458,8 @@ class Client(Subject):
         if not at_login:
             return report
         for home in other_homes(self.home):
-            start_at_login(home)
-        return msgspec.structs.replace(report, login_file=str(start_at_login(self.home)))
+            enable_autostart(home)
+        return msgspec.structs.replace(report, login_file=str(enable_autostart(self.home)))
 
     @verb()
     def _start(
@@ -468,14 +468,14 @@ class Client(Subject):
         name: str | None,
         tracker_port: int | None,
         on_note: r.OnNote | None,
-    ) -> r.StartReport:
+    ) -> r.StartResult:
         """Run the daemon's part of `start`."""
 
     def stop(self) -> bool:
         """Stop the daemons of the home, and its tracker if it has one. Return whether any was running."""
         was_running = False
         for home in (*other_homes(self.home), self.home):
-            do_not_start_at_login(home)
+            disable_autostart(home)
             was_running |= stop_daemon(home)
         return was_running
 
@@ -488,7 +488,7 @@ class Client(Subject):
         takes_group_name: bool = False,
         tracker_port: int | None = None,
         on_note: r.OnNote | None = None,
-    ) -> r.JoinReport:
+    ) -> r.JoinResult:
         """Redeem an invite to join a group, add this device or add a tracker. The daemon then runs until `stop`.
 
         If the home has no account in the invite's cluster, pass your `name` (`name-needed`). Without `name`, a

@@ -29,7 +29,7 @@ from trimaran.client import Client, connect
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.open_file import FETCH_BYTES_MIN, OpenFile
-from trimaran.reports import Entry, Reach, Step
+from trimaran.reports import Entry, ResolvedTree, ResolvedEntry
 from trimaran.rpc.files import ENTRIES_MAX, LINKS_MAX, Files
 from trimaran.rpc.method import AnyPath
 from trimaran.values import split_version
@@ -171,7 +171,7 @@ class TrimaranFileSystem(AbstractFileSystem):
                 self._client.ls(path)
         return {"name": path, "size": 0, "type": "directory"}
 
-    def _reach(self, path: str, depth: int | None) -> Reach:
+    def _reach(self, path: str, depth: int | None) -> ResolvedTree:
         return self._look_up(path, lambda path: self._client.files._reach(path, depth, 0, ENTRIES_MAX))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
@@ -406,11 +406,11 @@ class _LazyFiles(Files):
         self._fs._client.files.read(entry, start, end, on_data=on_data)
 
 
-def _target_of(step: Step) -> Entry:
+def _target_of(step: ResolvedEntry) -> Entry:
     return step.leads_to or step.entry
 
 
-def _describe(name: str, step: Step) -> Info:
+def _describe(name: str, step: ResolvedEntry) -> Info:
     """Return the fsspec info of an entry. A symbolic link takes the type and size of its target."""
     link = {"islink": True, "destination": step.entry.target} if step.entry.kind == "link" else {}
     entry = _target_of(step)
@@ -424,7 +424,7 @@ def _describe(name: str, step: Step) -> Info:
     }
 
 
-def _expand_links(top_name: str, top_path: str, steps: list[Step], depth: int | None) -> Iterator[Info]:
+def _expand_links(top_name: str, top_path: str, steps: list[ResolvedEntry], depth: int | None) -> Iterator[Info]:
     """Yield the info of each entry below a folder, under every name by which symbolic links reach it.
 
     Raises ConflictError (`link-loop`) rather than return an incomplete listing.

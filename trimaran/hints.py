@@ -75,7 +75,7 @@ def _kind_of(char: str) -> str:
     return "plain" if char.isprintable() else "invisible"
 
 
-NEXT_COMPUTER: Final = (
+DEVICE_INVITE_HINT: Final = (
     f"Create it on your other device with `{command_line('invite create', device=True)}`, or ask an operator if you "
     f"have lost that device. Then run here: {command_line('join')}"
 )

@@ -80,7 +80,7 @@ def chosen_address(home: Path) -> str | None:
         return None
 
 
-def kept_ca(home: Path) -> Path:
+def saved_ca_path(home: Path) -> Path:
     """Return the path of the home's own copy of the cluster's CA certificate."""
     return home / "ca.pem"
 
@@ -122,7 +122,7 @@ def other_homes(home: Path) -> list[Path]:
     return sorted(settings.parent for settings in home.glob("clusters/*/config.toml"))
 
 
-def first_home(home: Path) -> Path:
+def primary_home(home: Path) -> Path:
     """Return the enclosing home of a nested home. Any other home is returned unchanged."""
     return (
         home.parents[1] if home.parent.name == "clusters" and home in other_homes(home.parents[1]) else home

@@ -52,7 +52,7 @@ def make_own_folder(path: Path) -> None:
             ) from None
 
 
-def refuse_planted(path: Path) -> None:
+def reject_planted(path: Path) -> None:
     """Raise UsageError if another user created `path` or an ancestor in a shared sticky directory such as /tmp.
 
     Elsewhere a different owner is normal, as for files mounted into a container. Root is exempt.
@@ -74,7 +74,7 @@ def refuse_planted(path: Path) -> None:
 
 def refuse_foreign_home(home: Path) -> None:
     """Raise UsageError if another user owns the home, or has put something into it, such as settings or a socket."""
-    refuse_planted(home)
+    reject_planted(home)
     with suppress(OSError):  # A missing or unreadable home is reported when it is used.
         is_writable_by_others = home.stat().st_mode & 0o022
         _reject_untrusted(home.resolve(), home)

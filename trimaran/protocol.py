@@ -86,7 +86,7 @@ def other_version(client: str, daemon: str) -> TrimaranError:
     )
 
 
-def peer_stopped() -> TrimaranError:
+def daemon_stopped() -> TrimaranError:
     return UnfinishedError(
         "The daemon was stopped before this call had finished.",
         code="peer-stopped",

@@ -17,8 +17,8 @@ from typing import Any, Final, Literal, NamedTuple, Self
 from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, kept_ca
-from trimaran.ownership import refuse_foreign_home, refuse_planted
+from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, saved_ca_path
+from trimaran.ownership import refuse_foreign_home, reject_planted
 from trimaran.values import (
     parse_address,
     parse_boolean,
@@ -116,7 +116,7 @@ class HomeOptions:
         """The configured CA file, or else the home's own copy. None for plain HTTP, or to use the system's CAs."""
         if self.ca:
             return Path(self.ca).expanduser().absolute()
-        kept = kept_ca(self.home_folder)
+        kept = saved_ca_path(self.home_folder)
         return kept if kept.exists() and not self.insecure else None
 
     def with_flags(self, **flags: str | bool | None) -> Self:
@@ -157,7 +157,7 @@ class HomeOptions:
         for entry in options.overrides.values():
             entry.parse()
             if entry.key in PATH_KEYS and entry.value:
-                refuse_planted(Path(entry.value))
+                reject_planted(Path(entry.value))
         return options.reloaded()
 
     def environment(self) -> dict[str, str]:
@@ -191,7 +191,7 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
     Clusters are compared by their CA certificate or, without one, by their URLs.
     """
     saved = options_of_home(options.home_folder)
-    own_cas = [Path(path) for path in (saved.ca, kept_ca(options.home_folder)) if path]
+    own_cas = [Path(path) for path in (saved.ca, saved_ca_path(options.home_folder)) if path]
     if own := [path.read_bytes() for path in own_cas if path.exists()]:
         return options.ca_file is not None and options.ca_file.read_bytes() in own
     urls = replace(options, trackers=saved.trackers).tracker_urls
@@ -230,7 +230,7 @@ def saved_settings(home: Path) -> dict[str, ConfigEntry]:
 
 
 def _read_named_file(path: Path) -> dict[str, ConfigEntry]:
-    refuse_planted(path)
+    reject_planted(path)
     if not path.exists():
         raise usage_error(f"There is no settings file {path}.", "Check --config or TRIMARAN_CONFIG.")
     return _read_file(path)

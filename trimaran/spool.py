@@ -21,7 +21,7 @@ from trimaran.errors import NoSpaceError, TrimaranError, usage_error
 from trimaran.reports import OnProgress, Progress, State
 
 BLOCK_BYTES: Final = 1 << 20
-NOTHING_KEPT: Final = "Nothing of the input is kept or shared."
+INPUT_DISCARDED: Final = "Nothing of the input is kept or shared."
 _MARK: Final = re.compile(r" \(([0-9]{1,2}|new [0-9a-f]{8})\)")
 _NAME: Final = re.compile(r"\.[0-9a-f]{16}\.spool")
 

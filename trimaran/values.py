@@ -158,7 +158,7 @@ class Source(Enum):
     """The kinds of source that `get` can download."""
 
     IN_GROUP = auto()  # GROUP/NAME
-    FILE_LINK = auto()  # A send link.
+    SEND_LINK = auto()  # A send link.
     TORRENT = auto()  # A magnet link or a torrent file.
 
 
@@ -170,7 +170,7 @@ def source_of(text: str) -> Source:
             f"To get its files, first join the group: {command_line('join')}",
         )
     if text.lstrip(" <\"'").startswith("trimaran:"):
-        return Source.FILE_LINK
+        return Source.SEND_LINK
     is_path = "/" not in text or text.startswith(("/", "./", "../", "~"))
     if text.startswith("magnet:") or (is_path and text.endswith(".torrent")):
         return Source.TORRENT

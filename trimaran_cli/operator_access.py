@@ -16,7 +16,7 @@ from typing import Any
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.types import CreateOperator, OperatorAnswer
+from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
@@ -48,7 +48,7 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
     data_dir = operator_folder(common, folder)
     is_of_home = not folder and data_dir == tracker_folder(common.home_folder).absolute()
     if is_of_home and has_tracker(common.home_folder) and not DataFolder(data_dir).operator.exists():
-        await make_operator(common, data_dir, login_name(), None)
+        await issue_operator_certificate(common, data_dir, login_name(), None)
     common = with_cluster_of(common, data_dir)
     certificate = _certificate(common, data_dir)
     async with tracker_client(common, certificate=certificate) as client:
@@ -57,9 +57,9 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
         yield client
 
 
-async def make_operator(
+async def issue_operator_certificate(
     common: CommonOptions, node_folder: Path, name: str, output: Path | None
-) -> OperatorAnswer:
+) -> OperatorResponse:
     """Issue an operator certificate, authorized by the member node in `node_folder`.
 
     The certificate and a new key are written to `output`, or else to the node's directory.
@@ -133,7 +133,7 @@ def given_or_own_node_folder(common: CommonOptions, data_dir: str) -> Path:
 
 def operator_folder(common: CommonOptions, folder: str) -> Path:
     """Return `folder`, or else the remembered directory. Raises UsageError if there is neither."""
-    data_dir = Path(folder).expanduser() if folder else noted_folder(common)
+    data_dir = Path(folder).expanduser() if folder else remembered_data_dir(common)
     if data_dir is None:
         raise usage_error(
             "No operator's certificate is known.",
@@ -143,13 +143,13 @@ def operator_folder(common: CommonOptions, folder: str) -> Path:
     return data_dir
 
 
-def with_noted_cluster(common: CommonOptions) -> CommonOptions:
+def with_remembered_cluster(common: CommonOptions) -> CommonOptions:
     """Return the options with the trackers of the remembered directory, unless they already name trackers."""
-    data_dir = noted_folder(common)
+    data_dir = remembered_data_dir(common)
     return common if data_dir is None else with_cluster_of(common, data_dir)
 
 
-def noted_folder(common: CommonOptions) -> Path | None:
+def remembered_data_dir(common: CommonOptions) -> Path | None:
     """Return the data directory that `tracker init` or a similar command remembered in the home, or None."""
     try:
         return Path((common.home_folder / FOLDER_NOTE).read_text(encoding="utf-8").strip())

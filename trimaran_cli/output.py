@@ -50,7 +50,7 @@ class Output:
         else:
             self.lines(text)
 
-    def answer_table(
+    def result_table(
         self, document: object, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str
     ) -> None:
         """Print the result: `document` with `--json`, and otherwise a table."""

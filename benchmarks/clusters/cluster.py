@@ -83,7 +83,7 @@ class Cluster(ABC):
         for node in self.nodes:
             node.kill()
 
-    def until_led(self) -> int:
+    def wait_for_leader(self) -> int:
         """Wait for a leader, and return its number. A busy machine can cause an election at any time."""
         until = time.monotonic() + 30
         while (leader := self.leader()) is None:

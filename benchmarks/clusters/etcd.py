@@ -48,7 +48,7 @@ class Etcd(Cluster):
         return None
 
     def revision(self) -> int:
-        leader = self.until_led()
+        leader = self.wait_for_leader()
         header = ask(f"{self.urls[leader]}/v3/maintenance/status", "POST", {})[1]["header"]
         assert isinstance(header, dict)
         return int(header["revision"])

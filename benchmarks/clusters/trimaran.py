@@ -53,7 +53,7 @@ class Trimaran(Cluster):
         return None
 
     def revision(self) -> int:
-        leader = self.until_led()
+        leader = self.wait_for_leader()
         return int(str(ask(f"{self.urls[leader]}/v1/status")[1]["revision"]))
 
     def load_script(self) -> str:

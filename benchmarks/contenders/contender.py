@@ -18,7 +18,7 @@ from testkit.processes import Process, wait_until
 
 
 @dataclass(frozen=True)
-class Distance:
+class WanLink:
     """An emulated WAN link in front of the first seeder."""
 
     round_trip_seconds: float
@@ -36,7 +36,7 @@ class Work:
     leechers: Sequence[Host]
     tracker: Host
     seconds_max: float = 180.0
-    distance: Distance | None = None
+    distance: WanLink | None = None
 
 
 @dataclass
@@ -81,7 +81,7 @@ class Contender(ABC):
         for process in [*self.processes, *self.helpers]:
             process.kill()
 
-    def far_port(self, host: Host, port: int) -> int:
+    def start_wan_emulator(self, host: Host, port: int) -> int:
         """Start a WAN emulator in front of a host's port, and return the emulator's port."""
         distance = self.work.distance
         assert distance is not None

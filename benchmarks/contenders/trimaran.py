@@ -11,7 +11,7 @@ from itertools import starmap
 from pathlib import Path
 
 from benchmarks.contenders.contender import Contender, Run
-from peer.rpc.host import call_peer
+from peer.rpc.host import call_daemon
 from testkit.network.ports import free_ports
 from testkit.network_namespaces import Host
 from testkit.peers.processes import Peer
@@ -69,24 +69,24 @@ class Trimaran(Contender):
                 *(self._start_peer(peer, host) for peer, host in zip(peers, hosts, strict=True))
             )
         finally:
-            self._peer_processes = [peer.daemon for peer in peers if peer.daemon is not None]
+            self._peer_processes = [peer.process for peer in peers if peer.process is not None]
             self.processes += self._peer_processes
 
     async def _start_peer(self, peer: Peer, host: Host) -> None:
         if self.work.distance and peer.home == self.homes[0]:
             (port,) = free_ports(1)
             scheme = "http" if self.insecure else "https"
-            advertised = f"{scheme}://{host.address}:{self.far_port(host, port)}"
+            advertised = f"{scheme}://{host.address}:{self.start_wan_emulator(host, port)}"
             await peer.start("--listen", f"{host.address}:{port}", "--advertise", advertised)
         else:
             await peer.start("--listen", f"{host.address}:0")
 
     async def share(self, home: Path, path: Path, name: str) -> None:
         options = HomeOptions(home=str(home))
-        await call_peer(options, lambda peer: peer.share(path, GROUP, name=name))
+        await call_daemon(options, lambda peer: peer.share(path, GROUP, name=name))
 
     async def get(self, home: Path, name: str, folder: Path) -> None:
-        await call_peer(HomeOptions(home=str(home)), lambda peer: peer.get(f"{GROUP}/{name}", folder))
+        await call_daemon(HomeOptions(home=str(home)), lambda peer: peer.get(f"{GROUP}/{name}", folder))
 
     async def share_all(self) -> None:
         for home in self.homes[: len(self.work.seeders)]:

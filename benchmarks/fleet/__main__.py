@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from benchmarks import results
-from benchmarks.fleet.peer_pool import Crowd, Part
-from benchmarks.fleet.simulated_peer import GROUP, patiently
+from benchmarks.fleet.peer_pool import PeerPool, PeerWorker
+from benchmarks.fleet.simulated_peer import GROUP, retry_until_available
 from cluster.api.invite_links import InviteLink, hash_of, new_secret, pin_of
 from cluster.client.client import TrackerClient
 from peer.home.records import ShareKey
@@ -75,7 +75,7 @@ async def until_all(what: str, goal: int, count: Callable[[], Awaitable[int]]) -
 class Fleet:
     """The trackers, the group's owner, one publishing peer, and the simulated fleet."""
 
-    def __init__(self, trackers: Trackers, owner: TrackerClient, sharer: Crowd, crowd: Crowd) -> None:
+    def __init__(self, trackers: Trackers, owner: TrackerClient, sharer: PeerPool, crowd: PeerPool) -> None:
         self.trackers, self.owner, self.sharer, self.crowd = trackers, owner, sharer, crowd
         self._operators = {node_id: trackers.client(node_id, operator=True) for node_id in trackers.nodes}
 
@@ -85,13 +85,13 @@ class Fleet:
         await self.owner.create_invite(KeyGrant(GROUP, "fleet"), hash_of(key.secret))
         self._access_key = str(key)
 
-    async def start(self, crowd: Crowd, download_seconds_max: float | None = None) -> None:
+    async def start(self, crowd: PeerPool, download_seconds_max: float | None = None) -> None:
         """Sign in these peers. Given `download_seconds_max`, they also sync the group."""
 
         async def count() -> int:
-            return sum(await crowd.call(Part.count_started))
+            return sum(await crowd.call(PeerWorker.count_started))
 
-        await crowd.call(Part.begin_to_start, self._access_key, download_seconds_max)
+        await crowd.call(PeerWorker.start_in_background, self._access_key, download_seconds_max)
         await until_all("signed in", crowd.size, count)
 
     async def until_all_watch(self) -> None:
@@ -110,24 +110,24 @@ class Fleet:
             GROUP, key.name, kind="file", size_bytes=PIECES << 20, pieces=PIECES, piece_bytes=1 << 20,
             manifest_id=key.manifest_id, replace=True,
         )  # fmt: skip
-        await patiently(lambda: self.owner.publish_file(version))
+        await retry_until_available(lambda: self.owner.publish_file(version))
 
     async def begin_rollout(self, key: ShareKey) -> None:
         await self.publish(key)
-        await self.sharer.call(Part.offer, [key])
+        await self.sharer.call(PeerWorker.offer, [key])
 
     async def acknowledged(self, key: ShareKey) -> int:
         """Return how many peers have had their announcement of the version acknowledged."""
-        return sum(await self.crowd.call(Part.count_acknowledged, key.manifest_id))
+        return sum(await self.crowd.call(PeerWorker.count_acknowledged, key.manifest_id))
 
     async def done(self, key: ShareKey) -> int:
         """Return how many peers have the version, according to `trimaran rollout`."""
-        return (await patiently(lambda: self.owner.show_rollout(GROUP, key.name))).done
+        return (await retry_until_available(lambda: self.owner.show_rollout(GROUP, key.name))).done
 
     async def count_seeders(self, key: ShareKey) -> int:
         """Return how many peers the trackers list as seeders of the version, not counting the publisher."""
         return (
-            await patiently(lambda: self.owner.show_file(GROUP, key.name))
+            await retry_until_available(lambda: self.owner.show_file(GROUP, key.name))
         ).file.seeders - self.sharer.size
 
     async def end_rollout(self, key: ShareKey) -> None:
@@ -137,7 +137,7 @@ class Fleet:
     async def usage(self, since: Usage | None = None) -> Usage:
         """Return the clock and the CPU times, or their increase since an earlier sample."""
         processes = [node.process for node in self.trackers.nodes.values() if node.process is not None]
-        peers_seconds = sum(await self.crowd.call(Part.cpu_seconds))
+        peers_seconds = sum(await self.crowd.call(PeerWorker.cpu_seconds))
         now = Usage(time.monotonic(), sum(process.cpu_seconds() for process in processes), peers_seconds)
         return (
             now
@@ -150,7 +150,7 @@ class Fleet:
         sums = []
         for node_id, node in self.trackers.nodes.items():
             if node.is_alive:
-                text = await patiently(self._operators[node_id].metrics)
+                text = await retry_until_available(self._operators[node_id].metrics)
                 values = re.findall(rf"(?m)^{re.escape(name)}\S* (\S+)$", text)
                 sums.append(round(sum(map(float, values))))
         return sums
@@ -173,9 +173,9 @@ async def new_fleet(size: int) -> AsyncIterator[Fleet]:
             tempfile.mkdtemp(prefix="fleet-", dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
         )
         stack.callback(shutil.rmtree, homes, ignore_errors=True)
-        sharer = Crowd(homes / "sharer", 1, trackers.urls, trackers.ca)
+        sharer = PeerPool(homes / "sharer", 1, trackers.urls, trackers.ca)
         stack.callback(sharer.close)
-        crowd = Crowd(homes / "crowd", size, trackers.urls, trackers.ca)
+        crowd = PeerPool(homes / "crowd", size, trackers.urls, trackers.ca)
         stack.callback(crowd.close)
         try:
             await trackers.start()
@@ -239,17 +239,17 @@ async def measure_faults(fleet: Fleet) -> Row:
     """Kick a member once a tenth of the peers have the next version, and then kill the leader."""
     size, key = fleet.crowd.size, version("model", 2)
     await fleet.add_member("leaver")
-    await fleet.crowd.call(Part.follow, max(3.0, 2 * size / DOWNLOADS_PER_SECOND))
+    await fleet.crowd.call(PeerWorker.follow, max(3.0, 2 * size / DOWNLOADS_PER_SECOND))
     await fleet.begin_rollout(key)
     await until_all("have the version", max(1, size // 10), partial(fleet.acknowledged, key))
 
     async def count_aware() -> int:
-        return int(max(await fleet.crowd.call(Part.revoked_at)) < math.inf)
+        return int(max(await fleet.crowd.call(PeerWorker.revoked_at)) < math.inf)
 
     kicked_at = time.monotonic()
     await fleet.owner.kick_member(GROUP, "leaver")
     await until_all("the kick has reached all peers", 1, count_aware)
-    kick_seconds = max(await fleet.crowd.call(Part.revoked_at)) - kicked_at
+    kick_seconds = max(await fleet.crowd.call(PeerWorker.revoked_at)) - kicked_at
 
     print(f"  the kick reached all peers in {kick_seconds:.2f} s; killing the leader", flush=True)
     leader, term = await fleet.trackers.leader(), max(await fleet.metric("trimaran_raft_term"))
@@ -291,18 +291,18 @@ async def measure_waking(fleet: Fleet, files: int) -> Row:
     async def count_published() -> int:
         return files - len(waiting)
 
-    await fleet.sharer.call(Part.stop)
+    await fleet.sharer.call(PeerWorker.stop)
     await asyncio.gather(until_all("published", files, count_published), *(publish() for _ in range(64)))
     await fleet.start(fleet.crowd)
-    await fleet.sharer.call(Part.start_again)
-    await fleet.sharer.call(Part.offer, keys)
-    await fleet.sharer.call(Part.stop)
-    await fleet.sharer.call(Part.start_again)
+    await fleet.sharer.call(PeerWorker.start_again)
+    await fleet.sharer.call(PeerWorker.offer, keys)
+    await fleet.sharer.call(PeerWorker.stop)
+    await fleet.sharer.call(PeerWorker.start_again)
     await fleet.until_all_watch()
     await until_quiet(fleet)
     ended_watches, before = await fleet.ended_watches(), await fleet.usage()
     await fleet.crowd.take_counts()
-    await fleet.sharer.call(Part.offer, keys)
+    await fleet.sharer.call(PeerWorker.offer, keys)
     waking = await fleet.usage(before)
     await asyncio.sleep(1.0)  # Wait for events that a tracker has batched.
     counts = await fleet.crowd.take_counts()

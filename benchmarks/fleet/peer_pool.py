@@ -1,6 +1,6 @@
 """Runs thousands of simulated peers in a few worker processes.
 
-`Crowd` starts the workers, and calls the methods of each worker's `Part` over a pipe.
+`PeerPool` starts the workers, and calls the methods of each worker's `PeerWorker` over a pipe.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from benchmarks.fleet.simulated_peer import Computer, count_what_arrives
+from benchmarks.fleet.simulated_peer import SimulatedPeer, count_received_traffic
 from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.node.process import rare_collections, use_small_tls_buffers
+from cluster.node.process import raised_gc_thresholds, use_small_tls_buffers
 from peer.home.records import ShareKey
 from peer.settings import PeerSettings
 
@@ -32,22 +32,22 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Part:
+class PeerWorker:
     """The simulated peers of one worker process."""
 
     def __init__(self, homes: list[PeerSettings]) -> None:
         self._homes = homes
         self._turn = asyncio.Semaphore(CONCURRENT_DOWNLOAD_CALLS)
-        self._computers: list[Computer] = []
+        self._computers: list[SimulatedPeer] = []
         self._starting: list[asyncio.Task[None]] = []
 
-    async def begin_to_start(self, access_key: str, download_seconds_max: float | None) -> None:
+    async def start_in_background(self, access_key: str, download_seconds_max: float | None) -> None:
         """Start signing in all peers in the background. `count_started` reports the progress."""
         turn = asyncio.Semaphore(CONCURRENT_SIGN_INS)
 
         async def start(settings: PeerSettings) -> None:
             async with turn:
-                computer = Computer(settings, self._turn)
+                computer = SimulatedPeer(settings, self._turn)
                 await computer.sign_in(access_key)
                 await computer.start()
                 if download_seconds_max is not None:
@@ -102,7 +102,7 @@ def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls:
     """Run a worker: execute the calls that arrive over the pipe, until the parent process exits."""
 
     async def serve() -> None:
-        part = Part([PeerSettings(home=home, trackers=trackers, ca=ca) for home in homes])
+        part = PeerWorker([PeerSettings(home=home, trackers=trackers, ca=ca) for home in homes])
         is_called = asyncio.Event()
         asyncio.get_running_loop().add_reader(calls.fileno(), is_called.set)
         while await is_called.wait():
@@ -119,12 +119,12 @@ def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls:
     if len(homes) >= PEERS_PER_PROCESS:
         os.nice(5)  # Real peers would not compete with the trackers for CPU time.
     use_small_tls_buffers()
-    count_what_arrives()
-    with rare_collections():
+    count_received_traffic()
+    with raised_gc_thresholds():
         asyncio.run(serve())
 
 
-class Crowd:
+class PeerPool:
     """A pool of worker processes that simulate `size` peers. Make one call at a time, and `close` it afterwards."""
 
     def __init__(self, folder: Path, size: int, trackers: list[str], ca: Path | None) -> None:
@@ -145,17 +145,17 @@ class Crowd:
 
     async def call(
         self,
-        method: Callable[Concatenate[Part, P], Coroutine[Any, Any, T]],
+        method: Callable[Concatenate[PeerWorker, P], Coroutine[Any, Any, T]],
         *arguments: P.args,
         **named: P.kwargs,
     ) -> list[T]:
-        """Call a `Part` method in every worker, and return the results. Raises `EOFError` if a worker has crashed."""
+        """Call a `PeerWorker` method in every worker, and return the results. Raises `EOFError` if a worker has crashed."""
         for calls in self._calls:
             calls.send((method, arguments, named))
         return [await asyncio.to_thread(calls.recv) for calls in self._calls]
 
     async def take_counts(self) -> list[Counter[str]]:
-        return [counts for part in await self.call(Part.take_counts) for counts in part]
+        return [counts for part in await self.call(PeerWorker.take_counts) for counts in part]
 
     def close(self) -> None:
         for process in self._processes:

@@ -51,7 +51,7 @@ _EVENT = re.compile(rb'\{"type":"[a-z_.]+","path"')
 _counts: ContextVar[Counter[str]] = ContextVar("counts")
 
 
-def count_what_arrives() -> None:
+def count_received_traffic() -> None:
     """Patch aiohttp to count what this process's clients receive, including HTTP headers but not TLS framing."""
     connect, receive = ResponseHandler.connection_made, ResponseHandler.data_received
 
@@ -72,7 +72,7 @@ def count_what_arrives() -> None:
     ResponseHandler.data_received = count  # type: ignore[method-assign]
 
 
-async def patiently(call: Callable[[], Awaitable[T]]) -> T:
+async def retry_until_available(call: Callable[[], Awaitable[T]]) -> T:
     """Retry a call until the trackers respond, as the daemon does. Raises the error if they reject the call."""
     while True:
         try:
@@ -103,7 +103,7 @@ class _Driver:
         self.has_peers = True
 
 
-class Computer:
+class SimulatedPeer:
     """One simulated peer. Many share a CPU, so the semaphore `turn` limits how many call the trackers at once."""
 
     def __init__(self, settings: PeerSettings, turn: asyncio.Semaphore) -> None:
@@ -123,7 +123,7 @@ class Computer:
 
     async def sign_in(self, access_key: str) -> None:
         _counts.set(self.counts)
-        await patiently(lambda: self._account.login(ANY_KEY, access_key))
+        await retry_until_available(lambda: self._account.login(ANY_KEY, access_key))
         identity = self._account.identity
 
         async def say_hello(_: web.BaseRequest) -> web.Response:
@@ -154,12 +154,12 @@ class Computer:
         self._discovery = PeerDiscovery(identity.peer_id, self._client, agent, self._run_in_background)
         agent.announcer.own_addresses = [self._address]
         agent.announcer.on_announced = lambda response: self.counts.update(
-            lost_leases=int(response.whole_wanted)
+            lost_leases=int(response.needs_full_announcement)
         )
         await agent.credentials.try_to_certify()
-        await patiently(lambda: agent.ensure_token(GROUP))
+        await retry_until_available(lambda: agent.ensure_token(GROUP))
         await agent.start()
-        await patiently(agent.announcer.flush)
+        await retry_until_available(agent.announcer.flush)
 
     def follow(self, download_seconds_max: float) -> None:
         """Download every new version from now on. Each download takes a random time up to `download_seconds_max`."""
@@ -191,7 +191,7 @@ class Computer:
         """Announce these versions as complete, and wait for the trackers' acknowledgement."""
         for key in keys:
             self._agent.announcer.announce(key, complete=True)
-        await patiently(self._agent.announcer.flush)
+        await retry_until_available(self._agent.announcer.flush)
         self.acknowledged.update(key.manifest_id for key in keys)
 
     async def _download(self, file: t.FileView) -> None:
@@ -199,16 +199,16 @@ class Computer:
         driver = _Driver(key)
         async with self._turn:
             # A real download looks up the version, and then the peers that have its manifest.
-            await patiently(lambda: self._client.show_file(GROUP, key.name))
+            await retry_until_available(lambda: self._client.show_file(GROUP, key.name))
             while not driver.has_peers:
-                swarm = await patiently(
+                swarm = await retry_until_available(
                     lambda: self._client.show_swarm(GROUP, key.name, manifest_id=key.manifest_id)
                 )
                 self._discovery.add_peers(cast(DownloadDriver, driver), swarm.peers)
                 await asyncio.sleep(0.0 if driver.has_peers else DEFAULT_TIMINGS.peer_retry_seconds)
             self._agent.announcer.announce(key, complete=False)
             self._discovery.find(cast(DownloadDriver, driver))
-            await patiently(self._agent.announcer.flush)
+            await retry_until_available(self._agent.announcer.flush)
         await asyncio.sleep(random.uniform(0, self._download_seconds_max))
         async with self._turn:
             self._files[file.name] = FileStanding(file.shared_at, file.version, "done")
@@ -231,7 +231,7 @@ class Computer:
     def file_published(self, file: t.FileView) -> None:
         self._download_new_versions([file], self._agent.cache.file_revisions[GROUP])
 
-    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         self._download_new_versions(listed.files, listed.revision)
 
     def _download_new_versions(self, files: list[t.FileView], revision: int) -> None:
@@ -247,7 +247,7 @@ class Computer:
         if self._reporter is not None:
             self._reporter.doubt()
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         if self.revoked_at == math.inf and len(self._authorizer.revocations):
             self.revoked_at = time.monotonic()
 

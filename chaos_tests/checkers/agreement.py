@@ -49,7 +49,7 @@ def check_digests(samples: list[Sample]) -> Verdict:
     for sample in samples:
         if not sample.digest:
             continue
-        known = digests.setdefault((sample.revision, sample.remembered), sample)
+        known = digests.setdefault((sample.revision, sample.idempotency_hash), sample)
         if known is not sample:
             compared += 1
         if known.digest != sample.digest:

@@ -16,14 +16,14 @@ PROGRESS_LAG_SECONDS = 4.0  # How far the recorded progress of a download may la
 RECOVERED_SECONDS = 5.0  # Downloads resume within this time after a peer fault.
 
 
-def check_minority_gone(history: History, kind: str) -> Verdict:
+def check_minority_outage(history: History, kind: str) -> Verdict:
     """Check that some write succeeds while a minority is down, once `FAILOVER_SECONDS` have passed."""
     name = "writes succeed with a minority down"
     checked = 0
     for fault in history.faults:
-        if fault.kind != kind or not fault.bit:
+        if fault.kind != kind or not fault.had_effect:
             continue
-        begin, end = fault.gone_ns[0] + int(FAILOVER_SECONDS * 1e9), fault.gone_ns[1]
+        begin, end = fault.outage_ns[0] + int(FAILOVER_SECONDS * 1e9), fault.outage_ns[1]
         writes = [
             write for write in _writes(history.operations) if write.call_ns >= begin and write.end_ns <= end
         ]
@@ -38,7 +38,7 @@ def check_minority_gone(history: History, kind: str) -> Verdict:
     return held(name, checked)
 
 
-def check_majority_gone(
+def check_majority_outage(
     history: History, kind: str, peers_faults: Collection[str] = (), must_see_downloads: bool = False
 ) -> Verdict:
     """Check that while a majority is down, no write succeeds, live trackers respond with 5xx, and downloads
@@ -50,9 +50,9 @@ def check_majority_gone(
     name = "writes fail and downloads continue with a majority down"
     checked = judged = 0
     for fault in history.faults:
-        if fault.kind != kind or not fault.bit:
+        if fault.kind != kind or not fault.had_effect:
             continue
-        begin, end = fault.gone_ns
+        begin, end = fault.outage_ns
         writes = [
             write for write in _writes(history.operations) if write.call_ns >= begin and write.end_ns <= end
         ]

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from chaos_tests.checkers.verdict import Verdict, held, violated
-from chaos_tests.history import Fault, History, Life, Load, Operation, Presence, Transfer
-from chaos_tests.machine_load import NAP_SECONDS
+from chaos_tests.history import Fault, History, Uptime, Load, Operation, Presence, Transfer
+from chaos_tests.machine_load import LOAD_SAMPLE_SECONDS
 
 DEADLINE_SLACK_SECONDS = 1.0
 READING_GAP_SECONDS = 3.0  # A longer pause between two reads counts as an outage.
@@ -59,7 +59,7 @@ def check_removals(operations: list[Operation]) -> Verdict:
 
 
 def check_leases(
-    presences: list[Presence], lives: list[Life], gone_within_seconds: float, settle_seconds: float
+    presences: list[Presence], lives: list[Uptime], gone_within_seconds: float, settle_seconds: float
 ) -> Verdict:
     """Check that swarms list live peers after `settle_seconds`, and drop dead peers within `gone_within_seconds`.
 
@@ -67,7 +67,7 @@ def check_leases(
     during such an outage gets `settle_seconds` from the end of the outage.
     """
     name = "leases are accurate"
-    by_peer: dict[str, list[Life]] = defaultdict(list)
+    by_peer: dict[str, list[Uptime]] = defaultdict(list)
     for life in lives:
         by_peer[life.peer_id].append(life)
     checked = 0
@@ -137,7 +137,7 @@ def check_deadlines(operations: list[Operation], loads: Sequence[Load] = ()) -> 
             load.late_seconds
             for load in loads
             if load.at_ns <= operation.end_ns
-            and load.at_ns + (NAP_SECONDS + load.late_seconds) * 1e9 >= operation.call_ns
+            and load.at_ns + (LOAD_SAMPLE_SECONDS + load.late_seconds) * 1e9 >= operation.call_ns
         )
         if stalled_seconds * 1e9 < late_ns - DEADLINE_SLACK_SECONDS * 1e9:
             return violated(name, len(operations), description, operation.call_ns, [operation.id])
@@ -168,12 +168,12 @@ def check_nodes(faults: list[Fault]) -> Verdict:
     """Check that no fault recorded a violation, such as a tracker that started on a corrupt journal or crashed."""
     name = "trackers behave correctly under each fault"
     for fault in faults:
-        if fault.wrong:
-            return violated(name, len(faults), fault.wrong, fault.begin_ns)
+        if fault.violation:
+            return violated(name, len(faults), fault.violation, fault.begin_ns)
     return held(name, len(faults))
 
 
-def check_honesty(history: History, operations_per_second_min: float, kinds: set[str]) -> Verdict:
+def check_run_validity(history: History, operations_per_second_min: float, kinds: set[str]) -> Verdict:
     """Check that the run was meaningful: enough operations completed, and each of these fault kinds had an effect."""
     name = "the run exercised the system"
     # Measure from the first operation, so that the set-up time does not count.
@@ -185,7 +185,7 @@ def check_honesty(history: History, operations_per_second_min: float, kinds: set
         return violated(
             name, acknowledged, f"{rate:.1f} acknowledged operations/s, below {operations_per_second_min}"
         )
-    effective = {fault.kind for fault in history.faults if fault.bit}
+    effective = {fault.kind for fault in history.faults if fault.had_effect}
     if missing := sorted(kinds - effective):
         return violated(
             name, len(history.faults), f"these faults had no visible effect: {', '.join(missing)}"

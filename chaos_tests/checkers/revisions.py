@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from chaos_tests.checkers.verdict import Verdict, held, violated
-from chaos_tests.history import History, Operation, Watched
+from chaos_tests.history import History, Operation, WatchRecord
 
 Log = dict[int, list[dict[str, Any]]]  # Events by revision.
 READS = frozenset({"read"})
@@ -127,10 +127,10 @@ def check_applied_once(operations: list[Operation], log: Log) -> Verdict:
     return held(name, len(sent))
 
 
-class Unseen:
+class LogGaps:
     """The revisions missing from the reconstructed log, because all watchers of a prefix had to relist (HTTP 410)."""
 
-    def __init__(self, watched: Sequence[Watched]) -> None:
+    def __init__(self, watched: Sequence[WatchRecord]) -> None:
         last: dict[str, int] = {}
         gaps: dict[str, dict[str, list[tuple[int, int]]]] = defaultdict(lambda: defaultdict(list))
         for message in sorted(watched, key=lambda message: message.at_ns):
@@ -165,12 +165,12 @@ def _intersect_gaps(watchers: list[list[tuple[int, int]]]) -> list[tuple[int, in
 
 
 def check_acknowledged(
-    operations: list[Operation], log: Log, trace: Trace, watched: Sequence[Watched] = ()
+    operations: list[Operation], log: Log, trace: Trace, watched: Sequence[WatchRecord] = ()
 ) -> Verdict:
     """Check that every acknowledged write is in the log, except in gaps that no watcher saw."""
     name = "acknowledged writes kept"
     checked = 0
-    unseen = Unseen(watched)
+    unseen = LogGaps(watched)
     for operation in operations:
         if operation.end != "ok" or operation.name in READS or operation.output == "unchanged":
             continue
@@ -201,7 +201,7 @@ def check_reads(
     fold: Fold,
     absent: Mapping[str, Any],
     path_of: Callable[[str], str],
-    watched: Sequence[Watched] = (),
+    watched: Sequence[WatchRecord] = (),
 ) -> Verdict:
     """Check that every read returns the state of the log at its revision, except across gaps that no watcher saw.
 
@@ -221,7 +221,7 @@ def check_reads(
                 revisions, values = changes[folded[0]]
                 revisions.append(revision)
                 values.append(folded[1])
-    unseen = Unseen(watched)
+    unseen = LogGaps(watched)
     checked = 0
     for operation in reads:
         revisions, values = changes[operation.key]

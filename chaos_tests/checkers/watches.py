@@ -6,16 +6,16 @@ from collections import defaultdict
 
 from chaos_tests.checkers.revisions import Log
 from chaos_tests.checkers.verdict import Verdict, held, violated
-from chaos_tests.history import Watched
+from chaos_tests.history import WatchRecord
 
 
-def check(messages: list[Watched], log: Log) -> list[Verdict]:
+def check(messages: list[WatchRecord], log: Log) -> list[Verdict]:
     """Check that each watcher saw increasing revisions, and all events under its prefix between its first and last
     one.
 
-    A gap is allowed if the tracker announced it with HTTP 410, which `Watched.resumed` records.
+    A gap is allowed if the tracker announced it with HTTP 410, which `WatchRecord.resumed` records.
     """
-    by_watcher: dict[str, list[Watched]] = defaultdict(list)
+    by_watcher: dict[str, list[WatchRecord]] = defaultdict(list)
     for message in messages:
         by_watcher[message.watcher].append(message)
     verdicts = []
@@ -24,7 +24,7 @@ def check(messages: list[Watched], log: Log) -> list[Verdict]:
     return verdicts
 
 
-def _check_stream(watcher: str, stream: list[Watched], log: Log) -> Verdict:
+def _check_stream(watcher: str, stream: list[WatchRecord], log: Log) -> Verdict:
     name = f"watch {watcher}"
     last = 0
     received: set[int] = set()

@@ -25,7 +25,7 @@ from typing import Final
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
 from peer.bitfield import indices_of
 from peer.home.records import Mode
-from peer.storage.plan import Plan, beside
+from peer.storage.plan import Plan, conflict_copy_path
 from peer.storage.staging import Staging
 from testkit.peers.manifests import Content, Shared
 from testkit.peers.receiver import Killed, Receiver, before_each_call
@@ -73,7 +73,7 @@ class Run:
             offset = rng.randint(0, len(source))
             content[path] = source[:offset] + rng.randbytes(rng.choice((0, 9))) + source[offset:]
         self._shared = Shared(content)
-        self._allowed |= {(name, data) for path, data in content.items() for name in (path, beside(path))}
+        self._allowed |= {(name, data) for path, data in content.items() for name in (path, conflict_copy_path(path))}
         self._synced: set[tuple[bytes, int]] = set()  # Chunks, as (file hash, chunk number).
         self._plan = None
 

@@ -13,18 +13,18 @@ from dataclasses import dataclass
 from chaos_tests.history import Fault
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 
-Act = Callable[[TrackerCluster, random.Random, "Running"], Awaitable[None]]
+FaultAction = Callable[[TrackerCluster, random.Random, "FaultEffect"], Awaitable[None]]
 
 
 @dataclass
-class Running:
+class FaultEffect:
     """What a fault reports about itself while it runs. The fields are copied to the history's `Fault` record."""
 
     target: str = ""
     detail: str = ""
-    bit: bool = False
-    gone_ns: tuple[int, int] = (0, 0)
-    wrong: str = ""
+    had_effect: bool = False
+    outage_ns: tuple[int, int] = (0, 0)
+    violation: str = ""
 
 
 @dataclass(frozen=True)
@@ -32,21 +32,21 @@ class Kind:
     """A named kind of fault."""
 
     name: str
-    act: Act  # Injects the fault, waits, and heals it, even if cancelled.
+    act: FaultAction  # Injects the fault, waits, and heals it, even if cancelled.
     # Returns the reason why the fault is unavailable, or None.
     needs: Callable[[TrackerCluster], str | None] = lambda _: None
 
 
 async def run(cluster: TrackerCluster, kind: Kind, rng: random.Random) -> Fault:
     """Inject one fault, wait until it has healed, and record it in the history."""
-    effect = Running()
+    effect = FaultEffect()
     begin = cluster.recorder.now_ns()
     try:
         await kind.act(cluster, rng, effect)
     finally:
         fault = Fault(
-            kind=kind.name, target=effect.target, begin_ns=begin, end_ns=cluster.recorder.now_ns(), bit=effect.bit,
-            detail=effect.detail, gone_ns=effect.gone_ns, wrong=effect.wrong,
+            kind=kind.name, target=effect.target, begin_ns=begin, end_ns=cluster.recorder.now_ns(), had_effect=effect.had_effect,
+            detail=effect.detail, outage_ns=effect.outage_ns, violation=effect.violation,
         )  # fmt: skip
         cluster.recorder.add(fault)
     return fault

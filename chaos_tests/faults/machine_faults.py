@@ -12,11 +12,11 @@ from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 
-from chaos_tests.faults.fault import Act, Running
+from chaos_tests.faults.fault import FaultAction, FaultEffect
 from chaos_tests.small_disks import fill
 from chaos_tests.trackers import disk_damage, operator
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
-from chaos_tests.workload.log_writers import growing
+from chaos_tests.workload.log_writers import growing_log
 
 
 async def _clock_offset(cluster: TrackerCluster, node_id: str) -> float | None:
@@ -39,7 +39,7 @@ async def _is_clock_skewed(cluster: TrackerCluster, node: str) -> bool:
     return offset is not None and abs(offset) > 200
 
 
-async def clock_step(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def clock_step(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Shift one tracker's wall clock by five minutes."""
     node = rng.choice(cluster.node_ids)
     offset = rng.choice([-300.0, 300.0])
@@ -47,12 +47,12 @@ async def clock_step(cluster: TrackerCluster, rng: random.Random, effect: Runnin
     try:
         cluster.clocks[node].step(offset)
         await asyncio.sleep(rng.uniform(2, 5))
-        effect.bit = await _is_clock_skewed(cluster, node)
+        effect.had_effect = await _is_clock_skewed(cluster, node)
     finally:
         cluster.clocks[node].step(0)
 
 
-async def clock_strobe(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def clock_strobe(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Make one tracker's wall clock jump back and forth rapidly."""
     node = rng.choice(cluster.node_ids)
     effect.target = node
@@ -60,12 +60,12 @@ async def clock_strobe(cluster: TrackerCluster, rng: random.Random, effect: Runn
         for _ in range(rng.randint(10, 30)):
             cluster.clocks[node].step(rng.choice([-300.0, 0.0, 300.0]))
             await asyncio.sleep(0.1)
-            effect.bit = effect.bit or await _is_clock_skewed(cluster, node)
+            effect.had_effect = effect.had_effect or await _is_clock_skewed(cluster, node)
     finally:
         cluster.clocks[node].step(0)
 
 
-async def disk_full(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def disk_full(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Fill the leader's disk, and wait until its readiness check reports that."""
     node = await cluster.leader() or rng.choice(cluster.node_ids)
     effect.target = node
@@ -74,38 +74,38 @@ async def disk_full(cluster: TrackerCluster, rng: random.Random, effect: Running
         for _ in range(60):
             await asyncio.sleep(0.1)
             if "disk full" in (await _get(cluster, node, "/readyz"))[0]:
-                effect.bit = True
+                effect.had_effect = True
                 break
         await asyncio.sleep(rng.uniform(0.5, 2))
     finally:
         (cluster.nodes[node].folder / "filler").unlink(missing_ok=True)
 
 
-async def torn_tail(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def torn_tail(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Kill a tracker, and append garbage to its journal to simulate a torn write."""
     node = rng.choice(cluster.node_ids)
     effect.target = node
     try:
         killed = await cluster.kill(node)
-        effect.bit = killed and disk_damage.tear(cluster.nodes[node].folder, rng)
+        effect.had_effect = killed and disk_damage.tear(cluster.nodes[node].folder, rng)
     finally:
         await cluster.start(node)
 
 
-def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) -> Act:
+def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) -> FaultAction:
     """Corrupt the middle of a tracker's journal with `corrupt`.
 
     The tracker must fail to start, and is then replaced.
     """
 
-    async def act(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+    async def act(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
         node = rng.choice(cluster.node_ids[1:])  # The first node holds the CA key, which invites need.
         effect.target, effect.detail = node, "no segment was old enough"
         is_corrupted = False
         # Retry, because compaction may just have removed the segment.
         for _ in range(3):
             until = cluster.recorder.now_ns() + 10_000_000_000
-            async with growing(cluster, cluster.node_ids):
+            async with growing_log(cluster, cluster.node_ids):
                 while (
                     not disk_damage.has_middle_segment(cluster.nodes[node].folder)
                     and cluster.recorder.now_ns() < until
@@ -119,9 +119,9 @@ def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) ->
         if is_corrupted:
             copy = cluster.copy_damaged(node)
             problem = await cluster.start_refused(node)
-            effect.bit, effect.detail = not problem, problem or "refused to start"
+            effect.had_effect, effect.detail = not problem, problem or "refused to start"
             if problem:
-                effect.wrong = f"{node} did not detect {description} in its journal: {problem}"
+                effect.violation = f"{node} did not detect {description} in its journal: {problem}"
             else:
                 shutil.rmtree(copy)
             await operator.replace(cluster, node)
@@ -129,11 +129,11 @@ def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) ->
     return act
 
 
-async def missing_folder(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def missing_folder(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Delete a tracker's data. The tracker must not vote under its old identity, so the operator replaces it."""
     node = rng.choice(cluster.node_ids[1:])  # The first node holds the CA key, which invites need.
     effect.target = node
-    effect.bit = await cluster.kill(node)
+    effect.had_effect = await cluster.kill(node)
     await operator.replace(cluster, node)
 
 
@@ -162,7 +162,7 @@ async def _hold_connections(cluster: TrackerCluster, node_id: str, count: int) -
     return held
 
 
-async def few_descriptors(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def few_descriptors(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Exhaust a tracker's file descriptors, by leaving it twelve and opening hundreds of idle connections."""
     node = rng.choice(cluster.node_ids)
     effect.target = node
@@ -172,7 +172,7 @@ async def few_descriptors(cluster: TrackerCluster, rng: random.Random, effect: R
         held = await _hold_connections(cluster, node, 300)
         until = cluster.recorder.now_ns() + 3_000_000_000
         while cluster.recorder.now_ns() < until:
-            effect.bit = effect.bit or not (await _get(cluster, node, "/healthz"))[0]
+            effect.had_effect = effect.had_effect or not (await _get(cluster, node, "/healthz"))[0]
             await asyncio.sleep(0.2)
         effect.detail = f"{len(held)} idle connections, 12 descriptors"
     finally:

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
 from chaos_tests.checkers.agreement import NEW_CLUSTER
-from chaos_tests.faults.fault import Running
+from chaos_tests.faults.fault import FaultEffect
 from chaos_tests.history import Sample
 from chaos_tests.trackers import operator
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
-from cluster.api.types import StatusAnswer
+from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config, render
 from cluster.node.recovery.new_cluster import recover, restore
@@ -27,7 +27,7 @@ LAST_WRITES_SECONDS = 2.0  # Lets requests that have passed the proxies finish.
 PASSPHRASE = "of the chaos run"
 
 
-async def upgrade(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def upgrade(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Restart one tracker at a time as the synthetic next release, and wait until the cluster version rises."""
     before = await _until_status(cluster, lambda status: status.quorum)
     cluster.program = as_next_version(cluster.program)
@@ -38,12 +38,12 @@ async def upgrade(cluster: TrackerCluster, rng: random.Random, effect: Running) 
         await cluster.start(node_id)
         await cluster.until_all_vote()
         await asyncio.sleep(MIXED_SECONDS)
-    await _until_status(cluster, lambda status: status.log_level == NEXT_LEVEL)
-    effect.target, effect.detail = "all", f"from cluster version {before.log_level} to {NEXT_LEVEL}"
-    effect.bit = before.log_level < NEXT_LEVEL
+    await _until_status(cluster, lambda status: status.cluster_version == NEXT_LEVEL)
+    effect.target, effect.detail = "all", f"from cluster version {before.cluster_version} to {NEXT_LEVEL}"
+    effect.had_effect = before.cluster_version < NEXT_LEVEL
 
 
-async def new_addresses(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def new_addresses(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Restart one tracker or all trackers with Raft addresses that differ from the cluster membership."""
     moved = rng.choice([cluster.node_ids, [rng.choice(cluster.node_ids)]])
     effect.target = " ".join(moved)
@@ -58,10 +58,10 @@ async def new_addresses(cluster: TrackerCluster, rng: random.Random, effect: Run
     await asyncio.gather(*(cluster.start(node_id) for node_id in moved))
     addresses = {str(node.config.raft) for node in cluster.nodes.values()}
     await _until_status(cluster, lambda status: {node.raft for node in status.nodes} == addresses)
-    effect.bit = True
+    effect.had_effect = True
 
 
-async def recovered(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def recovered(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Lose all disks except the first node's, and recover the cluster from that disk."""
     first = cluster.nodes[cluster.node_ids[0]]
     async with _new_cluster(cluster, effect):
@@ -69,7 +69,7 @@ async def recovered(cluster: TrackerCluster, rng: random.Random, effect: Running
         await recover(first.folder, {}, {})
 
 
-async def restored(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def restored(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Save a snapshot, lose all disks, and restore the cluster from the snapshot."""
     config = cluster.nodes[cluster.node_ids[0]].config
     file = cluster.folder / "saved.snapshot"
@@ -85,7 +85,7 @@ async def restored(cluster: TrackerCluster, rng: random.Random, effect: Running)
 
 
 @asynccontextmanager
-async def _new_cluster(cluster: TrackerCluster, effect: Running) -> AsyncIterator[None]:
+async def _new_cluster(cluster: TrackerCluster, effect: FaultEffect) -> AsyncIterator[None]:
     """Wrap a block that creates a new cluster in the first tracker's directory, and then add the other trackers.
 
     A real disaster loses the latest writes. Here the users are disconnected first, so that the checkers can still
@@ -93,7 +93,7 @@ async def _new_cluster(cluster: TrackerCluster, effect: Running) -> AsyncIterato
     """
     first, *others = cluster.node_ids
     effect.target = "all"
-    async with cluster.peers_rest:
+    async with cluster.peer_fault_lock:
         await cluster.until_all_vote()
         for link in cluster.links.users.values():
             link.cut()
@@ -112,7 +112,7 @@ async def _new_cluster(cluster: TrackerCluster, effect: Running) -> AsyncIterato
             operator.empty_folder(cluster, node_id)
             await operator.invite(cluster, node_id)
         await cluster.until_all_vote()
-    effect.bit = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
+    effect.had_effect = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
 
 
 async def _kill_all(cluster: TrackerCluster) -> None:
@@ -120,9 +120,9 @@ async def _kill_all(cluster: TrackerCluster) -> None:
         await cluster.kill(node_id)
 
 
-async def _until_status(cluster: TrackerCluster, condition: Callable[[StatusAnswer], bool]) -> StatusAnswer:
+async def _until_status(cluster: TrackerCluster, condition: Callable[[StatusResponse], bool]) -> StatusResponse:
     """Poll the first tracker until its status satisfies `condition`, and return that status."""
-    seen: list[StatusAnswer] = []
+    seen: list[StatusResponse] = []
 
     async def poll() -> bool:
         with suppress(TrackerError):

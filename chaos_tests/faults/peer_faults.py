@@ -11,23 +11,23 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
-from chaos_tests.faults.fault import Running
+from chaos_tests.faults.fault import FaultEffect
 from chaos_tests.faults.schedule import Schedule
 from chaos_tests.history import FOREVER_NS, Fault
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.peers.swarm import Swarm
 from chaos_tests.small_disks import fill
-from testkit.network.slowloris import Strangers
+from testkit.network.slowloris import Slowloris
 from testkit.peers.processes import CommandFailed
 
 SMALL_FILE_BYTES = 4 << 20
 CROWD_SIZE = 6
 PAUSE_SECONDS = (2.0, 6.0)
-Act = Callable[[Swarm, random.Random, ChaosPeer, Running], Awaitable[None]]
+FaultAction = Callable[[Swarm, random.Random, ChaosPeer, FaultEffect], Awaitable[None]]
 
 
-async def killed(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
-    effect.bit = peer.is_alive
+async def killed(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
+    effect.had_effect = peer.is_alive
     try:
         swarm.kill(peer)
         await asyncio.sleep(rng.uniform(0.5, 3))
@@ -35,43 +35,43 @@ async def killed(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Runn
         await swarm.start(peer)
 
 
-async def paused(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
-    process = peer.daemon
+async def paused(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
+    process = peer.process
     if process is None:
         return
-    with swarm.out_of_touch(peer):
+    with swarm.exempt_from_lease_check(peer):
         try:
-            effect.bit = process.pause()
+            effect.had_effect = process.pause()
             await asyncio.sleep(rng.uniform(0.5, 4))
         finally:
             process.resume()
 
 
-def bad_line(seconds: float, **faults: float) -> Act:
+def degrade_peer_link(seconds: float, **faults: float) -> FaultAction:
     """Set these `Direction` fields on the peer's link, in both directions, for up to `seconds`."""
 
-    async def act(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+    async def act(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
         directions = [peer.link.forward, peer.link.backward]
-        before = sum(direction.bitten for direction in directions)
-        with swarm.out_of_touch(peer):
+        before = sum(direction.fault_hits for direction in directions)
+        with swarm.exempt_from_lease_check(peer):
             try:
                 for direction in directions:
                     direction.set(**faults)
                 await asyncio.sleep(seconds * rng.uniform(0.5, 1))
-                effect.bit = sum(direction.bitten for direction in directions) > before
+                effect.had_effect = sum(direction.fault_hits for direction in directions) > before
             finally:
                 peer.link.heal()
 
     return act
 
 
-async def resets(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+async def resets(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     count = 0
-    with swarm.out_of_touch(peer):
+    with swarm.exempt_from_lease_check(peer):
         for _ in range(4):
             count += peer.link.reset()
             await asyncio.sleep(rng.uniform(0.1, 0.6))
-    effect.bit, effect.detail = count > 0, f"{count} connections"
+    effect.had_effect, effect.detail = count > 0, f"{count} connections"
 
 
 async def _download(swarm: Swarm, peer: ChaosPeer, name: str, seconds: float = 300) -> None:
@@ -79,10 +79,10 @@ async def _download(swarm: Swarm, peer: ChaosPeer, name: str, seconds: float = 3
     await swarm.download(peer, name, seconds)
 
 
-async def disk_full(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+async def disk_full(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Download to a full disk, which must fail with exit code 9. The download must succeed once space is freed."""
     seeder = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
     )
     name = f"full-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
@@ -91,14 +91,14 @@ async def disk_full(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: R
         await asyncio.to_thread(fill, filler)
         await peer.run("get", f"{swarm.group}/{name}", "-o", str(peer.target), seconds=30)
     except CommandFailed as error:
-        effect.bit, effect.detail = error.code == 9, f"exit {error.code}"
+        effect.had_effect, effect.detail = error.code == 9, f"exit {error.code}"
     finally:
         filler.unlink(missing_ok=True)
     await _download(swarm, peer, name)
     await swarm.forget(name)
 
 
-async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Silently corrupt the only seeder's file.
 
     No bad piece may be accepted, and a second seeder must fix the download.
@@ -106,7 +106,7 @@ async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effe
     # Always pair a seeder with the same downloader. Reports from three different users would get the seeder banned.
     peers = list(swarm.peers.values())
     rotated = peers[peers.index(peer) - 1 :] + peers[: peers.index(peer) - 1]
-    seeder, honest, *_ = [candidate for candidate in rotated if candidate is not peer and not candidate.lies]
+    seeder, honest, *_ = [candidate for candidate in rotated if candidate is not peer and not candidate.is_malicious]
     name = f"rotten-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     path = swarm.files[name].path
@@ -127,7 +127,7 @@ async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effe
         await _transfer_field(swarm, peer, name, "done_bytes"),
     )
     is_withdrawn = await _transfer_field(swarm, seeder, name, "done_bytes") == 0
-    effect.bit = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
+    effect.had_effect = (bool(sent) or is_withdrawn) and got == 0 and not fetching.done()
     effect.detail = f"{sent} bytes sent from the corrupt file, {got} accepted"
     intact_copy = good.parent / "good" / name
     intact_copy.parent.mkdir(exist_ok=True)
@@ -149,10 +149,10 @@ async def _transfer_field(swarm: Swarm, peer: ChaosPeer, name: str, field: str) 
     return None
 
 
-async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Let several new peers of one user download a file at the same time."""
     seeder = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
     )
     name = f"crowd-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
@@ -168,35 +168,35 @@ async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect:
                 await newcomer.run("login", user, seconds=60)
                 break
     transfers = await asyncio.gather(*(swarm.download(newcomer, name, 300) for newcomer in crowd))
-    effect.bit = sum(bool(transfer.got_sha256) for transfer in transfers) == CROWD_SIZE
+    effect.had_effect = sum(bool(transfer.got_sha256) for transfer in transfers) == CROWD_SIZE
     effect.detail = f"{CROWD_SIZE} at once"
     for newcomer in crowd:
         (newcomer.target / name).unlink(missing_ok=True)
     await swarm.forget(name)
 
 
-async def slowloris(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: Running) -> None:
+async def slowloris(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Run a Slowloris attack against the peer. A member must still be able to download from the peer."""
     member = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.lies]
+        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
     )
     name = f"besieged-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [peer.name])
-    async with Strangers("127.0.0.1", peer.port) as attack:
+    async with Slowloris("127.0.0.1", peer.port) as attack:
         await asyncio.sleep(2)
         transfer = await swarm.download(member, name, 300)
-        effect.bit = bool(transfer.got_sha256) and attack.closed_by_server > 0
+        effect.had_effect = bool(transfer.got_sha256) and attack.closed_by_server > 0
         effect.detail = f"{attack.opened} connections opened, {attack.closed_by_server} closed by the peer"
     await swarm.forget(name)
 
 
-KINDS: dict[str, Act] = {
+KINDS: dict[str, FaultAction] = {
     "peer killed": killed,
     "peer paused": paused,
-    "peer on a corrupting link": bad_line(6, garble_chance=0.05),
-    "peer half-open": bad_line(12, held=True),
-    "peer on a slow link": bad_line(6, delay_seconds=0.2),
-    "peer on a throttled link": bad_line(6, bytes_per_second=64e3),
+    "peer on a corrupting link": degrade_peer_link(6, corrupt_chance=0.05),
+    "peer half-open": degrade_peer_link(12, held=True),
+    "peer on a slow link": degrade_peer_link(6, delay_seconds=0.2),
+    "peer on a throttled link": degrade_peer_link(6, bytes_per_second=64e3),
     "peer's connections reset": resets,
     "peer's disk full": disk_full,
     "peer's source damaged": source_damaged,
@@ -209,7 +209,7 @@ NEED_HONEST_PEER = ("peer's source damaged", "flash crowd", "slowloris on a peer
 PLAIN = ("peer killed", "peer paused", "peer's connections reset", "slowloris on a peer")
 
 
-async def hurt(swarm: Swarm, kinds: list[str], until_ns: int, lock: asyncio.Lock) -> None:
+async def inject_faults(swarm: Swarm, kinds: list[str], until_ns: int, lock: asyncio.Lock) -> None:
     """Inject peer faults one at a time until `until_ns`, holding `lock` during each fault."""
     rng = swarm.random
     schedule = Schedule(kinds, swarm.seed, PAUSE_SECONDS)
@@ -217,24 +217,24 @@ async def hurt(swarm: Swarm, kinds: list[str], until_ns: int, lock: asyncio.Lock
         pause, kind = schedule.next()
         await asyncio.sleep(pause)
         with_small_disk = [peer for peer in swarm.peers.values() if peer.has_small_disk]
-        honest = [peer for peer in swarm.peers.values() if not peer.lies]
+        honest = [peer for peer in swarm.peers.values() if not peer.is_malicious]
         candidates = honest if kind in NEED_HONEST_PEER else list(swarm.peers.values())
         peer = with_small_disk[0] if kind == "peer's disk full" else rng.choice(candidates)
-        effect = Running(target=peer.name)
+        effect = FaultEffect(target=peer.name)
         async with lock:
             begin = swarm.recorder.now_ns()
             try:
                 await KINDS[kind](swarm, rng, peer, effect)
             except CommandFailed as error:
                 # A concurrent tracker fault kept this fault from being set up.
-                effect.bit, effect.detail = False, str(error)[:200]
+                effect.had_effect, effect.detail = False, str(error)[:200]
             finally:
                 fault = Fault(
-                    kind=kind, target=effect.target, begin_ns=begin, end_ns=swarm.recorder.now_ns(), bit=effect.bit,
+                    kind=kind, target=effect.target, begin_ns=begin, end_ns=swarm.recorder.now_ns(), had_effect=effect.had_effect,
                     detail=effect.detail,
                 )  # fmt: skip
                 swarm.recorder.add(fault)
-        schedule.done(kind, fault.bit)
+        schedule.done(kind, fault.had_effect)
 
 
 def usable(swarm: Swarm, kinds: Iterable[str]) -> list[str]:

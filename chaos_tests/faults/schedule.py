@@ -16,7 +16,7 @@ class Schedule:
         self._rng = random.Random(f"faults/{seed}")
         self._kinds, self._pause_seconds = kinds, pause_seconds
         self._order = self._rng.sample(kinds, len(kinds))
-        self._unbitten = list(self._order)
+        self._without_effect = list(self._order)
         self._is_retry_turn = False
 
     def next(self) -> tuple[float, str]:
@@ -25,13 +25,13 @@ class Schedule:
         if self._order:
             return pause, self._order.pop()
         self._is_retry_turn = not self._is_retry_turn
-        if self._unbitten and self._is_retry_turn:
-            return pause, self._unbitten[0]
+        if self._without_effect and self._is_retry_turn:
+            return pause, self._without_effect[0]
         return pause, self._rng.choice(self._kinds)
 
-    def done(self, kind: str, bit: bool) -> None:
+    def done(self, kind: str, had_effect: bool) -> None:
         """Record whether a fault had an effect. A kind that never had one moves to the back of the retry queue."""
-        if kind in self._unbitten:
-            self._unbitten.remove(kind)
-            if not bit:
-                self._unbitten.append(kind)
+        if kind in self._without_effect:
+            self._without_effect.remove(kind)
+            if not had_effect:
+                self._without_effect.append(kind)

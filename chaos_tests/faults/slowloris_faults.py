@@ -13,7 +13,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from chaos_tests.faults.fault import Running
+from chaos_tests.faults.fault import FaultEffect
 from chaos_tests.trackers.api_client import Api, Reply
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 from cluster.client.idempotency import new_key
@@ -29,7 +29,7 @@ KICKS = 12
 KICK_SECONDS_MAX = 1.0
 
 
-async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: Running) -> None:
+async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: FaultEffect) -> None:
     """Attack a tracker that has small resource limits, and time an admin's member removals on that tracker."""
     node = rng.choice(cluster.node_ids)
     effect.target = node
@@ -61,7 +61,7 @@ async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: Running
         # On a timeout, the fault had no effect.
         with suppress(TimeoutError):
             await until(lambda: len(list(descriptors.iterdir())) > ADDRESSES * 10, RAMP_UP_SECONDS)
-            effect.bit = True
+            effect.had_effect = True
         descriptor_count = len(list(descriptors.iterdir()))
         seconds = []
         path = f"/v1/groups/{group}/members/{member.user}"
@@ -75,9 +75,9 @@ async def slowloris(cluster: TrackerCluster, rng: random.Random, effect: Running
             f"{descriptor_count} descriptors in use, slowest of {KICKS} kicks: {max(seconds):.2f} s"
         )
         if max(seconds) > KICK_SECONDS_MAX:
-            effect.wrong = f"the attack delayed a kick at {node}: {max(seconds):.2f} s"
+            effect.violation = f"the attack delayed a kick at {node}: {max(seconds):.2f} s"
         if not cluster.nodes[node].is_alive:
-            effect.wrong = f"the attack crashed {node}"
+            effect.violation = f"the attack crashed {node}"
     finally:
         if attacker is not None:
             attacker.kill()

@@ -7,8 +7,8 @@ from chaos_tests.faults.combined_faults import (
     leader_dies_in_change,
     leadership_moved,
     majority_dies_at_rename,
-    majority_gone,
-    minority_gone,
+    majority_outage,
+    minority_outage,
     node_replaced,
 )
 from chaos_tests.faults.fault import Kind
@@ -19,7 +19,7 @@ from chaos_tests.faults.link_faults import (
     majorities_ring,
     resets,
     slow_links,
-    spoil,
+    degrade_all_links,
     users_cut_off,
 )
 from chaos_tests.faults.machine_faults import (
@@ -46,8 +46,8 @@ from chaos_tests.faults.slowloris_faults import slowloris
 from chaos_tests.trackers import disk_damage
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 
-MINORITY_GONE = "kill a minority"  # The availability checker examines the history during these two faults.
-MAJORITY_GONE = "a majority gone"
+MINORITY_OUTAGE = "kill a minority"  # The availability checker examines the history during these two faults.
+MAJORITY_OUTAGE = "a majority gone"
 # The upgrade must be a run's last fault. Recovery and restore run in this process, which cannot read the next
 # release's data.
 UPGRADE = "upgrade"
@@ -95,10 +95,10 @@ KINDS: dict[str, Kind] = {
         Kind("majorities ring, one way", majorities_ring(one_way=True)),
         Kind("slow links", slow_links(delay_seconds=[0.02, 0.08, 0.2]), _needs_proxies),
         Kind("throttled links", slow_links(bytes_per_second=[5e3, 20e3, 100e3]), _needs_proxies),
-        Kind("corrupting links", spoil(garble_chance=0.02), _needs_proxies),
-        Kind("duplicated bytes", spoil(duplicate_chance=0.02), _needs_proxies),
-        Kind("lossy links", spoil(reset_chance=0.02), _needs_proxies),
-        Kind("lost packets", spoil(loss_chance=0.2), _needs_namespaces),
+        Kind("corrupting links", degrade_all_links(corrupt_chance=0.02), _needs_proxies),
+        Kind("duplicated bytes", degrade_all_links(duplicate_chance=0.02), _needs_proxies),
+        Kind("lossy links", degrade_all_links(reset_chance=0.02), _needs_proxies),
+        Kind("lost packets", degrade_all_links(loss_chance=0.2), _needs_namespaces),
         Kind("connection resets", resets, _needs_proxies),
         Kind("users cut off", users_cut_off),
         Kind("clock step", clock_step, _needs_clock),
@@ -113,8 +113,8 @@ KINDS: dict[str, Kind] = {
         Kind("killed receiving a snapshot", killed_receiving, _needs_snapshots),
         Kind("out of descriptors", few_descriptors),
         Kind("slowloris", slowloris),
-        Kind(MINORITY_GONE, minority_gone),
-        Kind(MAJORITY_GONE, majority_gone),
+        Kind(MINORITY_OUTAGE, minority_outage),
+        Kind(MAJORITY_OUTAGE, majority_outage),
         Kind("isolate the leader with writes pending, compact", isolated_then_compacted, _needs_snapshots),
         Kind("kill a majority at the snapshot's rename", majority_dies_at_rename, _needs_snapshots),
         Kind("kill the leader in a membership change", leader_dies_in_change),

@@ -38,7 +38,7 @@ from chaos_tests.small_disks import SmallDisks, fill
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.errors import TrimaranError
-from trimaran.reports import FollowReport
+from trimaran.reports import SyncFolder
 
 T = TypeVar("T")
 
@@ -277,10 +277,10 @@ class Folders(RuleBasedStateMachine):
             time.sleep(0.05)
         self.must_survive |= set(contents(self.synced_folder).values())
 
-    def report(self) -> FollowReport:
+    def report(self) -> SyncFolder:
         return next(report for report in self.ben.sync.list() if report.group == self.group)
 
-    def why_behind(self, report: FollowReport) -> str:
+    def why_behind(self, report: SyncFolder) -> str:
         """Return the reason why Ben's folder is not up to date, or "" if it is."""
         rows = [row for row in self.ben.transfers.list() if row.path == str(self.synced_folder)]
         current = self.ana.files.info(f"{self.group}/{self.name}").manifest_id

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import inspect
 
 from state_machine import limits
-from state_machine.cluster_version import LEVEL
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.schema.invites import AccountGrant, DeviceGrant, GroupGrant, KeyGrant, TrackerGrant
 from state_machine.schema.operations import SUPPLIED_FIELDS
 from state_machine.state.rows import File, swarm_key
@@ -119,14 +119,14 @@ class Arguments:
         if not group:
             own = state.peers_by_user.get(self.earlier("user"))
             return str(self.pick(own, own, state.peers, state.swarms_by_peer, state.key_peers, _PEERS))
-        swarm = state.holdings.rows(swarm_key(group, self.earlier("name"), self.earlier("manifest_id")))
+        swarm = state.swarm_entries.rows(swarm_key(group, self.earlier("name"), self.earlier("manifest_id")))
         if swarm and self.rng.random() < 0.8:
             return str(self.pick(swarm))
         replicas, banned = state.keepers.rows(group), state.quarantines.rows(group)
         if self.rng.random() < 0.4:
             return self.peer_of_member()
         return str(
-            self.pick(replicas, replicas, banned, banned, state.followers.rows(group), state.peers or _PEERS)
+            self.pick(replicas, replicas, banned, banned, state.sync_reports.rows(group), state.peers or _PEERS)
         )
 
     def peer_of_member(self) -> str:
@@ -241,10 +241,10 @@ _SOURCES: Final[dict[str, Source]] = {
     "invite_id": Arguments.invite_id,
     "added_by copy_of": Arguments.own_peer_id,
     "keys": lambda draw: draw.pick(
-        draw.state.swarms_of(draw.earlier("peer_id")), draw.state.holdings, ["g/x/0"]
+        draw.state.swarms_of(draw.earlier("peer_id")), draw.state.swarm_entries, ["g/x/0"]
     ),
     "removed": lambda draw: (draw.revision(), draw.rng.random() < 0.7),
-    "number": lambda draw: draw.state.next_act - draw.rng.randrange(3),
+    "number": lambda draw: draw.state.next_action_number - draw.rng.randrange(3),
     "account": lambda draw: (draw.new_user(), _HASHES[0]),
     "only_for": lambda draw: (draw.rng.choice(_NODES), _ADDRESSES[0]),
     "password_hash key_fingerprint": _one_of(*_HASHES[:2]),
@@ -258,12 +258,12 @@ _SOURCES: Final[dict[str, Source]] = {
     "message why who added_through": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
     "with_witnesses": _one_of(True, False),
-    "level": _one_of(LEVEL),
+    "cluster_version": _one_of(CLUSTER_VERSION_MAX),
     "uses replication_factor count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),
     "partitions": lambda draw: draw.rng.randrange(limits.PARTITIONS),
     "token_lifetime_seconds": _one_of(60, 3600),
-    "silence_ms": _one_of(60_000, DAY_MS),
+    "stale_after_ms": _one_of(60_000, DAY_MS),
     "size_bytes": _one_of(0, limits.PIECE_BYTES_MIN),
     "piece_bytes": _one_of(limits.PIECE_BYTES_MIN),
     "pieces": _one_of(1, 2),

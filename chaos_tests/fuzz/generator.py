@@ -52,12 +52,12 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("peers", 6, c.PutPeer),
     ("credential_counts", 1, c.CreateInvite),
     ("key_peers", 1, c.PutKeyPeer),
-    ("holdings", 10, c.AnnouncePeers),
+    ("swarm_entries", 10, c.AnnouncePeers),
     ("keepers", 2, c.PutKeeper),
     ("claims", 2, c.ChangeClaims),
 )
 _FOCUS_WEIGHT: Final = 15
-_ATTEMPTS: Final = 6  # Attempts to find arguments with which a command changes the state.
+_ATTEMPTS: Final = 6  # SignInThrottle to find arguments with which a command changes the state.
 _PAUSE_COMMANDS: Final = 40  # Commands to wait after a failed attempt to fill a table.
 
 
@@ -150,8 +150,8 @@ class Generator:
         if rng.random() < 0.7:
             return Proposal(command, codec.encode(command))
         # Few random bits and a coarse time make different requests share an id now and then.
-        minted_ms = self.arguments.now_ms // 10_000 * 10_000 + rng.choice((0, 0, 0, 0, 0, 0, -DAY_MS, DAY_MS))
-        request_id = str(UUID(int=minted_ms << 80 | 7 << 76 | 2 << 62 | rng.randrange(16)))
+        created_ms = self.arguments.now_ms // 10_000 * 10_000 + rng.choice((0, 0, 0, 0, 0, 0, -DAY_MS, DAY_MS))
+        request_id = str(UUID(int=created_ms << 80 | 7 << 76 | 2 << 62 | rng.randrange(16)))
         caller, request_hash = getattr(command, "actor", ""), sha256(codec.encode(command)).digest()
         if rng.random() < 0.03:
             request_id = corrupt(rng, request_id)

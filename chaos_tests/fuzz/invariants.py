@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from state_machine.machine import StateMachine
-from state_machine.state.idempotency_cache import AnsweredRequests
+from state_machine.state.idempotency_cache import IdempotencyCache
 from state_machine.state.rows import split_swarm_key
 from state_machine.state.snapshot import StateSnapshot, encode_frame
 from state_machine.state.state import TABLES, State
@@ -58,7 +58,7 @@ def derived_data(state: State) -> dict[str, Any]:
     for name, value in vars(state).items():
         if isinstance(value, Table | NestedTable):
             data[name] = len(value)
-        elif isinstance(value, AnsweredRequests):
+        elif isinstance(value, IdempotencyCache):
             data[name] = (list(value), len(value), value.kept_bytes, dict(value.forgotten.items()))
         elif not isinstance(value, UndoLog) and name not in _CACHES:
             data[name] = value
@@ -96,11 +96,11 @@ def _check_keys(state: State, tables: str, parent: str) -> None:
 
 def check_references(state: State) -> None:
     """Check that no row refers to a missing row, unless a pending sweep covers it."""
-    _check_keys(state, "members join_requests invited_readers rejections group_logs", "groups")
+    _check_keys(state, "members join_requests invited_readers rejections audit_logs", "groups")
     _check_keys(state, "last_numbers keepers followers removed_files quarantines witnesses", "groups")
     _check_keys(state, "earlier_token_expiries", "groups")
     _check_keys(state, "session_floors invited_users", "users")
-    _check_keys(state, "leases key_peers heard_epochs", "peers")
+    _check_keys(state, "leases key_peers acknowledged_epochs", "peers")
     _check_members(state)
     _check_invites(state)
     _check_files(state)
@@ -151,7 +151,7 @@ def _check_peers(state: State) -> None:
     def check_member(what: str, group: str, peer_id: str) -> None:
         peer = state.peers.get(peer_id)
         assert peer is not None, f"{what} in {group} refers to the missing peer {peer_id}"
-        # The peers of a revoked access key are removed later, by `ForgetKeyPeers`.
+        # The peers of a revoked access key are removed later, by `RemoveKeyPeers`.
         is_revoked = peer_id in state.key_peers and state.key_of(peer.user) is None
         is_member = state.members.get(group, peer.user) is not None
         assert is_member or is_revoked, f"{what} in {group} belongs to the non-member {peer.user}"
@@ -162,10 +162,10 @@ def _check_peers(state: State) -> None:
         )
     for group, peer_id, _ in _rows(state.keepers):
         check_member("a replica", group, peer_id)
-    for group, peer_id, _ in _rows(state.followers):
+    for group, peer_id, _ in _rows(state.sync_reports):
         check_member("a sync status", group, peer_id)
-    for key, peer_id, _ in _rows(state.holdings):
+    for key, peer_id, _ in _rows(state.swarm_entries):
         group, name, manifest_id = split_swarm_key(key)
         assert state.version_with(group, name, manifest_id), f"a holding of the missing version {key}"
-        if not state.is_void(group, peer_id) and group not in state.deleted_groups:
+        if not state.is_tombstoned(group, peer_id) and group not in state.deleted_groups:
             check_member("a holding", group, peer_id)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from state_machine import queries, rollout
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.state.state import State
 
 from .arguments import DAY_MS, Arguments, source_of
@@ -16,9 +16,9 @@ from .arguments import DAY_MS, Arguments, source_of
 def _replica_counts(state: State, group: str, peer_id: str, name: str, at_ms: int) -> object:
     if group not in state.groups:
         return None
-    census = Census(state, group, at_ms, DAY_MS)
-    counts = [census.count(name, version) for version in state.history(group, name)]
-    assignment = queries.duty(state, census, group, peer_id, name) if peer_id in census.keepers else None
+    copy_counter = CopyCounter(state, group, at_ms, DAY_MS)
+    counts = [copy_counter.count(name, version) for version in state.history(group, name)]
+    assignment = queries.assignment(state, copy_counter, group, peer_id, name) if peer_id in copy_counter.keepers else None
     return counts, assignment
 
 
@@ -27,24 +27,24 @@ def _token_epoch(state: State, group: str, user: str) -> object:
 
 
 def _unaware_peers(state: State, group: str) -> object:
-    return [queries.unaware_peers(state, group, row) for row in queries.revocations(state, group)]
+    return [queries.unconfirmed_peers(state, group, row) for row in queries.revocations(state, group)]
 
 
 def _action_results(state: State) -> object:
-    return [queries.act_outcome(state, act) for _, act in sorted(state.operator_acts.items())]
+    return [queries.operator_action_result(state, act) for _, act in sorted(state.operator_actions.items())]
 
 
 def _rollout(state: State, group: str, name: str) -> object:
-    statuses = [sorted(rollout.standings(state, group, name, row)) for row in state.history(group, name)]
+    statuses = [sorted(rollout.sync_statuses(state, group, name, row)) for row in state.history(group, name)]
     return statuses, rollout.is_list_full(state, group)
 
 
 # A query with a precondition, or with a row as an argument, is called through a wrapper.
 _WRAPPERS: Final[dict[str, Callable[..., object]]] = {
-    "duty": _replica_counts,
+    "assignment": _replica_counts,
     "token_epoch": _token_epoch,
-    "unaware_peers": _unaware_peers,
-    "act_outcome": _action_results,
+    "unconfirmed_peers": _unaware_peers,
+    "operator_action_result": _action_results,
 }
 
 

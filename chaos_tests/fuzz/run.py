@@ -12,7 +12,7 @@ import msgspec
 
 from state_machine import codec
 from state_machine import commands as c
-from state_machine.cluster_version import NewerLogError
+from state_machine.cluster_version import UnsupportedClusterVersionError
 from state_machine.errors import Code, Error
 from state_machine.events import Change
 from state_machine.machine import RULES, StateMachine
@@ -30,9 +30,9 @@ COMMANDS_PER_RUN: Final = 4_000
 
 # The rules of these commands ignore what they cannot use, so they reject nothing.
 _NEVER_REJECTED: Final = {
-    *(c.AnnouncePeers, c.ClaimTracker, c.EndAct, c.RevokeAllInvites),
-    *(c.ExpirePeers, c.ForgetKeyPeers, c.ForgetNode, c.NoteHeard, c.Prune),
-    *(c.RaiseLevel, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepHoldings),
+    *(c.AnnouncePeers, c.ClaimTracker, c.FinishOperatorAction, c.RevokeAllInvites),
+    *(c.ExpirePeers, c.RemoveKeyPeers, c.ForgetNode, c.AcknowledgeRevocations, c.Prune),
+    *(c.RaiseClusterVersion, c.RenewPeers, c.SetPolicy, c.SweepFiles, c.SweepSwarmEntries),
 }
 
 
@@ -81,9 +81,9 @@ class Coverage:
 
 
 def new_machine() -> StateMachine:
-    """Return an empty machine that is one cluster version behind, so that `RaiseLevel` has an effect."""
+    """Return an empty machine that is one cluster version behind, so that `RaiseClusterVersion` has an effect."""
     machine = StateMachine()
-    machine.state.level -= 1
+    machine.state.cluster_version -= 1
     return machine
 
 
@@ -175,8 +175,8 @@ class _Run:
         self._changes.clear()
         try:
             [outcome] = machine.apply([data])
-        except NewerLogError:
-            assert isinstance(self.last_command, c.RaiseLevel)
+        except UnsupportedClusterVersionError:
+            assert isinstance(self.last_command, c.RaiseClusterVersion)
             return None, list(self._changes)
         if self._internal_errors:
             raise self._internal_errors[0]
@@ -213,14 +213,14 @@ class _Run:
 
         def rows_left() -> int:
             return (
-                len(state.holdings) + len(state.files) + len(state.void_holdings) + len(state.deleted_groups)
+                len(state.swarm_entries) + len(state.files) + len(state.swarm_tombstones) + len(state.deleted_groups)
             )
 
         while (sweep := next_sweep(self._secondary.state)) is not None:
             before = rows_left()
             self._apply_own(sweep)
             assert rows_left() < before, "a sweep made no progress"
-        assert not state.void_holdings and not state.deleted_groups, "sweeping stopped early"
+        assert not state.swarm_tombstones and not state.deleted_groups, "sweeping stopped early"
 
     def _finish_cleanup(self) -> None:
         """Expire all leases and let years pass. The leader's cleanup must then remove the peers' swarm entries."""
@@ -228,10 +228,10 @@ class _Run:
         self._apply_own(c.ExpirePeers(tuple(state.leases.items()), now_ms))
         later_ms = now_ms + 1000 * DAY_MS
         self._apply_own(c.Prune(later_ms))
-        self._apply_own(c.ForgetKeyPeers(tuple(peer_id for peer_id, _ in state.key_peers.items()), later_ms))
+        self._apply_own(c.RemoveKeyPeers(tuple(peer_id for peer_id, _ in state.key_peers.items()), later_ms))
         self._finish_sweeps()
         assert not state.leases, "leases remain after their expiry"
         for peer_id in state.swarms_by_peer:
             peer = state.peers.get(peer_id)
             # A corrupted timestamp can put the end of a lease beyond the reach of `Prune`.
-            assert peer is not None and not 0 < peer.off_since_ms <= now_ms, f"swarm entries of {peer} remain"
+            assert peer is not None and not 0 < peer.offline_since_ms <= now_ms, f"swarm entries of {peer} remain"

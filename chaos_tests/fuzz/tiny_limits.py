@@ -17,9 +17,9 @@ _ROW_LIMIT: Final = re.compile(r"(?!.*(CHARS|BYTES|PIECES|SECONDS|_MS)).*_(MAX|F
 
 # These constants are tiny in every run. They select a code path or evict old rows, but reject no command.
 _THRESHOLDS: Final = {
-    "HOLDINGS_PER_COMMAND_MAX": (1, 2, 4, 8, 50),
-    "GROUP_LOG_ENTRIES_MAX": (2, 3),
-    "OPERATOR_ACTS_MAX": (1, 3),
+    "SWARM_ENTRIES_PER_COMMAND_MAX": (1, 2, 4, 8, 50),
+    "AUDIT_LOG_ENTRIES_MAX": (2, 3),
+    "OPERATOR_ACTIONS_MAX": (1, 3),
     "REQUESTS_KEPT_MAX": (1, 4, 12),
     "DEVICE_INVITES_PER_USER_MAX": (1, 2, 16),
     "REMOVED_VERSIONS_PER_GROUP_MAX": (2, 5, 50),

@@ -1,6 +1,6 @@
 """The attacker's process: runs all attacks concurrently and repeatedly, and reports what they achieved.
 
-It reads a `Target` from the file named by its argument, and regularly prints a JSON line with the `Tally` of each attack.
+It reads a `Target` from the file named by its argument, and regularly prints a JSON line with the `AttackStats` of each attack.
 It exits when an attack gets a response that it does not expect, so an API change cannot silently turn an attack into a no-op.
 """
 
@@ -23,17 +23,17 @@ REPORT_SECONDS: Final = 0.25
 DEADLINE_SECONDS: Final = 120.0  # A request with an unknown outcome would ruin the preparation of its attack.
 
 
-class Tally(msgspec.Struct):
+class AttackStats(msgspec.Struct):
     hits: int = 0  # Requests that demonstrably reached the code under attack.
     throttled: int = 0  # Rounds that a rate limit or a dead tracker cut short.
     denied: int = 0  # Rounds that failed because the account or key lacks permission.
 
 
-async def repeat(attack: Attack, tally: Tally) -> None:
+async def repeat(attack: Attack, tally: AttackStats) -> None:
     await attack.prepare()
     while True:
         try:
-            tally.hits += await attack.strike()
+            tally.hits += await attack.attack_once()
         except ThrottledError:
             tally.throttled += 1
         except PermissionError:
@@ -48,14 +48,14 @@ async def repeat(attack: Attack, tally: Tally) -> None:
         await asyncio.sleep(PAUSE_SECONDS)
 
 
-async def report(tallies: dict[str, Tally]) -> None:
+async def report(tallies: dict[str, AttackStats]) -> None:
     while True:
         print(msgspec.json.encode(tallies).decode(), flush=True)
         await asyncio.sleep(REPORT_SECONDS)
 
 
 async def main(target: Target) -> None:
-    tallies = {attack.__name__: Tally() for attack in ATTACKS}
+    tallies = {attack.__name__: AttackStats() for attack in ATTACKS}
     async with (
         TrackerClient(target.trackers, ca=Path(target.ca)) as client,
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http,

@@ -150,7 +150,7 @@ class Attack(ABC):
         """Create the accounts, devices and files that the attack needs."""
 
     @abstractmethod
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         """Attack once, and return the number of hits. Raises AssertionError for an unexpected response."""
 
 
@@ -172,7 +172,7 @@ class LateRejection(Attack):
             password_hash=hash_of_secret("password"),
         )
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         try:
             await self.context.client.redeem_device_invite(self.body)
         except ApiProblem as error:
@@ -186,14 +186,14 @@ class DeleteGroupWithBan(Attack):
     """Deletes a group that has a banned seeder and is too large for one command, so that a sweep must finish it."""
 
     needs_permission = False
-    FILES: Final = limits.HOLDINGS_PER_COMMAND_MAX // 2 + 10
+    FILES: Final = limits.SWARM_ENTRIES_PER_COMMAND_MAX // 2 + 10
     SEEDERS: Final = 20
 
     async def prepare(self) -> None:
         names = [f"reporter-{number}" for number in range(limits.QUARANTINE_WITNESSES)]
         self.reporters = {name: await self.context.new_account(name) for name in names}
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         group = f"doomed-{secrets.token_hex(4)}"
         (_, owner), *others = self.reporters.items()
         await retry_throttled(owner.create_group, group)
@@ -257,7 +257,7 @@ class RepeatedReleases(Attack):
         replicas = await concurrently(partial(add_replica, held) for held in versions_by_replica)
         self.replica, self.versions = replicas[0], versions
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         await self.replica.announce("releases", self.versions, kept=True)  # This renews its lease.
         names = ("f",) * limits.CLAIMS_PER_REQUEST_MAX
         release = partial(self.replica.client.change_claims, "releases", self.replica.peer_id, releases=names)
@@ -282,7 +282,7 @@ class LargeRenames(Attack):
             len((await retry_throttled(self.owner.list_copies, "renames", "f", version=1)).holders) == devices
         )
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         rename = partial(rename_back_and_forth, self.owner, "renames", "f")
         return sum(await concurrently([rename] * CONCURRENCY))
 
@@ -295,7 +295,7 @@ class AuditLogFlood(Attack):
         for name in self.names:
             await retry_throttled(self.context.member.publish_file, invented_version(self.group, name))
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         rename = partial(rename_back_and_forth, self.context.member, self.group)
         return sum(await concurrently(partial(retry_throttled, rename, name) for name in self.names))
 
@@ -313,7 +313,7 @@ class NestedJson(Attack):
             b'{"facts":[' + item * count + b"[]]}" for count in (items, 2 * items)
         )
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         tracker = next(self.trackers)
         problem = await self._post(tracker, self.oversized)
         assert problem["code"] == "too-large", problem
@@ -352,7 +352,7 @@ class FileListFlood(Attack):
 
         await concurrently(partial(publish_part, part) for part in range(self.DEVICES))
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         files = (await self.context.member.list_files(self.group)).files
         assert len(files) > self.context.target.flood_files
         return 1
@@ -369,7 +369,7 @@ class SilentConnections(Attack):
         self.devices = await concurrently([authorize] * (CONNECTIONS_PER_SWARM_MAX + 1))
         self.readers: dict[str, asyncio.Task[None]] = {}  # One per open connection, by peer id.
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         idle = [device for device in self.devices if device.peer_id not in self.readers]
         return sum(await concurrently(partial(self._connect, device) for device in idle))
 
@@ -434,7 +434,7 @@ class ManifestAttack(Attack):
         encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), []])
         return hash_of(encoded).hex(), compress(encoded)
 
-    async def strike(self) -> int:
+    async def attack_once(self) -> int:
         if self.offer is None:
             manifest_id, self.compressed = await asyncio.to_thread(self._encode)
             name = next(self.names)

@@ -22,7 +22,7 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks import results
-from chaos_tests.hostile.attacker import Tally
+from chaos_tests.hostile.attacker import AttackStats
 from chaos_tests.hostile.attacks import (
     ATTACKS,
     AuditLogFlood,
@@ -33,7 +33,7 @@ from chaos_tests.hostile.attacks import (
 from chaos_tests.hostile.device import Credentials, Device
 from chaos_tests.hostile.honest import GROUP, SERVER_QUOTA_BYTES, HonestUsers, Sample
 from cluster.api.snapshot_file import SnapshotFile
-from state_machine.limits import GROUP_LOG_ENTRIES_MAX
+from state_machine.limits import AUDIT_LOG_ENTRIES_MAX
 from state_machine.machine import StateMachine
 from state_machine.state.state import TABLES
 from testkit.peers.processes import PASSWORD
@@ -54,7 +54,7 @@ class Size:
 
 
 FULL: Final = Size(
-    phase_seconds=30, flood_files=5_000, rename_devices=64, audit_entries=GROUP_LOG_ENTRIES_MAX
+    phase_seconds=30, flood_files=5_000, rename_devices=64, audit_entries=AUDIT_LOG_ENTRIES_MAX
 )
 SHORT: Final = Size(phase_seconds=0, flood_files=200, rename_devices=4, audit_entries=1)
 
@@ -64,7 +64,7 @@ class Scenario:
         self._folder, self._size, self._trackers, self._users = folder, size, trackers, users
         self._attacker: Process | None = None
         self._phases: dict[str, tuple[float, float]] = {}  # (start, end) in monotonic seconds.
-        self._tallies = {attack.__name__: Tally() for attack in ATTACKS}
+        self._tallies = {attack.__name__: AttackStats() for attack in ATTACKS}
         self._usage: dict[str, dict[str, Any]] = {}  # By process.
 
     async def run(self) -> None:
@@ -174,15 +174,15 @@ class Scenario:
 
     # --- the attacker -----------------------------------------------------------------------------------
 
-    def _read_tallies(self) -> dict[str, Tally]:
+    def _read_tallies(self) -> dict[str, AttackStats]:
         assert self._attacker is not None
         output = self._attacker.output()[-10_000:]
         assert self._attacker.is_alive, f"the attacker has exited:\n{output}"
         if reports := re.findall(r"^\{.*\}\n", output, re.MULTILINE):
-            self._tallies = msgspec.json.decode(reports[-1], type=dict[str, Tally])
+            self._tallies = msgspec.json.decode(reports[-1], type=dict[str, AttackStats])
         return self._tallies
 
-    async def _until_attacks(self, what: str, condition: Callable[[str, Tally], bool]) -> None:
+    async def _until_attacks(self, what: str, condition: Callable[[str, AttackStats], bool]) -> None:
         deadline = time.monotonic() + STUCK_SECONDS
         while missing := {
             name: tally for name, tally in self._read_tallies().items() if not condition(name, tally)
@@ -280,7 +280,7 @@ def _tables(snapshot: SnapshotFile) -> dict[str, Any]:
     for part in snapshot.state():
         loader.feed(part)
     loader.finish()
-    names = set(TABLES) - {"operator_acts", "acts_done"}
+    names = set(TABLES) - {"operator_actions", "operator_action_results"}
     return {name: dict(getattr(machine.state, name).items()) for name in names}
 
 

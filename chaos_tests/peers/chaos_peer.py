@@ -7,11 +7,11 @@ import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from chaos_tests.history import Life
-from peer.rpc.host import call_peer
+from chaos_tests.history import Uptime
+from peer.rpc.host import call_daemon
 from testkit.network.tcp_proxy import NetworkLink
 from testkit.peers.processes import CommandFailed, Peer
-from trimaran.daemon.connection import has_background_peer
+from trimaran.daemon.connection import has_daemon
 from trimaran.errors import TrimaranError
 from trimaran.reports import Progress
 from trimaran.settings import HomeOptions
@@ -32,16 +32,16 @@ class ChaosPeer(Peer):
         super().__init__(name, self.folder / "home", trackers, ca, log=log, program=PROGRAM)
         self.port = port
         self.link = NetworkLink(name, ("127.0.0.1", port), seed)
-        self.lies = False  # Sends corrupt blocks.
+        self.is_malicious = False  # Sends corrupt blocks.
         self.has_small_disk = False
         self.running = asyncio.Event()  # Set while the daemon is up.
-        self.life: Life | None = None  # The current uptime interval, which is not yet in the history.
+        self.life: Uptime | None = None  # The current uptime interval, which is not yet in the history.
 
     async def serve(self, upload_rate: str) -> None:
         """Start the daemon, advertising the address of its proxy."""
         await self.start(
             "--limit-upload", upload_rate, "--listen", f"127.0.0.1:{self.port}", "--advertise", f"https://127.0.0.1:{self.link.port}",
-            environment={"TRIMARAN_RIG_LIE": str(CORRUPTION_PROBABILITY)} if self.lies else {},
+            environment={"TRIMARAN_RIG_LIE": str(CORRUPTION_PROBABILITY)} if self.is_malicious else {},
         )  # fmt: skip
 
     async def get(
@@ -55,7 +55,7 @@ class ChaosPeer(Peer):
         if self.process is None:
             await self.run("get", f"{group}/{name}", "-o", str(self.target), "--replace", seconds=seconds)
             return
-        if not has_background_peer(self.home):  # A call would start a daemon, and so undo the kill.
+        if not has_daemon(self.home):  # A call would start a daemon, and so undo the kill.
             raise CommandFailed(f"{self.name}: the daemon is not running", -1)
         loop = asyncio.get_running_loop()
         has_progress = False
@@ -72,7 +72,7 @@ class ChaosPeer(Peer):
         timer = loop.call_later(STALL_SECONDS, dump_tasks_if_stalled)
         try:
             async with asyncio.timeout(seconds):
-                await call_peer(
+                await call_daemon(
                     HomeOptions(home=str(self.home)),
                     lambda peer: peer.get(
                         f"{group}/{name}", self.target, replace=True, on_progress=relay_progress

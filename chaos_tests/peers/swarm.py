@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from chaos_tests.history import FOREVER_NS, Fault, Life, Presence, Recorder, Transfer
+from chaos_tests.history import FOREVER_NS, Fault, Uptime, Presence, Recorder, Transfer
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers.api_client import Api
@@ -27,7 +27,7 @@ SHARE_SECONDS_MAX = 120.0
 SETTLE_SECONDS = 5.0  # By then, the trackers list the seeders of a new file.
 REANNOUNCE_SECONDS = 12.0
 SMALL_DISK_BYTES = 256 << 20
-LIES = "peer sends corrupt data"
+CORRUPTION_FAULT = "peer sends corrupt data"
 NEARLY_DONE_FRACTION = 0.6
 PROGRESS_EVERY_NS = 1_000_000_000
 
@@ -78,7 +78,7 @@ class Swarm:
                 self.small_disks.mount(self.folder / f"peer-{number}")
             peer = self.new_peer(f"peer-{number}", port)
             self.peers[peer.name] = peer
-            peer.lies = with_faulty_peers and number == peers - 2
+            peer.is_malicious = with_faulty_peers and number == peers - 2
             peer.has_small_disk = has_small_disk and self.small_disks.are_mounted
             await peer.link.start()
         await asyncio.gather(
@@ -152,7 +152,7 @@ class Swarm:
     async def start(self, peer: ChaosPeer) -> None:
         if not peer.is_alive:
             await peer.serve(self.rate)
-            peer.life = Life(
+            peer.life = Uptime(
                 peer=peer.name, peer_id=peer.peer_id, from_ns=self.recorder.now_ns(), to_ns=FOREVER_NS
             )
             peer.running.set()
@@ -171,7 +171,7 @@ class Swarm:
             peer.life = None
 
     @contextlib.contextmanager
-    def out_of_touch(self, peer: ChaosPeer) -> Iterator[None]:
+    def exempt_from_lease_check(self, peer: ChaosPeer) -> Iterator[None]:
         """Exempt a peer from the lease check during a fault.
 
         Others may report it, which hides it until it reannounces.
@@ -182,7 +182,7 @@ class Swarm:
         finally:
             if peer.is_alive:
                 from_ns = self.recorder.now_ns() + int(REANNOUNCE_SECONDS * 1e9)
-                peer.life = Life(peer=peer.name, peer_id=peer.peer_id, from_ns=from_ns, to_ns=FOREVER_NS)
+                peer.life = Uptime(peer=peer.name, peer_id=peer.peer_id, from_ns=from_ns, to_ns=FOREVER_NS)
 
     # --- downloading ------------------------------------------------------------------------------
 
@@ -245,8 +245,8 @@ class Swarm:
             for name in current:
                 await self.forget(name)
             current = []
-            honest = [name for name in names if not self.peers[name].lies]
-            malicious = [name for name in names if self.peers[name].lies]
+            honest = [name for name in names if not self.peers[name].is_malicious]
+            malicious = [name for name in names if self.peers[name].is_malicious]
             seeders = [honest[number % len(honest)], *malicious][:2]
             while not current and self.recorder.now_ns() < until_ns:
                 name = f"source-{number}.bin"
@@ -263,7 +263,7 @@ class Swarm:
                 for name in names
                 for peer in self.peers.values()
                 # The malicious peer gets banned, so no peer would serve it.
-                if peer.name not in self.files[name].seeders and not peer.lies
+                if peer.name not in self.files[name].seeders and not peer.is_malicious
             )
         )
 
@@ -287,14 +287,14 @@ class Swarm:
                         )
             await asyncio.sleep(0.5)
 
-    def tell_lies(self, begin_ns: int) -> None:
+    def record_corruption_fault(self, begin_ns: int) -> None:
         """Record the malicious peer's corrupt blocks as one fault that spans the whole run."""
         for peer in self.peers.values():
-            if peer.lies:
+            if peer.is_malicious:
                 corrupted = peer.log.read_text(errors="replace").count('RIG {"corrupted"')
                 self.recorder.add(
                     Fault(
-                        kind=LIES, target=peer.name, begin_ns=begin_ns, end_ns=self.recorder.now_ns(), bit=corrupted > 0,
+                        kind=CORRUPTION_FAULT, target=peer.name, begin_ns=begin_ns, end_ns=self.recorder.now_ns(), had_effect=corrupted > 0,
                         detail=f"{corrupted} blocks corrupted before encryption",
                     )
                 )  # fmt: skip

@@ -48,7 +48,7 @@ class Computer:
     `client` blocks, so call it in a thread. Call it only while the daemon runs, or it starts an on-demand daemon.
     """
 
-    def __init__(self, site: Site, name: str, user: str, program: tuple[str, ...] = PROGRAM) -> None:
+    def __init__(self, site: Deployment, name: str, user: str, program: tuple[str, ...] = PROGRAM) -> None:
         self.name, self.disk = name, site.folder / name
         self.kept = self.disk / "kept"  # The replica directory.
         log = site.folder / f"{name}.log"
@@ -87,7 +87,7 @@ class Computer:
         shutil.rmtree(self.disk)
 
 
-class Site:
+class Deployment:
     """All trackers and devices of a run.
 
     `replica_program` holds the Python arguments that run the replicas' daemons.

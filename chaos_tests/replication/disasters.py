@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from chaos_tests import shutdown
-from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Computer, Site
+from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Computer, Deployment
 from chaos_tests.replication.faulty_replica import FAULTS
 from cluster.client.errors import TrackerError
 from testkit.peers.processes import PROGRAM
@@ -88,7 +88,7 @@ class Disks:
 class Run:
     """One run. Its public coroutine methods, apart from `run`, are the steps from which scenarios are built."""
 
-    def __init__(self, site: Site, seed: int) -> None:
+    def __init__(self, site: Deployment, seed: int) -> None:
         self._site, self._rng = site, random.Random(seed)
         self._disks = Disks()
         self._durable: list[DurableVersion] = []
@@ -127,7 +127,7 @@ class Run:
         """Raise `Violation` if a version is on no disk. A suspicion is confirmed with the replicas paused."""
         if not self._lost_versions():
             return
-        processes = [keeper.peer.daemon for keeper in self._site.keepers.values() if keeper.peer.daemon]
+        processes = [keeper.peer.process for keeper in self._site.keepers.values() if keeper.peer.process]
         for process in processes:
             process.pause()
         if gone := self._lost_versions():
@@ -435,7 +435,7 @@ def long_steps(seed: int) -> list[Step]:
 
 async def run(folder: Path, seed: int, steps: Sequence[Step], planted: str = "") -> None:
     """Run the steps, with the named bug injected into the replicas. Raises `Violation`, or a failed command's error."""
-    site = Site(folder, ("-m", "chaos_tests.replication.faulty_replica", planted) if planted else PROGRAM)
+    site = Deployment(folder, ("-m", "chaos_tests.replication.faulty_replica", planted) if planted else PROGRAM)
     try:
         await Run(site, seed).run(steps)
     except ExceptionGroup as group:

@@ -19,10 +19,10 @@ from trimaran_cli.cli.main import main
 
 
 def _delete_history(context: DownloadContext, copy: Copy) -> None:
-    context.trash.delete(context.store.index.kept_rows(copy))
+    context.trash.delete(context.store.index.history_rows(copy))
 
 
-async def _delete_unlisted(holder: Holder, copies: list[Copy], _: t.RemovedAnswer) -> None:
+async def _delete_unlisted(holder: Holder, copies: list[Copy], _: t.RemovedFilesResponse) -> None:
     for copy in copies:
         await holder.delete(copy)
 

@@ -28,7 +28,7 @@ from cluster.api import types as t
 from peer.replica.rules import Held, Leave, Take, decide
 from state_machine import codec, queries
 from state_machine import commands as c
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
 from state_machine.state.rows import keeper_key
@@ -158,8 +158,8 @@ class Year:
             raise Violation(f"day {self._now // DAY}: {command} was rejected: {outcome}")
         return outcome.value
 
-    def _replica_counts(self) -> Census:
-        return Census(self._machine.state, GROUP, self._ms, self._stale_ticks * TICK_MS)
+    def _replica_counts(self) -> CopyCounter:
+        return CopyCounter(self._machine.state, GROUP, self._ms, self._stale_ticks * TICK_MS)
 
     def _announce(self, computer: Computer, versions: Iterable[Version], *, whole: bool = False) -> None:
         facts = tuple(
@@ -206,10 +206,10 @@ class Year:
         self._scheduled[self._now + ticks].append(partial(self._mark_dirty, list(names)))
 
     def _change_assignments(self, keeper: Computer, claims: dict[str, int], releases: list[str]) -> Any:
-        silence_ms = self._stale_ticks * TICK_MS
+        stale_after_ms = self._stale_ticks * TICK_MS
         return self._apply(
             c.ChangeClaims(
-                GROUP, keeper.peer_id, (*claims.items(),), (*releases,), False, silence_ms, USER, self._ms
+                GROUP, keeper.peer_id, (*claims.items(),), (*releases,), False, stale_after_ms, USER, self._ms
             )
         )
 
@@ -219,7 +219,7 @@ class Year:
         """Schedule all downtime, failures and publications up front, so that they do not depend on the replicas."""
         for slot in range(COMPUTERS):
             self._add_device(slot)
-            pattern = self._team.habit if slot < self._team.keepers else laptop
+            pattern = self._team.downtime if slot < self._team.keepers else laptop
             for begin, end in pattern(rng):
                 if begin < self._end:
                     self._scheduled[begin].append(partial(self._change_absences, slot, 1))
@@ -279,7 +279,7 @@ class Year:
             )
 
     def _mark_dirty_if_stale(self, computer: Computer) -> None:
-        if self._replica_counts().is_silent(computer.peer_id):
+        if self._replica_counts().is_stale(computer.peer_id):
             self._mark_dirty(computer.kept)
 
     def _fail_device(self, slot: int, replaced_at: int) -> None:
@@ -313,7 +313,7 @@ class Year:
         before = [computer.working[name]] if name in computer.working else []
         computer.working[name], self._waits[version] = version, computer
         self._announce(computer, [*before, version])
-        self._mark_dirty_after(self._replica_counts().patience_ms // TICK_MS, [name])
+        self._mark_dirty_after(self._replica_counts().claim_timeout_ms // TICK_MS, [name])
 
     def _end_waits(self) -> None:
         """Finish each `share --wait` whose version has enough replicas, by the same rule as the daemon."""
@@ -337,14 +337,14 @@ class Year:
         state, counts, responses = self._machine.state, self._replica_counts(), []
         for keeper in self._rng.sample(keepers, len(keepers)):
             assignments = [
-                queries.duty(state, counts, GROUP, keeper.peer_id, name) for name in sorted(keeper.dirty)
+                queries.assignment(state, counts, GROUP, keeper.peer_id, name) for name in sorted(keeper.dirty)
             ]
-            responses.append((keeper, msgspec.convert(assignments, list[t.Duty], from_attributes=True)))
+            responses.append((keeper, msgspec.convert(assignments, list[t.AssignmentView], from_attributes=True)))
             keeper.dirty.clear()
         for keeper, response in responses:
             self._reconcile(keeper, response)
 
-    def _reconcile(self, keeper: Computer, assignments: list[t.Duty]) -> None:
+    def _reconcile(self, keeper: Computer, assignments: list[t.AssignmentView]) -> None:
         """Simulate one pass of a replica's main loop: decide for each share, update assignments, and start
         downloads.
         """
@@ -387,7 +387,7 @@ class Year:
     def _leave(self, keeper: Computer, name: str) -> None:
         """Release a share, and delete it once both grace periods have passed, as the real replica does."""
         self._release(keeper, name)
-        file, patience = keeper.kept[name], self._replica_counts().patience_ms // TICK_MS
+        file, patience = keeper.kept[name], self._replica_counts().claim_timeout_ms // TICK_MS
         assert file.released_at is not None
         if name not in keeper.over_replicated_since:
             keeper.over_replicated_since[name] = self._now
@@ -432,7 +432,7 @@ class Year:
                     self._complete(keeper, version)
                 if done == version.size_bytes or not sources:
                     del keeper.fetching[version.name]
-                    self._mark_dirty_after(self._replica_counts().patience_ms // TICK_MS, [version.name])
+                    self._mark_dirty_after(self._replica_counts().claim_timeout_ms // TICK_MS, [version.name])
             if keeper.fetching:
                 self._change_assignments(
                     keeper, {name: first for name, (_, first) in keeper.fetching.items()}, []
@@ -458,7 +458,7 @@ class Year:
         return stats
 
 
-def _held(file: StoredShare | None, assignment: t.Duty) -> Held:
+def _held(file: StoredShare | None, assignment: t.AssignmentView) -> Held:
     if file is None:
         return Held()
     is_placed = assignment.versions[-1].manifest_id in file.whole

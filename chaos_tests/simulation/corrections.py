@@ -84,7 +84,7 @@ class Corrections:
     # Source patches as (class or module, function name, original text, replacement).
     patches: tuple[tuple[type | ModuleType, str, str, str], ...] = ()
 
-    def put_wrong(self) -> list[tuple[type | ModuleType, str, Any]]:
+    def apply_patches(self) -> list[tuple[type | ModuleType, str, Any]]:
         """Recompile the functions named in `patches`. Return (owner, name, previous function) for each patch."""
         originals = []
         for owner, name, pattern, replacement in self.patches:
@@ -102,7 +102,7 @@ class Corrections:
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Apply the patches for the duration of the `with` block."""
-        originals = self.put_wrong()
+        originals = self.apply_patches()
         try:
             yield
         finally:
@@ -269,6 +269,6 @@ WITHOUT: dict[str, Corrections] = {
     "3-compaction_is_one_step": Corrections(open_journal=_clears_then_adds),
     "10-torn_tail_is_dropped": Corrections(open_journal=_rejects_torn_tail),
     "11-vote_is_kept": Corrections(open_journal=_forgets_its_vote),
-    "12-refusals_are_values": Corrections(rejects_by_value=False),
+    "12-rejections_are_values": Corrections(rejects_by_value=False),
     "14-requests_are_remembered": Corrections(deduplicates_requests=False),
 }

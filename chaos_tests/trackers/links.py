@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from testkit.network.tcp_proxy import Direction, NetworkLink
 
 
-class Way:
+class DirectedLink:
     """All traffic from one tracker to another, regardless of which of them opened the connection."""
 
     def __init__(self, directions: Sequence[Direction]) -> None:
@@ -24,9 +24,9 @@ class Way:
             direction.heal()
 
     @property
-    def bitten(self) -> int:
+    def fault_hits(self) -> int:
         """How often a fault has affected this traffic."""
-        return sum(direction.bitten for direction in self._directions)
+        return sum(direction.fault_hits for direction in self._directions)
 
 
 class NetworkLinks:
@@ -50,8 +50,8 @@ class NetworkLinks:
     def all(self) -> list[NetworkLink]:
         return [*self.raft.values(), *self.users.values()]
 
-    def way(self, source: str, target: str) -> Way:
-        return Way([self.raft[source, target].forward, self.raft[target, source].backward])
+    def directed_link(self, source: str, target: str) -> DirectedLink:
+        return DirectedLink([self.raft[source, target].forward, self.raft[target, source].backward])
 
     def proxies_of(self, node_id: str) -> dict[str, str]:
         """Return the proxy address at which this tracker reaches each other tracker."""

@@ -75,7 +75,7 @@ def disable_corrections(names: str) -> None:
     """Disable the corrections in a comma-separated list. Raises `KeyError` for an unknown name."""
     known = {key.partition("-")[2]: correction for key, correction in WITHOUT.items()}
     for name in names.split(","):
-        known[name].put_wrong()
+        known[name].apply_patches()
 
 
 def log_digests() -> None:
@@ -113,7 +113,7 @@ def _log_digest(machine: StateMachine) -> None:
     newest = {request.queue: request.key for request in machine.state.requests}
     line = {
         "role": "", "term": 0, "revision": machine.revision, "digest": state_digest(machine).hex(),
-        "remembered": hashlib.sha256(b"".join(newest.values())).hexdigest()[:32],
+        "idempotency_hash": hashlib.sha256(b"".join(newest.values())).hexdigest()[:32],
     }  # fmt: skip
     sys.stderr.write(f"RIG {json.dumps(line)}\n")
     sys.stderr.flush()

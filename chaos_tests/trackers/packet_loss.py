@@ -15,7 +15,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from chaos_tests.trackers.links import Way
+from chaos_tests.trackers.links import DirectedLink
 from chaos_tests.trackers.tracker_cluster import TrackerCluster
 
 NETWORK = "10.79.0"
@@ -118,7 +118,7 @@ class Network:
         return sum(part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part)
 
 
-class PacketWay(Way):
+class PacketLink(DirectedLink):
     """A directed link that supports only partitions (`held`) and packet loss (`loss_chance`)."""
 
     def __init__(self, network: Network, source: str, target: str) -> None:
@@ -136,7 +136,7 @@ class PacketWay(Way):
         self.set()
 
     @property
-    def bitten(self) -> int:
+    def fault_hits(self) -> int:
         return self._lost + self._network.lost(self._source, self._target)
 
 
@@ -155,8 +155,8 @@ class NamespaceCluster(TrackerCluster):
     def prefix(self, node_id: str) -> list[str]:
         return self._network.prefix(node_id)
 
-    def way(self, source: str, target: str) -> Way:
-        return PacketWay(self._network, source, target)
+    def directed_link(self, source: str, target: str) -> DirectedLink:
+        return PacketLink(self._network, source, target)
 
     def dialled_addresses(self, node_id: str) -> dict[str, str]:
         return {}

@@ -19,7 +19,7 @@ from chaos_tests.history import Fault, Recorder
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers import status_recorder, wall_clock
 from chaos_tests.trackers.api_client import Api
-from chaos_tests.trackers.links import NetworkLinks, Way
+from chaos_tests.trackers.links import NetworkLinks, DirectedLink
 from testkit.network.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
@@ -55,9 +55,9 @@ class TrackerCluster:
         self.small_disks = SmallDisks(SMALL_DISK_BYTES)
         self.makes_snapshots = "log_bytes_before_snapshot" in (raft_settings or {})
         # Held during each peer fault, and by tracker faults that must not overlap one.
-        self.peers_rest = asyncio.Lock()
+        self.peer_fault_lock = asyncio.Lock()
         # Whether a download is running. Set by runs that have peers.
-        self.downloads_go_on: Callable[[], bool] = lambda: True
+        self.is_download_running: Callable[[], bool] = lambda: True
         self.program: Sequence[str] = PROGRAM  # The upgrade fault replaces it.
         self._missing: list[str] = []
         self._variables = {
@@ -90,8 +90,8 @@ class TrackerCluster:
         """Return the addresses that this tracker dials instead of the other trackers' real Raft addresses."""
         return self.links.proxies_of(node_id)
 
-    def way(self, source: str, target: str) -> Way:
-        return self.links.way(source, target)
+    def directed_link(self, source: str, target: str) -> DirectedLink:
+        return self.links.directed_link(source, target)
 
     # --- set-up and teardown ----------------------------------------------------------------------
 
@@ -213,7 +213,7 @@ class TrackerCluster:
         process = self.nodes[node_id].process
         return process is not None and await process.ends_within(seconds) and process.exit_code == 137
 
-    async def restart_ended(self) -> list[Fault]:
+    async def restart_exited(self) -> list[Fault]:
         """Restart the trackers that exited unexpectedly between two faults, and record each exit as a violation."""
         found = []
         for node_id, node in self.nodes.items():
@@ -221,9 +221,9 @@ class TrackerCluster:
                 continue
             now = self.recorder.now_ns()
             last = node.log.read_text(errors="replace").strip().rpartition("\n")[2][:300]
-            wrong = f"{node_id} exited unexpectedly with {node.process.exit_code}: {last}"
+            violation = f"{node_id} exited unexpectedly with {node.process.exit_code}: {last}"
             fault = Fault(
-                kind="unexpected exit", target=node_id, begin_ns=now, end_ns=now, bit=True, wrong=wrong
+                kind="unexpected exit", target=node_id, begin_ns=now, end_ns=now, had_effect=True, violation=violation
             )
             self.recorder.add(fault)
             found.append(fault)
@@ -300,13 +300,13 @@ class TrackerCluster:
 
     # --- artifacts of a run -----------------------------------------------------------------------
 
-    def keep_logs(self, out: Path) -> None:
+    def save_logs(self, out: Path) -> None:
         """Copy the logs of trackers, of peers, and of the commands in their homes."""
         for log in self.folder.rglob("*.log"):
             if not log.name.startswith("journal-"):
                 shutil.copy(log, out / "-".join(log.relative_to(self.folder).parts))
 
-    def keep_data(self, out: Path) -> None:
+    def save_data_directories(self, out: Path) -> None:
         """Copy the trackers' data directories, and any corrupt journals that a tracker failed to reject."""
         for folder in [node.folder for node in self.nodes.values()] + list(self.folder.glob("damaged-*")):
             if folder.exists():

@@ -22,7 +22,7 @@ RETRY_SECONDS = 0.2
 
 
 @asynccontextmanager
-async def growing(cluster: TrackerCluster, nodes: Sequence[str]) -> AsyncIterator[None]:
+async def growing_log(cluster: TrackerCluster, nodes: Sequence[str]) -> AsyncIterator[None]:
     """Write through these trackers as fast as they accept it, until the context ends."""
     writers = [asyncio.create_task(_write(cluster, nodes, number)) for number in range(WRITERS)]
     try:

@@ -15,7 +15,7 @@ from typing import Any
 import orjson
 
 from chaos_tests.checkers.linearizability import ABSENT
-from chaos_tests.history import Operation, Recorder, Watched
+from chaos_tests.history import Operation, Recorder, WatchRecord
 from chaos_tests.trackers.api_client import OBSERVATIONS, Api, Reply
 from cluster.client.idempotency import new_key
 from testkit.peers.processes import PASSWORD
@@ -32,28 +32,28 @@ class Workload:
         self.apis: dict[str, Api] = {}
         self.groups: list[str] = []
         # The users of each group. The first is the owner, and the second an admin.
-        self.cast: dict[str, list[str]] = {}
+        self.users_by_group: dict[str, list[str]] = {}
         self.stopping = asyncio.Event()
         # The (prefix, revision) at which a watcher relisted. The entry is removed when its next message records the
         # gap.
         self._open_gaps: dict[str, tuple[str, int]] = {}
         # Stops the watchers, which outlive the clients to see the last writes.
-        self.hang_up = asyncio.Event()
+        self.stop_watching = asyncio.Event()
 
     async def set_up(self, groups: int, users_per_group: int) -> None:
         """Create the users and groups. Raises `RuntimeError` if the cluster does not respond."""
         self.groups = [f"group-{number}" for number in range(groups)]
-        self.cast = {
+        self.users_by_group = {
             group: [f"user-{number}-{index}" for index in range(users_per_group)]
             for number, group in enumerate(self.groups)
         }
         observer = "observer"
-        all_users = [observer, *(user for users in self.cast.values() for user in users)]
+        all_users = [observer, *(user for users in self.users_by_group.values() for user in users)]
         await asyncio.gather(*(self._sign_up(user) for user in all_users))
         await asyncio.gather(*(self._create_group(group, observer) for group in self.groups))
 
     async def _create_group(self, group: str, observer: str) -> None:
-        owner, admin = self.cast[group][:2]
+        owner, admin = self.users_by_group[group][:2]
         await self._write_with_retries(owner, "POST", "/v1/groups", {"name": group})
         for user in (observer, admin):
             await self._write_with_retries(user, "POST", f"/v1/groups/{group}/join-requests", None)
@@ -92,7 +92,7 @@ class Workload:
     async def close(self) -> None:
         for watcher, (prefix, listed) in self._open_gaps.items():
             self.recorder.add(
-                Watched(
+                WatchRecord(
                     at_ns=self.recorder.now_ns(), watcher=watcher, node="", prefix=prefix, revision=listed + 1,
                     events=[], resumed=True,
                 )
@@ -109,7 +109,7 @@ class Workload:
         join, leave, and test their access.
         """
         rng = random.Random(seed)
-        others = self.cast[group][2:]
+        others = self.users_by_group[group][2:]
         while not self.stopping.is_set():
             if user not in others:
                 await self._admin_step(group, user, others, rng)
@@ -260,7 +260,7 @@ class Workload:
         prefix = f"/groups/{group}"
         since, relisted = 0, False
         node = self.nodes[number % len(self.nodes)]
-        while not self.hang_up.is_set():
+        while not self.stop_watching.is_set():
             try:
                 async with self.apis["observer"].stream(node, prefix, since) as response:
                     if response.status == 410:
@@ -274,14 +274,14 @@ class Workload:
                             if message.get("events"):
                                 since = message["revision"]
                                 self.recorder.add(
-                                    Watched(
+                                    WatchRecord(
                                         at_ns=self.recorder.now_ns(), watcher=watcher, node=node, prefix=prefix,
                                         revision=since, events=message["events"], resumed=relisted,
                                     )
                                 )  # fmt: skip
                                 relisted = False
                                 self._open_gaps.pop(watcher, None)
-                            if self.hang_up.is_set():
+                            if self.stop_watching.is_set():
                                 return
             except (OSError, TimeoutError, asyncio.IncompleteReadError, ValueError):
                 pass  # Broken streams are expected under faults.

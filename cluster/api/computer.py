@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from state_machine.limits import COMPUTER_NAME_CHARS_MAX
-from state_machine.schema.names import name_fault
+from state_machine.schema.names import name_error
 
 VARIABLE: Final = "TRIMARAN_MACHINE"
 _ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))
@@ -38,7 +38,7 @@ def computer_name() -> str:
     """Return the name shown by `device list`: `TRIMARAN_MACHINE` or the short host name, sanitized."""
     raw_name = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
     name = re.sub(r"[^\w.]+", "-", raw_name).strip("-")[:COMPUTER_NAME_CHARS_MAX]
-    return "computer" if name_fault(name, "name") else name
+    return "computer" if name_error(name, "name") else name
 
 
 @cache

@@ -34,7 +34,7 @@ class SnapshotDescription(msgspec.Struct, frozen=True, kw_only=True):
     node: str  # The id of the node that wrote the snapshot.
     created_at_ms: int
     revision: int
-    log_level: int  # The minimum cluster version that a release must support to read the state.
+    cluster_version: int  # The minimum cluster version that a release must support to read the state.
     version: str  # The Trimaran release that wrote the snapshot.
     ca_pem: str = ""  # The cluster's CA certificate. Empty for an insecure cluster.
     sealed_ca_key: str = ""  # The CA key, encrypted with a passphrase. Empty if it was not included.

@@ -11,7 +11,7 @@ INVITE = command_line("invite create", tracker=True)
 FORMER_CA = "its certificate is from a former CA, so users refuse it"  # A reason why a node is not ready.
 
 
-def health_in_words(online: Mapping[str, bool], *, may_invite: bool = True) -> str:
+def describe_tracker_health(online: Mapping[str, bool], *, may_invite: bool = True) -> str:
     """Say how many trackers are online, and how many more failures the cluster tolerates.
 
     `online` maps each tracker's id to whether it responds. The command that adds a tracker is suggested only if

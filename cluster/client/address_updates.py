@@ -18,8 +18,8 @@ import aiohttp
 import msgspec
 
 from cluster.api.network.addresses import host_and_port
-from cluster.api.types import Status, StatusAnswer
-from cluster.client.http_exchange import Answered, Exchange, encode_request, exact_timeout
+from cluster.api.types import Status, StatusResponse
+from cluster.client.http_exchange import Succeeded, Exchange, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
 
 TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.
@@ -36,7 +36,7 @@ class TrackerUrls(msgspec.Struct, frozen=True):
     trackers: Annotated[list[str], msgspec.Meta(max_length=URLS_MAX)]
 
 
-async def call_peer(
+async def call_daemon(
     tls: ssl.SSLContext, peer_id: str, addresses: Iterable[str], update: TrackerUrls | None = None
 ) -> list[str] | None:
     """Send `update` to a peer or, without one, only query the peer. Its addresses are tried in order.
@@ -80,7 +80,7 @@ async def read_urls(content: aiohttp.StreamReader, size_bytes: int | None) -> li
     return urls
 
 
-async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusAnswer | None:
+async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[str]) -> StatusResponse | None:
     """Query all URLs, and return the status from a node whose key fingerprint is in `node_keys`, or None."""
     connector = aiohttp.TCPConnector(ssl=await asyncio.to_thread(TrustedCa, ca, None, node_keys))
     async with aiohttp.ClientSession(connector=connector) as http:
@@ -95,6 +95,6 @@ async def status_of_node(urls: Iterable[str], ca: Path, node_keys: Collection[st
         ]
         results = await asyncio.gather(*attempts)
     for result in results:
-        if isinstance(result, Answered) and isinstance(result.value, StatusAnswer):
+        if isinstance(result, Succeeded) and isinstance(result.value, StatusResponse):
             return result.value
     return None

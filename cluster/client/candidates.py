@@ -25,11 +25,11 @@ OPEN_SECONDS = 1.0
 OPEN_SECONDS_MAX = 30.0
 ROUND_SECONDS = 0.1  # The initial backoff after a round in which every tracker failed.
 ROUND_SECONDS_MAX = 2.0
-LEARNT_MAX = 16  # The maximum number of discovered trackers.
+DISCOVERED_MAX = 16  # The maximum number of discovered trackers.
 STALE_AFTER_FAILURES = 3
-PATIENCE_SECONDS_MIN = 0.5
-PATIENCE_SECONDS_MAX = 4.0
-PATIENCE_FACTOR = 4.0  # The connect timeout as a multiple of the duration of recent attempts.
+CONNECT_TIMEOUT_SECONDS_MIN = 0.5
+CONNECT_TIMEOUT_SECONDS_MAX = 4.0
+CONNECT_TIMEOUT_FACTOR = 4.0  # The connect timeout as a multiple of the duration of recent attempts.
 
 
 @dataclass(slots=True)
@@ -74,29 +74,29 @@ class Candidates:
         """Record the duration of an attempt, whether or not it succeeded."""
         self._recent_seconds.append(seconds)
 
-    def patience_seconds(self, round_number: int = 1) -> float:
+    def connect_timeout_seconds(self, round_number: int = 1) -> float:
         """Return the adaptive connect timeout, which doubles with each round over all trackers.
 
         One slow attempt may indicate a dead tracker, so the timeout stays short. Two in a row indicate a slow
         network or a busy cluster. The timeout then grows, because every new connection costs a tracker a TLS
         handshake.
         """
-        first_round = max(PATIENCE_SECONDS_MIN, PATIENCE_FACTOR * min(self._recent_seconds))
-        return backoff_seconds(round_number, first_round, PATIENCE_SECONDS_MAX)
+        first_round = max(CONNECT_TIMEOUT_SECONDS_MIN, CONNECT_TIMEOUT_FACTOR * min(self._recent_seconds))
+        return backoff_seconds(round_number, first_round, CONNECT_TIMEOUT_SECONDS_MAX)
 
     def urls(self) -> list[str]:
         return list(self._by_url)
 
     def learn(self, urls: Iterable[str]) -> None:
-        """Replace the discovered trackers with the first `LEARNT_MAX` distinct `urls`."""
-        learnt = list(dict.fromkeys(urls))[:LEARNT_MAX]
+        """Replace the discovered trackers with the first `DISCOVERED_MAX` distinct `urls`."""
+        discovered = list(dict.fromkeys(urls))[:DISCOVERED_MAX]
         for candidate in list(self._by_url.values()):
-            if not candidate.is_configured and candidate.url not in learnt:
+            if not candidate.is_configured and candidate.url not in discovered:
                 del self._by_url[candidate.url]
-        for url in learnt:
+        for url in discovered:
             self._by_url.setdefault(url, Candidate(url, is_configured=False))
         for candidate in self._by_url.values():
-            candidate.is_advertised = not learnt or candidate.url in learnt
+            candidate.is_advertised = not discovered or candidate.url in discovered
         if self._is_spread:
             self.spread()
 

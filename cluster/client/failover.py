@@ -31,13 +31,13 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from cluster.client.http_exchange import Answered, End, Exchange, Failed, Refused, Request, rests_on_one_node
+from cluster.client.http_exchange import Succeeded, AttemptResult, Exchange, Failed, Refused, Request, is_node_local_rejection
 from trimaran.hints import command_line
 
 _log = logging.getLogger("trimaran.trackers")
 
 ATTEMPT_SECONDS = 6.0  # The timeout of one attempt at a retryable request.
-ANSWER_SECONDS = 0.2  # The hedging delay is the connect timeout plus this time.
+HEDGE_EXTRA_SECONDS = 0.2  # The hedging delay is the connect timeout plus this time.
 
 
 @dataclass(slots=True)
@@ -105,10 +105,10 @@ class Failover:
                 raise _error(call)
             await asyncio.sleep(pause)
 
-    async def _run_round(self, call: _Call) -> Answered | None:
+    async def _run_round(self, call: _Call) -> Succeeded | None:
         """Try each tracker once. Return the first success or None. Raises `ApiProblem` for a final rejection."""
         waiting = deque(self._candidates.ranked(self._clock()))
-        running: dict[asyncio.Task[End], str] = {}
+        running: dict[asyncio.Task[AttemptResult], str] = {}
         try:
             while (waiting or running) and self._clock() < call.ends_at:
                 if waiting:
@@ -136,14 +136,14 @@ class Failover:
         finally:
             await cancel_and_wait(*running)
 
-    async def _attempt(self, call: _Call, url: str) -> End:
+    async def _attempt(self, call: _Call, url: str) -> AttemptResult:
         started_at = self._clock()
         remaining = max(call.ends_at - started_at, 0.001)  # aiohttp treats 0 as no timeout.
         is_retryable = call.request.route.retry != "never"
         result = await self._exchange.perform(
             url,
             call.request,
-            connect_seconds=self._candidates.patience_seconds(call.rounds),
+            connect_seconds=self._candidates.connect_timeout_seconds(call.rounds),
             total_seconds=min(ATTEMPT_SECONDS, remaining) if is_retryable else remaining,
         )
         self._candidates.attempt_took(self._clock() - started_at)
@@ -152,12 +152,12 @@ class Failover:
     def _wait_seconds(self, call: _Call, *, has_next: bool) -> float:
         """Return how long to wait for the running attempts before hedging with the next tracker."""
         remaining = max(0.0, call.ends_at - self._clock())
-        hedge_seconds = self._candidates.patience_seconds() + ANSWER_SECONDS
+        hedge_seconds = self._candidates.connect_timeout_seconds() + HEDGE_EXTRA_SECONDS
         if has_next and call.request.route.retry != "never":
             return min(remaining, hedge_seconds)
         return remaining
 
-    def _handle_result(self, call: _Call, url: str, result: End) -> Answered | None:
+    def _handle_result(self, call: _Call, url: str, result: AttemptResult) -> Succeeded | None:
         """Record an attempt's result, and return it if it is a success.
 
         Raises `ApiProblem` for a final rejection.
@@ -173,7 +173,7 @@ class Failover:
                 _log.info("tracker %s failed, trying other trackers first: %s", url, result.message)
             return None
         self._candidates.answered(url)
-        if isinstance(result, Answered):
+        if isinstance(result, Succeeded):
             return result
         if call.request.is_read or result.is_replicated:
             raise ApiProblem(result.problem)
@@ -187,7 +187,7 @@ class Failover:
         and retries if there are more nodes.
         """
         problem = rejected.problem
-        if not rests_on_one_node(problem) or (self._candidates.node_count or 1) == 1:
+        if not is_node_local_rejection(problem) or (self._candidates.node_count or 1) == 1:
             return True
         earlier = [failure.problem for failure in call.failures.values() if failure.problem is not None]
         return any(other.code == problem.code and other.node != problem.node for other in earlier)

@@ -1,6 +1,6 @@
 """A single HTTP request to a single tracker, and the classification of its result.
 
-* `Answered`: the tracker executed the request.
+* `Succeeded`: the tracker executed the request.
 * `Refused`: the tracker rejected the request (a 4xx problem document).
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
@@ -59,7 +59,7 @@ class Request:
         return headers
 
 
-def rests_on_one_node(problem: Problem) -> bool:
+def is_node_local_rejection(problem: Problem) -> bool:
     """Return whether a rejection may be caused by one node's clock or local state.
 
     A node with a wrong clock sees valid sessions as expired, and new idempotency keys as dated in the future.
@@ -70,7 +70,7 @@ def rests_on_one_node(problem: Problem) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
+class Succeeded:
     value: object
 
 
@@ -100,7 +100,7 @@ class Failed:
     problem: Problem | None = None  # The problem document, if the tracker sent one.
 
 
-End = Answered | Refused | Failed
+AttemptResult = Succeeded | Refused | Failed
 
 # Errors that occur before the request is sent.
 _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
@@ -119,7 +119,7 @@ class Exchange:
 
     async def perform(
         self, url: str, request: Request, *, connect_seconds: float, total_seconds: float
-    ) -> End:
+    ) -> AttemptResult:
         """Send the request to the tracker at `url`. Network errors and timeouts are returned as `Failed`."""
         try:
             async with self.http.request(
@@ -140,7 +140,7 @@ class Exchange:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return failure_of(error)
 
-    async def download(self, url: str, request: Request, file: BinaryIO) -> End:
+    async def download(self, url: str, request: Request, file: BinaryIO) -> AttemptResult:
         """Stream the response body into `file`, replacing its content. There is no overall timeout."""
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=SILENCE_SECONDS)
         try:
@@ -155,7 +155,7 @@ class Exchange:
                 file.truncate()
                 async for part in response.content.iter_any():
                     file.write(part)
-                return Answered(None)
+                return Succeeded(None)
         except (aiohttp.ClientError, TimeoutError) as error:
             return failure_of(error)
 
@@ -199,7 +199,7 @@ def failure_of(error: Exception) -> Failed:
     return Failed("connection lost before the response", is_indefinite=True)
 
 
-def _classify_response(request: Request, status: int, content_type: str, body: bytes) -> End:
+def _classify_response(request: Request, status: int, content_type: str, body: bytes) -> AttemptResult:
     if 200 <= status < 300:
         return _decode_response(request, body)
     problem = parse_problem(status, content_type, body)
@@ -221,14 +221,14 @@ def _classify_response(request: Request, status: int, content_type: str, body: b
     )
 
 
-def _decode_response(request: Request, body: bytes) -> End:
+def _decode_response(request: Request, body: bytes) -> AttemptResult:
     if request.route.answer is None:
-        return Answered(body)
+        return Succeeded(body)
     try:
         value: Any = msgspec.convert(orjson.loads(body), request.route.answer, strict=True)
     except (orjson.JSONDecodeError, msgspec.ValidationError):
         return Failed("malformed response", is_indefinite=True)
-    return Answered(value)
+    return Succeeded(value)
 
 
 def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None:

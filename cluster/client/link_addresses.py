@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from cluster.api.invite_links import ADDRESSES_MAX, InviteLink, LinkType, new_secret, pin_of
-from cluster.api.types import StatusAnswer
+from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 
@@ -16,14 +16,14 @@ ANSWER_SECONDS_MAX: Final = 3.0
 _LOOPBACK: Final = ("//127.", "//localhost", "//[::1]")
 
 
-def is_only_here(url: str) -> bool:
+def is_loopback_url(url: str) -> bool:
     """Return whether the URL is a loopback address, which other devices cannot use."""
     return any(part in url for part in _LOOPBACK)
 
 
 def reach_warning(link: InviteLink) -> str | None:
     """Return a warning if other devices cannot reach the cluster with this link."""
-    if not is_only_here(link.tracker):
+    if not is_loopback_url(link.tracker):
         return None
     return (
         "This works only on this device, because the tracker has no network address. "
@@ -36,14 +36,14 @@ async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = 
     first, *others = await addresses_for_link(trackers)
     if link_type == "key":  # A key is used for months, so it names every node.
         nodes = [node.address for node in (await _current_status(trackers)).nodes if node.role != "removed"]
-        others += [url for url in nodes if is_only_here(first) or not is_only_here(url)]
+        others += [url for url in nodes if is_loopback_url(first) or not is_loopback_url(url)]
         others = list(dict.fromkeys([first, *others]))[1:ADDRESSES_MAX]
     return InviteLink(
         link_type, subject, first, new_secret(), pin_of(await trackers.show_ca()), tuple(others)
     )
 
 
-async def _current_status(trackers: TrackerClient) -> StatusAnswer:
+async def _current_status(trackers: TrackerClient) -> StatusResponse:
     """Return the status from a node that has a quorum, if any does.
 
     A node without one may have been removed, or belong to the cluster as it was before a restore.
@@ -89,4 +89,4 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
 def _prefer_non_loopback(urls: Iterable[str]) -> list[str]:
     """Return the distinct non-loopback URLs. If there are none, return the first URL, for local use."""
     distinct = list(dict.fromkeys(urls))
-    return [url for url in distinct if not is_only_here(url)] or distinct[:1]
+    return [url for url in distinct if not is_loopback_url(url)] or distinct[:1]

@@ -27,7 +27,7 @@ class WrongClusterError(Exception):
     """The server at the link's address belongs to a different cluster, or is not a tracker."""
 
 
-async def answering_address(link: InviteLink) -> str:
+async def first_reachable_url(link: InviteLink) -> str:
     """Try the link's URLs in parallel, and return the first to serve the pinned CA; otherwise `link.tracker`."""
     if not link.others:
         return link.tracker

@@ -18,7 +18,7 @@ import aiohttp
 from yarl import URL
 
 from cluster.api.tasks import cancel_and_wait
-from cluster.api.types import Status, StatusAnswer, WatchMessage
+from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable
 from cluster.client.failover import Failover
@@ -30,7 +30,7 @@ from cluster.client.http_exchange import (
     encode_request,
     failure_of,
     parse_problem,
-    rests_on_one_node,
+    is_node_local_rejection,
 )
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
@@ -59,7 +59,7 @@ def tracker_url(text: str, *, insecure: bool) -> str:
     return f"{parts.scheme}://{parts.netloc}"
 
 
-class LatestFirstConnector(aiohttp.TCPConnector):
+class LifoConnector(aiohttp.TCPConnector):
     """A connector that reuses idle connections in LIFO order, so that surplus connections time out.
 
     With aiohttp's FIFO order, a peer's periodic announces would keep three connections open. aiohttp has no
@@ -86,8 +86,8 @@ class TrackerPool:
         ca: Path | None,
         insecure: bool,
         client_certificate: tuple[Path, Path] | None,
-        learnt: Sequence[str],
-        on_learnt: Callable[[list[str], StatusAnswer], Awaitable[None]] | None,
+        discovered: Sequence[str],
+        on_discovered: Callable[[list[str], StatusResponse], Awaitable[None]] | None,
         clock: Callable[[], float],
         jitter: random.Random,
     ) -> None:
@@ -100,15 +100,15 @@ class TrackerPool:
                 hint="name them with --trackers or TRIMARAN_TRACKERS",
             )
         self._insecure = insecure
-        self._on_learnt = on_learnt
+        self._on_learnt = on_discovered
         self._clock = clock
         self._jitter = jitter
         self._candidates = Candidates(urls, jitter)
-        self._set_discovered(learnt)
+        self._set_discovered(discovered)
         is_encrypted = any(url.startswith("https:") for url in urls)
         self._trusted_ca = TrustedCa(ca, client_certificate) if is_encrypted else None
         self._http = aiohttp.ClientSession(
-            connector=LatestFirstConnector(
+            connector=LifoConnector(
                 ssl=self._trusted_ca or True,
                 limit=0,
                 keepalive_timeout=30.0,
@@ -148,7 +148,7 @@ class TrackerPool:
         try:
             response = await self._failover.call(request, deadline_seconds)
         except ApiProblem as error:
-            if not rests_on_one_node(error.problem) or self._candidates.node_count is not None:
+            if not is_node_local_rejection(error.problem) or self._candidates.node_count is not None:
                 raise
             await self._discover()
             if (self._candidates.node_count or 1) == 1:
@@ -211,14 +211,14 @@ class TrackerPool:
             failures.append(f"{url}: {result.message}")
         raise Unavailable(f"no tracker is available: {'; '.join(failures)}")
 
-    async def status(self, deadline_seconds: float) -> StatusAnswer:
+    async def status(self, deadline_seconds: float) -> StatusResponse:
         """Fetch the cluster status, and update the known nodes and the CA from it. Raises `TrackerError`."""
         response = await self._failover.call(encode_request(Status()), deadline_seconds)
-        assert isinstance(response, StatusAnswer)
+        assert isinstance(response, StatusResponse)
         await self.learn(response)
         return response
 
-    async def learn(self, response: StatusAnswer) -> None:
+    async def learn(self, response: StatusResponse) -> None:
         """Update the known nodes and the trusted CA from an authenticated status response."""
         self._next_discovery_at = self._clock() + LEARN_SECONDS
         self._candidates.node_count = len(response.nodes)

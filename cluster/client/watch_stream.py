@@ -32,7 +32,7 @@ from cluster.client.http_exchange import (
     Request,
     failure_of,
     parse_problem,
-    rests_on_one_node,
+    is_node_local_rejection,
 )
 
 _log = logging.getLogger("trimaran.trackers")
@@ -153,14 +153,14 @@ class WatchStream:
             for url in self._candidates.ranked(self._clock()):
                 self._has_heartbeat = False
                 try:
-                    connect_seconds = self._candidates.patience_seconds(failed_rounds + 1)
+                    connect_seconds = self._candidates.connect_timeout_seconds(failed_rounds + 1)
                     async for item in self._follow_one(url, request(self._revision), connect_seconds):
                         yield item
                 except (_StreamEndedError, ApiProblem) as error:
                     if isinstance(error, ApiProblem):
                         rejected_by.add(error.problem.node)
                         node_count = self._candidates.node_count or len(self._candidates.urls())
-                        if not rests_on_one_node(error.problem) or len(rejected_by) >= min(2, node_count):
+                        if not is_node_local_rejection(error.problem) or len(rejected_by) >= min(2, node_count):
                             raise
                     if self._candidates.failed(url, self._clock()):
                         _log.info(

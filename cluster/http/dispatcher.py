@@ -28,7 +28,7 @@ from msgspec.structs import asdict
 from cluster.api import problems as kinds
 from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
-from cluster.api.types import Announce, Answer, Watch
+from cluster.api.types import Announce, ApiResponse, Watch
 from cluster.http.admin import ca_rotation, nodes, operators, user_management  # noqa: F401
 from cluster.http.handlers import HANDLERS, Handler, execute_command
 from cluster.http.time_slices import TimeSlices
@@ -36,12 +36,12 @@ from cluster.service.access import authorize, check_access_key
 from cluster.service.auth.sessions import MaybeStaleError
 from cluster.service.problems import ProblemError, command_refused
 from cluster.service.rate_limits import (
-    CHANGES_SAVED_SECONDS,
+    CHANGES_BURST_SECONDS,
     SLICE_BYTES,
     Pool,
     RateLimit,
-    for_maker,
-    owner_of,
+    creator_quota,
+    quota_owner_of,
 )
 from cluster.service.request import Request, check_request_id
 from cluster.service.service import Service
@@ -111,7 +111,7 @@ class Dispatcher:
         self._watches = Pool("event streams", settings.watchers_max, retry_after_seconds=5.0)
         self._changes = RateLimit(
             "changes by this user",
-            CHANGES_SAVED_SECONDS * settings.user_changes_per_second,
+            CHANGES_BURST_SECONDS * settings.user_changes_per_second,
             settings.user_changes_per_second,
             service.monotonic,
         )
@@ -122,7 +122,7 @@ class Dispatcher:
             service.monotonic,
         )
         self._body_bytes = Pool("large requests", settings.bodies_bytes_max)
-        self._response_bytes = Pool("unread responses", settings.answers_bytes_max)
+        self._response_bytes = Pool("unread responses", settings.responses_bytes_max)
 
     async def handle(self, http_request: web.BaseRequest, connection_owner: str) -> web.StreamResponse:
         """Return the response to a request, and record its metrics.
@@ -161,7 +161,7 @@ class Dispatcher:
             caller = (request.owner, request.route is Watch.route)
             return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
-            if request.is_of_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
+            if request.is_access_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
                 self._service.key_peers.note_rejected(request.params["peer_id"])
             raise
 
@@ -172,7 +172,7 @@ class Dispatcher:
             await self._read_body(request)
             return await self._run(request, path)
 
-    async def _call_handler(self, request: Request, path: msgspec.Struct) -> Answer | web.StreamResponse:
+    async def _call_handler(self, request: Request, path: msgspec.Struct) -> ApiResponse | web.StreamResponse:
         """Authorize the request, build its operation, and pass that to the handler. Raises `ProblemError`."""
         service, route = self._service, request.route
         try:
@@ -184,7 +184,7 @@ class Dispatcher:
                 "actor": request.user,
                 "at_ms": service.wall_ms(),
                 "token_expiry_ms": service.token_expiry_ms(),
-                "silence_ms": service.silence_ms,
+                "stale_after_ms": service.stale_after_ms,
             }
             operation = route.operation(*(values[name] for name in route.operation.__struct_fields__))
             handler: Handler = HANDLERS.get(route.name) or execute_command
@@ -201,10 +201,10 @@ class Dispatcher:
         service, session = self._service, request.session
         handle = partial(self._call_handler, request, path)
         if request.route.access is Access.OPERATOR:
-            handle = partial(operators.logged_act, handle, service, request)
+            handle = partial(operators.run_audited, handle, service, request)
         with self._hold_slot(request):
             if (
-                request.is_of_key
+                request.is_access_key
                 and (peer_of_session(session.session_id) or "") not in service.machine.state.peers
             ):
                 # The peer was deleted while it was offline, but its session is still valid.
@@ -278,7 +278,7 @@ class Dispatcher:
         """
         service, route, http_request = self._service, request.route, request.http_request
         if route.access is Access.SESSION or route.needs_clock:
-            service.require_right_clock()
+            service.require_correct_clock()
         if route.access is Access.SESSION:
             authorization = http_request.headers.get("Authorization")
             check: Callable[[str | None], SessionClaims] = service.sessions.check
@@ -292,19 +292,19 @@ class Dispatcher:
             # Some routes accept a revoked or expired session. Charge such requests to the client's network,
             # so that a stolen session cannot exhaust the user's quotas.
             if route.session_check != "full" and not service.sessions.is_active(request.session):
-                request.has_session_ended = True
+                request.is_session_inactive = True
                 request.owner = request.caller
             else:
-                request.owner = owner_of(service.machine.state, request.user)
+                request.owner = quota_owner_of(service.machine.state, request.user)
                 self._on_authenticated(request)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
-            request.is_of_key = is_key_user(request.user) and request.user not in service.machine.state.users
-            if request.is_of_key:
+            request.is_access_key = is_key_user(request.user) and request.user not in service.machine.state.users
+            if request.is_access_key:
                 check_access_key(request)
             if route.writes or route.counts_as_change:
                 self._changes.take(request.computer)
-                if request.is_of_key:
+                if request.is_access_key:
                     service.key_peers.count_change(request.user)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
@@ -368,7 +368,7 @@ class Dispatcher:
             )
         request.body = decode_body(data, request.route.body)
 
-    def _encode(self, result: Answer) -> bytes:
+    def _encode(self, result: ApiResponse) -> bytes:
         document = msgspec.to_builtins(result)
         document.update(self._service.envelope())
         if result.revision:  # A write reports the revision at which it was applied.
@@ -396,9 +396,9 @@ def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) ->
 
     For an access key they are nested: per creator, per key and per peer.
     """
-    if not request.is_of_key:
+    if not request.is_access_key:
         return {request.owner: user_max}
-    return {request.owner: for_maker(key_max), request.user: key_max, request.computer: key_peer_max}
+    return {request.owner: creator_quota(key_max), request.user: key_max, request.computer: key_peer_max}
 
 
 def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContextManager[None]:

@@ -14,9 +14,9 @@ from aiohttp import web
 
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.schema.operations import Answer
+from state_machine.schema.operations import ApiResponse
 
-Handler = Callable[[Service, Request, Any], Awaitable[Answer | web.StreamResponse]]
+Handler = Callable[[Service, Request, Any], Awaitable[ApiResponse | web.StreamResponse]]
 _Handler = TypeVar("_Handler", bound=Handler)
 
 HANDLERS: Final[dict[str, Handler]] = {}  # Keyed by route name.

@@ -21,7 +21,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from cluster.api.network.abort import abort
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakePace, network_of, shake_hands
+from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakeRateLimiter, network_of, accept_with_tls
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher
@@ -53,7 +53,7 @@ def make_runner(service: Service) -> web.ServerRunner:
         lingering_time=2.0,
         auto_decompress=False,  # The dispatcher rejects compressed bodies, which could be zip bombs.
     )
-    service.on_tidy(server.close_silent)
+    service.on_cleanup(server.close_silent)
     return web.ServerRunner(server, handle_signals=False, shutdown_timeout=5.0)
 
 
@@ -83,7 +83,7 @@ class LimitedSite(web.BaseSite):
         settings = service.settings
         self._relay = service.relay
         self._listener = listener
-        self._pace = HandshakePace(_HANDSHAKES_PER_SECOND)
+        self._pace = HandshakeRateLimiter(_HANDSHAKES_PER_SECOND)
         self._tls = tls
         self._unread_timeout_ms = round(settings.unread_seconds * 1000)
         self._acceptor = Acceptor(self._receive, pending_max=_handshakes_max(settings), log=log)
@@ -109,7 +109,7 @@ class LimitedSite(web.BaseSite):
         server = self._runner.server
         assert server is not None
         wait_for_turn = partial(self._pace.wait_for_turn, client, network_of(address))
-        await shake_hands(server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
+        await accept_with_tls(server, client, self._tls, _HANDSHAKE_SECONDS, wait_for_turn)
 
 
 class _Server(web.Server):

@@ -40,8 +40,8 @@ _CA_DAYS: Final = 730
 class State(StrEnum):
     """The severity of a finding."""
 
-    FINE = "fine"
-    SOON = "soon"  # A warning: the node works, but may fail soon or is not ready for an emergency.
+    OK = "fine"
+    WARNING = "soon"  # A warning: the node works, but may fail soon or is not ready for an emergency.
     BROKEN = "broken"
 
 
@@ -72,8 +72,8 @@ def certificate_finding(name: str, ends: datetime, now: datetime, soon_days: int
     days = (ends - now).days
     detail = f"{format_count(days, 'day')} left"
     if days < soon_days:
-        return Finding(title, State.SOON, detail, advice)
-    return Finding(title, State.FINE, detail)
+        return Finding(title, State.WARNING, detail, advice)
+    return Finding(title, State.OK, detail)
 
 
 def _check_certificates(folder: DataFolder, now: datetime) -> Iterator[Finding]:
@@ -103,7 +103,7 @@ def _check_keys(folder: DataFolder) -> Finding:
             if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
                 return Finding(
                     "keys",
-                    State.SOON,
+                    State.WARNING,
                     "a rotation of the CA is not finished",
                     command_line("cluster rotate-ca"),
                 )
@@ -127,11 +127,11 @@ def _check_keys(folder: DataFolder) -> Finding:
     if not folder.ca_key.exists():
         return Finding(
             "keys",
-            State.SOON,
+            State.WARNING,
             "this node does not have the CA key, so it cannot invite nodes or renew its certificates",
             f"Copy ca/ca.key from another node to {folder.ca_key}",
         )
-    return Finding("keys", State.FINE, "all present and private")
+    return Finding("keys", State.OK, "all present and private")
 
 
 def _check_free_space(folder: DataFolder) -> Finding:
@@ -141,8 +141,8 @@ def _check_free_space(folder: DataFolder) -> Finding:
     needed = max(_LOG_BYTES, largest) + 3 * largest
     detail = f"{format_size(free)} free, and the node needs up to {format_size(needed)}"
     if free >= 4 * needed:
-        return Finding("disk space", State.FINE, detail)
-    state = State.BROKEN if free < needed else State.SOON
+        return Finding("disk space", State.OK, detail)
+    state = State.BROKEN if free < needed else State.WARNING
     return Finding("disk space", state, detail, f"Free up space on the disk of {folder.path}")
 
 
@@ -167,7 +167,7 @@ def _check_fsync_latency(folder: Path) -> Finding:
     latency = median(seconds)
     detail = f"{latency * 1000:.1f} ms"
     if latency <= _SLOW_SYNC_SECONDS:
-        return Finding("sync", State.FINE, detail)
-    state = State.BROKEN if latency > _BROKEN_SYNC_SECONDS else State.SOON
+        return Finding("sync", State.OK, detail)
+    state = State.BROKEN if latency > _BROKEN_SYNC_SECONDS else State.WARNING
     advice = "Every write waits for an fsync. Use a faster disk, or reduce other load on this one."
     return Finding("sync", state, detail, advice)

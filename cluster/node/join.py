@@ -133,11 +133,11 @@ class NodeAuthority:
     async def signing_pin(self) -> str:
         return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
-    async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
+    async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
         members = [node.info for node in self.consensus.status().nodes]
         return await asyncio.to_thread(self._certify_node, body, members)
 
-    def _certify_node(self, body: t.JoinBody, members: list[NodeInfo]) -> t.JoinAnswer:
+    def _certify_node(self, body: t.JoinBody, members: list[NodeInfo]) -> t.JoinNodeResponse:
         authority = tls.load_cluster_authority(self._folder)
         try:
             fingerprint = certificates.key_fingerprint(certificates.request_key(body.csr_pem))
@@ -150,7 +150,7 @@ class NodeAuthority:
         if any(node.node_id == body.id and node.key_fingerprint != fingerprint for node in members):
             raise AuthorityError(f"the cluster already has a node {body.id} with another key", field="id")
         try:
-            return t.JoinAnswer(
+            return t.JoinNodeResponse(
                 cluster_id=self._cluster_id,
                 ca_pem=authority.pem,
                 ca_key_pem=authority.key_pem.decode(),

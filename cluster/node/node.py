@@ -50,10 +50,10 @@ from cluster.node.process import (
     freeze_restored_state,
     lock_folder,
     notify_service_manager,
-    rare_collections,
+    raised_gc_thresholds,
     use_small_tls_buffers,
 )
-from cluster.node.roaming import Moves, follows_its_computer
+from cluster.node.roaming import AddressMonitor, is_roaming
 from cluster.raft.node import open_node as open_raft_node
 from cluster.service.authority import AuthorityError
 from cluster.service.service import Service
@@ -79,7 +79,7 @@ def run_node(
     configure_log(config.log_level)
     use_small_tls_buffers()
     raise_descriptor_limit(DESCRIPTORS)
-    with lock_folder(config.folder), rare_collections():
+    with lock_folder(config.folder), raised_gc_thresholds():
         asyncio.run(_run(config, ready, stop_with_stdin=stop_with_stdin))
 
 
@@ -157,7 +157,7 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     admission_task = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
-    moves: Moves | None = None
+    moves: AddressMonitor | None = None
     try:
         write_durably(folder.has_run_marker, b"")
         gc.freeze()  # Exclude the long-lived objects loaded at start-up from garbage collection.
@@ -168,11 +168,11 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
                 config, credentials.contexts, authority.reload, clock_error=service.clock_error
             )
             operators = OperatorsCheck(folder, config.node_id, service)
-            if follows_its_computer(config):
-                moves = Moves(config, service, authority, renewal)
-                await moves.look()
+            if is_roaming(config):
+                moves = AddressMonitor(config, service, authority, renewal)
+                await moves.refresh_addresses()
                 config = moves.config
-                background_tasks.append(asyncio.create_task(moves.keep_following()))
+                background_tasks.append(asyncio.create_task(moves.monitor_addresses()))
             background_tasks += [asyncio.create_task(check.keep_checking()) for check in (renewal, operators)]
         background_tasks.append(asyncio.create_task(_propose_addresses(credentials.node, moves, consensus)))
         site = LimitedSite(runner, listener, credentials.https, service)
@@ -206,7 +206,7 @@ async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
         await asyncio.sleep(MEMBERSHIP_POLL_SECONDS)
 
 
-async def _propose_addresses(node: NodeInfo, moves: Moves | None, consensus: Consensus) -> None:
+async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, consensus: Consensus) -> None:
     """Propose a membership change whenever the membership lists outdated addresses for this node.
 
     That happens after the node's address changes, or after a clone of the node has run elsewhere.
@@ -216,7 +216,7 @@ async def _propose_addresses(node: NodeInfo, moves: Moves | None, consensus: Con
             node = replace(node, http=moves.config.http, raft=str(moves.config.raft))
         status = consensus.status()
         listed = [member.info for member in status.nodes if member.info.node_id == node.node_id]
-        if listed and listed != [node] and not status.runs_twice:
+        if listed and listed != [node] and not status.has_clone:
             _log.info("updating this node's addresses in the membership: %s, %s", node.http, node.raft)
             with suppress(MembershipError):  # There is no leader, or another change is in progress.
                 await consensus.add_node(node, deadline_seconds=MOVE_SECONDS)
@@ -270,7 +270,7 @@ class _Credentials:
         if config.insecure:
             return cls(NodeInfo(config.node_id, str(config.raft), config.http, ""), None, None, None)
         try:
-            if not tls.names_hosts(certificates.load_certificate(folder.certificate), config.http_hosts):
+            if not tls.covers_hosts(certificates.load_certificate(folder.certificate), config.http_hosts):
                 try:
                     renew_if_due(config, utc_now())
                 except AuthorityError as error:

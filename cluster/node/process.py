@@ -122,7 +122,7 @@ def notify_service_manager(state: str) -> None:
 
 
 @contextmanager
-def rare_collections() -> Iterator[None]:
+def raised_gc_thresholds() -> Iterator[None]:
     """Raise the garbage collector's thresholds.
 
     With a large state, a full collection takes tens of milliseconds.

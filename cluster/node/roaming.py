@@ -21,7 +21,7 @@ from cluster.api.certificates import CertificateError
 from cluster.api.durable_files import write_durably
 from cluster.api.network.own_addresses import LOOPBACK, own_hosts
 from cluster.api.tasks import cancel_and_wait
-from cluster.client.address_updates import TrackerUrls, call_peer
+from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.node.certificates.renewal import CertificateRenewal
 from cluster.node.config import HostPort, NodeConfig, http_address, load_config, render
 from cluster.node.errors import ConfigError
@@ -37,7 +37,7 @@ NOTIFY_LATER_SECONDS: Final = 15.0  # The interval after that.
 CALLS_PER_ROUND_MAX: Final = 64
 
 
-def follows_its_computer(config: NodeConfig) -> bool:
+def is_roaming(config: NodeConfig) -> bool:
     """Return whether the node is an embedded tracker that advertises an IPv4 address and listens on all.
 
     A node with a host name or a specific listen address keeps its configured address.
@@ -46,10 +46,10 @@ def follows_its_computer(config: NodeConfig) -> bool:
     return config.folder.owner.exists() and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
 
 
-class Moves:
+class AddressMonitor:
     """Keeps the node's advertised addresses up to date. `config` always has the current addresses.
 
-    Call `look` once before the node starts serving, then run `keep_following` as a task.
+    Call `refresh_addresses` once before the node starts serving, then run `monitor_addresses` as a task.
     """
 
     def __init__(
@@ -61,20 +61,20 @@ class Moves:
         self._renewal = renewal
         self._saved_contact_ms = 0
 
-    async def keep_following(self) -> None:
+    async def monitor_addresses(self) -> None:
         """Poll for address changes until cancelled, and restart the notifications after each change."""
         notifier = asyncio.create_task(self._notify_loop())
         try:
             while True:
                 await asyncio.sleep(POLL_SECONDS)
-                if await self.look():
+                if await self.refresh_addresses():
                     await cancel_and_wait(notifier)
                     notifier = asyncio.create_task(self._notify_loop())
                 await asyncio.to_thread(self._save_last_contact)
         finally:
             await cancel_and_wait(notifier)
 
-    async def look(self) -> bool:
+    async def refresh_addresses(self) -> bool:
         """Read the device's addresses and adopt them. Return whether they changed."""
         config, port = self.config, http_address(self.config.http).port
         nodes = [member.info for member in self._service.consensus.status().nodes]
@@ -137,7 +137,7 @@ class Moves:
                 for peer_id, peer in state.peers.items()
                 if peer.addresses and peer_id not in notified and (is_recent or peer_id not in state.leases)
             ]
-            if due and not service.consensus.status().runs_twice:
+            if due and not service.consensus.status().has_clone:
                 batch = random.sample(due, min(len(due), CALLS_PER_ROUND_MAX))
                 # The certificate is being replaced or is temporarily unreadable.
                 with suppress(CertificateError):
@@ -149,7 +149,7 @@ class Moves:
         tls = await asyncio.to_thread(self._authority.peer_client_context)
         update = TrackerUrls(self._service.addresses)
         responses = await asyncio.gather(
-            *(call_peer(tls, peer_id, self._addresses_of(peer), update) for peer_id, peer in peers)
+            *(call_daemon(tls, peer_id, self._addresses_of(peer), update) for peer_id, peer in peers)
         )
         return [
             peer_id for (peer_id, _), response in zip(peers, responses, strict=True) if response is not None

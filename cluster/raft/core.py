@@ -20,7 +20,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from cluster.consensus import ConsensusStatus, ProposalEnd, Replica
+from cluster.consensus import ConsensusStatus, ProposalOutcome, ReplicatedStateMachine
 from cluster.raft import messages
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import Disk
@@ -62,7 +62,7 @@ class RaftCore:
         disk: Disk,
         runtime: Runtime,
         make_connections: Callable[[ConnectionEvents], Connections],
-        state_machine: Replica,
+        state_machine: ReplicatedStateMachine,
         open_journal: Callable[..., Journal] = Journal.open,
     ) -> None:
         """Recover the node from its data folder. Raises `ConsensusStartError` if the folder is unsafe to use."""
@@ -218,7 +218,7 @@ class RaftCore:
 
     # -- requests from the service
 
-    def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalEnd], None]) -> None:
+    def submit(self, command: bytes, deadline: float, on_outcome: Callable[[ProposalOutcome], None]) -> None:
         """Propose a command; see `Proposals.submit`."""
         if self.state.is_diverged:
             self.runtime.call_soon(lambda: on_outcome(DIVERGED))
@@ -240,8 +240,8 @@ class RaftCore:
         return cluster_status(
             self.raft,
             self.membership,
-            self._log_levels | {self.state.node_id: self.state_machine.log_level_max},
-            runs_twice=self.processes.is_duplicated(),
+            self._log_levels | {self.state.node_id: self.state_machine.cluster_version_max},
+            has_clone=self.processes.is_duplicated(),
         )
 
     # -- `ConnectionEvents`
@@ -257,22 +257,22 @@ class RaftCore:
 
     def _introduce(self, node_id: str) -> None:
         introduction = self.membership.introduction(
-            self.state_machine.log_level_max,
+            self.state_machine.cluster_version_max,
             self.runtime.wall_ms(),
             self.processes.incarnation,
-            runs_twice=self.processes.runs_twice(node_id),
+            has_clone=self.processes.has_clone(node_id),
         )
         self.send(node_id, introduction)
 
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
-        self._log_levels[node_id] = m.log_level
+        self._log_levels[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
-        is_new = self.processes.record(node_id, m.incarnation, runs_twice=m.runs_twice)
+        is_new = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
         # A clone of the node may have acknowledged more entries and then stopped.
-        if is_new or self.processes.runs_twice(node_id):
+        if is_new or self.processes.has_clone(node_id):
             self.raft.replication.on_log_end(node_id, m.last_index)
-        if m.log_level < self.state_machine.log_level:
+        if m.cluster_version < self.state_machine.cluster_version:
             log.error(
                 "node %s runs a version of Trimaran that is too old for this cluster: upgrade it",
                 node_id,
@@ -284,7 +284,7 @@ class RaftCore:
         """Start replication with a node, once it has announced that it supports the active cluster version."""
         if node_id in self._compatible or node_id not in self._connected:
             return
-        if self._log_levels.get(node_id, 0) < self.state_machine.log_level:
+        if self._log_levels.get(node_id, 0) < self.state_machine.cluster_version:
             return
         self._compatible.add(node_id)
         self.raft.replication.on_connected(node_id)
@@ -307,7 +307,7 @@ class RaftCore:
         if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return
         is_outdated = (
-            self._log_levels.get(node_id, self.state_machine.log_level) < self.state_machine.log_level
+            self._log_levels.get(node_id, self.state_machine.cluster_version) < self.state_machine.cluster_version
         )
         if is_outdated and not isinstance(message, messages.Introduction):
             # The sender's state is stale, so it may forward a request that it should have rejected.
@@ -315,7 +315,7 @@ class RaftCore:
         asks_for_vote = isinstance(message, messages.RequestVote | messages.RequestPreVote)
         if asks_for_vote and self.membership.notify_if_removed(node_id):
             return
-        if asks_for_vote and (self.processes.is_duplicated() or self.processes.runs_twice(node_id)):
+        if asks_for_vote and (self.processes.is_duplicated() or self.processes.has_clone(node_id)):
             return
         try:
             self._handlers[type(message)](node_id, message)

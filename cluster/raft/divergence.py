@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from cluster.consensus import Replica
+from cluster.consensus import ReplicatedStateMachine
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.membership.leadership_transfer import LeadershipTransfer
 from cluster.raft.messages import ErrorReport
@@ -37,7 +37,7 @@ class DivergenceCheck:
     def __init__(
         self,
         raft: Raft,
-        state_machine: Replica,
+        state_machine: ReplicatedStateMachine,
         store: SnapshotStore,
         creation: SnapshotCreation,
         sending: SnapshotSending,

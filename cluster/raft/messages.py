@@ -200,14 +200,14 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
 
     index: int  # The log index of `configuration`.
     configuration: bytes
-    log_level: int = 1  # The highest cluster version that the sender supports.
+    cluster_version: int = 1  # The highest cluster version that the sender supports.
     wall_ms: int = 0
     """The sender's wall clock, in milliseconds since the Unix epoch."""
     last_index: int = -1
     """The index of the sender's last log entry."""
     incarnation: int = 0
     """A random number that identifies the sender's process, and changes on every restart."""
-    runs_twice: bool = False
+    has_clone: bool = False
     """Whether the sender has seen two processes running with the receiver's node id."""
 
 

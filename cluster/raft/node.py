@@ -22,8 +22,8 @@ from cluster.consensus import (
     MembershipError,
     MembershipUnknownError,
     NodeInfo,
-    ProposalEnd,
-    Replica,
+    ProposalOutcome,
+    ReplicatedStateMachine,
 )
 from cluster.raft.core import RaftCore
 from cluster.raft.disk import Disk, FolderDisk, ThreadSyncer
@@ -60,7 +60,7 @@ class RaftNode:
     """The Raft implementation of `Consensus`, which documents the methods."""
 
     def __init__(
-        self, settings: RaftSettings, state_machine: Replica, open_environment: Callable[[], Environment]
+        self, settings: RaftSettings, state_machine: ReplicatedStateMachine, open_environment: Callable[[], Environment]
     ) -> None:
         self._settings = settings
         self._state_machine = state_machine
@@ -131,12 +131,12 @@ class RaftNode:
         await environment.close_connections()
         await loop.run_in_executor(None, environment.close)
 
-    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd:
+    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalOutcome:
         core = self._core
         if core is None or self._environment is None:
             return STOPPING
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[ProposalEnd] = loop.create_future()
+        future: asyncio.Future[ProposalOutcome] = loop.create_future()
         core.submit(command, loop.time() + deadline_seconds, partial(_resolve, future))
         return await future
 
@@ -280,7 +280,7 @@ class _RealEnvironment:
 
 def open_node(
     settings: RaftSettings,
-    state_machine: Replica,
+    state_machine: ReplicatedStateMachine,
     *,
     data_dir: Path,
     listen: tuple[str, int] | None = None,

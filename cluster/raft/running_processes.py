@@ -36,13 +36,13 @@ class RunningProcesses:
         self._reappeared_at: dict[str, list[float]] = {}  # When earlier numbers reappeared, by node id.
         self._reported_at = float("-inf")  # When another node last reported this node as duplicated.
 
-    def record(self, node_id: str, incarnation: int, *, runs_twice: bool) -> bool:
+    def record(self, node_id: str, incarnation: int, *, has_clone: bool) -> bool:
         """Record an `Introduction`, and return whether it comes from a process that has not been seen before.
 
-        `runs_twice` is the sender's verdict on this node, not on the sender.
+        `has_clone` is the sender's verdict on this node, not on the sender.
         """
         now = self._runtime.now()
-        if runs_twice:
+        if has_clone:
             if not self.is_duplicated():
                 log.error(
                     "another process runs with this node's data, or with a copy of it: stop one of the two"
@@ -54,10 +54,10 @@ class RunningProcesses:
         is_new = incarnation not in incarnations
         if not is_new:
             incarnations.remove(incarnation)
-            was_known = self.runs_twice(node_id)
+            was_known = self.has_clone(node_id)
             reappeared_at = self._reappeared_at.setdefault(node_id, [])
             reappeared_at[:] = [*(at for at in reappeared_at if now - at < DUPLICATE_SECONDS), now]
-            if not was_known and self.runs_twice(node_id):
+            if not was_known and self.has_clone(node_id):
                 log.error("node %s runs twice, possibly on a cloned device: stop one of the two", node_id)
         incarnations.append(incarnation)
         del incarnations[:-_INCARNATIONS_MAX]
@@ -70,7 +70,7 @@ class RunningProcesses:
         if is_alone or (has_lasted and not self.is_duplicated()):
             self.may_be_clone = False
 
-    def runs_twice(self, node_id: str) -> bool:
+    def has_clone(self, node_id: str) -> bool:
         """Whether two processes have recently been seen with this node id."""
         now = self._runtime.now()
         recent = [at for at in self._reappeared_at.get(node_id, ()) if now - at < DUPLICATE_SECONDS]

@@ -12,7 +12,7 @@ from cluster.raft.membership.membership import Membership
 
 
 def cluster_status(
-    raft: Raft, membership: Membership, log_levels: Mapping[str, int], *, runs_twice: bool
+    raft: Raft, membership: Membership, log_levels: Mapping[str, int], *, has_clone: bool
 ) -> ConsensusStatus:
     """Return the cluster status. `log_levels` maps node ids to the highest cluster version they support."""
     state, configuration = raft.state, membership.current
@@ -27,10 +27,10 @@ def cluster_status(
         committed=state.commit_index,
         applied=state.applied_index,
         disk_full=state.disk_full,
-        runs_twice=runs_twice,
+        has_clone=has_clone,
         is_diverged=state.is_diverged,
         nodes=tuple(
-            replace(node, log_level=log_levels.get(node.info.node_id, 0) if node.reachable else 0)
+            replace(node, cluster_version=log_levels.get(node.info.node_id, 0) if node.reachable else 0)
             for node in (*voters, *learners)
         ),
     )

@@ -12,9 +12,9 @@ from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.rules.permissions import require_admin
-from state_machine.rules.tracker_owners import is_stranger
+from state_machine.rules.tracker_owners import is_uninvited
 from state_machine.schema.operations import ReadQuery
 from state_machine.state.rows import Member, peer_of_session
 from trimaran.hints import command_line
@@ -63,7 +63,7 @@ async def require_own_peer(service: Service, request: Request, peer_id: str) -> 
     if not _is_session_of(service, request, peer_id):
         await service.barrier()  # This node may not know yet that the peer has signed in.
         if not _is_session_of(service, request, peer_id):
-            raise not_your_peer(peer_id)
+            raise peer_not_bound_error(peer_id)
 
 
 def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
@@ -76,7 +76,7 @@ def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
     return peer.session_id == session_id
 
 
-def not_your_peer(peer_id: str) -> ProblemError:
+def peer_not_bound_error(peer_id: str) -> ProblemError:
     """Return the error for a peer that is not bound to the caller.
 
     The error does not reveal whether the peer exists.
@@ -101,15 +101,15 @@ def check_access_key(request: Request) -> None:
         )
     peer_id = request.params.get("peer_id")
     if peer_id not in (None, peer_of_session(request.session.session_id)):
-        raise not_your_peer(request.params["peer_id"])
+        raise peer_not_bound_error(request.params["peer_id"])
 
 
-def require_replica(service: Service, request: Request) -> Census:
+def require_replica(service: Service, request: Request) -> CopyCounter:
     """Return the group's `CopyCounter`.
 
     Raises `ProblemError` unless the peer in the path is an active replica.
     """
-    copy_counter = service.census(request.group)
+    copy_counter = service.copy_counter(request.group)
     if request.params["peer_id"] not in copy_counter.keepers:
         raise ProblemError(
             kinds.DENIED,
@@ -128,7 +128,7 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
         and service.wall_ms() < session.expires_at_ms
         and peer_id in state.peers_by_user.get(user, ())
         and any(state.members.get(group, user) for group in state.groups_by_user.get(user, ()))
-        and not is_stranger(state, user)
+        and not is_uninvited(state, user)
         # A node without a quorum does not learn about removed members. It therefore stops relaying after the
         # default token lifetime, even if a group has configured a longer one.
         and service.consensus.quorum_age_seconds() < service.settings.token_seconds
@@ -137,7 +137,7 @@ def may_use_relay(service: Service, session: SessionClaims, peer_id: str) -> boo
 
 def require_relay_access(service: Service, request: Request, peer_id: str) -> None:
     """Raise a `ProblemError` with the reason if the caller's peer may not use the relay."""
-    if is_stranger(service.machine.state, request.user):
+    if is_uninvited(service.machine.state, request.user):
         raise ProblemError(
             kinds.DENIED,
             "Your account was created before this tracker closed registration, so it can use the relay only "

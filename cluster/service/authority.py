@@ -83,7 +83,7 @@ class Authority(Protocol):
     async def signing_pin(self) -> str:
         """Return the pin of the CA that this node signs with. Raises `AuthorityError` if it has no CA key."""
 
-    async def certify_node(self, body: t.JoinBody) -> t.JoinAnswer:
+    async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
         """Issue the certificates for a joining node, and return them together with the CA's private key.
 
         The caller must check the invite first. Raises `AuthorityError`.

@@ -15,16 +15,16 @@ from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
-from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, Prune, RenewPeers
+from state_machine.commands import AnyCommand, ExpirePeers, RemoveKeyPeers, Prune, RenewPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.sweeps import mark_of, next_sweep
+from state_machine.rules.sweeps import tombstone_of, next_sweep
 
 Write = Callable[[AnyCommand], Awaitable[object]]
 """Proposes a command. Raises `ProblemError` unless it was applied."""
 
 BATCH_FIELDS: Final[dict[type[AnyCommand], str]] = {
     ExpirePeers: "peers",
-    ForgetKeyPeers: "peer_ids",
+    RemoveKeyPeers: "peer_ids",
     Prune: "partitions",
     RenewPeers: "peer_ids",
 }
@@ -98,5 +98,5 @@ class Sweeper:
             except ProblemError as problem:
                 if problem.kind is not kinds.INTERNAL:
                     return
-                self._failed.add(mark_of(command))
+                self._failed.add(tombstone_of(command))
             await asyncio.sleep(0)

@@ -1,7 +1,7 @@
 """Gates commands on the cluster version, so that a rolling upgrade is safe.
 
 As in etcd, the cluster version is the highest version of the replicated log's format that every node
-understands. The leader raises it to `common_level` periodically, and `Service` calls `require_level` before
+understands. The leader raises it to `common_cluster_version` periodically, and `Service` calls `require_cluster_version` before
 it proposes a command.
 """
 
@@ -15,34 +15,34 @@ from cluster.consensus import Consensus
 from cluster.service.problems import ProblemError
 from state_machine.machine import StateMachine
 
-RAISE_SECONDS: Final = 0.25  # How often the leader checks whether it can raise the cluster version.
+VERSION_CHECK_SECONDS: Final = 0.25  # How often the leader checks whether it can raise the cluster version.
 _WAITS_MAX: Final = 6
 
 
-def common_level(consensus: Consensus) -> int:
+def common_cluster_version(consensus: Consensus) -> int:
     """Return the highest cluster version that all nodes support, or 0 while any node is disconnected."""
-    return min((node.log_level for node in consensus.status().nodes), default=0)
+    return min((node.cluster_version for node in consensus.status().nodes), default=0)
 
 
-async def require_level(consensus: Consensus, machine: StateMachine, needed: int) -> None:
+async def require_cluster_version(consensus: Consensus, machine: StateMachine, needed: int) -> None:
     """Raise `ProblemError` unless the cluster version is at least `needed`.
 
     If all nodes support that version, wait briefly for the leader to raise it.
     """
     for _ in range(_WAITS_MAX):
-        if needed <= machine.log_level:
+        if needed <= machine.cluster_version:
             return
         nodes = consensus.status().nodes
-        outdated = sorted(node.info.node_id for node in nodes if node.log_level < needed)
+        outdated = sorted(node.info.node_id for node in nodes if node.cluster_version < needed)
         if outdated:
             raise ProblemError(
                 kinds.UNSUPPORTED,
                 "Some nodes run a version of Trimaran that does not support this request. Nothing was done.",
                 hint=f"Upgrade the nodes, or wait until they are connected: {', '.join(outdated)}.",
             )
-        await asyncio.sleep(RAISE_SECONDS)
+        await asyncio.sleep(VERSION_CHECK_SECONDS)
     raise ProblemError(
         kinds.UNAVAILABLE,
         "The cluster is new, or was just upgraded, and does not accept this request yet. Nothing was done.",
-        retry_after_seconds=RAISE_SECONDS,
+        retry_after_seconds=VERSION_CHECK_SECONDS,
     )

@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
-from cluster.service.rate_limits import ROWS_SAVED_SECONDS, RateLimit, for_maker, owner_of
+from cluster.service.rate_limits import ROWS_BURST_SECONDS, RateLimit, creator_quota, quota_owner_of
 from cluster.service.settings import ServiceSettings
 from state_machine import commands as c
 from state_machine import limits
@@ -41,13 +41,13 @@ def is_small(state: State, command: c.AnyCommand) -> bool:
     Only the command types that well-behaved clients send at high rates need to be listed here.
     """
     match command:
-        case c.NoteHeard() | c.PutFollower() | c.ReportPeer():
+        case c.AcknowledgeRevocations() | c.PutSyncReport() | c.ReportPeer():
             return True
         case c.PublishVersion():  # Publishing may prune old versions together with their swarms.
             key = file_key(command.group, command.name)
-            return len(state.versions.rows(key)) + state.holdings_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
+            return len(state.versions.rows(key)) + state.entry_counts_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
         case c.PutKeyPeer():  # A key at its peer limit scans all its peers to find one to evict.
-            peers = state.key_peers_by_maker.get(state.maker_of(command.user), ())
+            peers = state.key_peers_by_creator.get(state.creator_of(command.user), ())
             return len(peers) + _KEY_PEERS_HEADROOM < limits.PEERS_PER_KEY_MAX
         case _:
             return False
@@ -63,12 +63,12 @@ class CommandBudget:
         self, machine: StateMachine, settings: ServiceSettings, monotonic: Callable[[], float]
     ) -> None:
         def bucket(rows_per_second: int) -> RateLimit:
-            return RateLimit("rows", ROWS_SAVED_SECONDS * rows_per_second, rows_per_second, monotonic)
+            return RateLimit("rows", ROWS_BURST_SECONDS * rows_per_second, rows_per_second, monotonic)
 
         self._machine = machine
         self._per_user = bucket(settings.user_rows_per_second)
         self._per_key = bucket(settings.key_rows_per_second)
-        self._per_creator = bucket(for_maker(settings.key_rows_per_second))
+        self._per_creator = bucket(creator_quota(settings.key_rows_per_second))
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def charge(self, user: str, command_type: type[c.Command], accesses: int) -> None:
@@ -108,7 +108,7 @@ class CommandBudget:
 
     def _accounts(self, user: str, command_type: type[c.Command]) -> list[tuple[str, RateLimit]]:
         """Return the name and bucket of each account to charge, in locking order: a key's own account first."""
-        owner, prefix = owner_of(self._machine.state, user), command_type.__name__
+        owner, prefix = quota_owner_of(self._machine.state, user), command_type.__name__
         if owner == user:
             return [(f"{prefix} {user}", self._per_user)]
         return [(f"{prefix} {user}", self._per_key), (f"{prefix} {owner}", self._per_creator)]

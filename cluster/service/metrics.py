@@ -36,7 +36,7 @@ class Metrics:
             registry=self._registry,
         )
         proposals = Counter(
-            "trimaran_proposals", "Raft proposals by result", ["end"], registry=self._registry
+            "trimaran_proposals", "Raft proposals by result", ["result"], registry=self._registry
         )
         self._internal_errors = Counter(
             "trimaran_apply_errors",

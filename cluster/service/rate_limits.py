@@ -1,7 +1,7 @@
 """Rate limits (token buckets) and resource pools that share a node fairly between callers.
 
 Rates are limited per user, per access key, and for all keys of one creator together. Pools are divided
-between quota owners (see `owner_of`), so creating more keys or devices does not increase a user's share.
+between quota owners (see `quota_owner_of`), so creating more keys or devices does not increase a user's share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
 """
@@ -16,28 +16,28 @@ from typing import Final
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
 from cluster.service.request import Request
-from state_machine.limits import MAKER_QUOTA_PERCENT
+from state_machine.limits import CREATOR_QUOTA_PERCENT
 from state_machine.state.state import State
 
 # The maximum size of one write to a client connection. Over TLS, asyncio encrypts a write of any size at
 # once, keeps several copies of it, and reports an empty buffer. A larger write that the client never reads
 # would escape every memory limit.
 SLICE_BYTES: Final = 64 << 10
-CHANGES_SAVED_SECONDS: Final = 40  # Burst size of the write rate limits, in seconds of the sustained rate.
+CHANGES_BURST_SECONDS: Final = 40  # Burst size of the write rate limits, in seconds of the sustained rate.
 _CALLERS_MAX: Final = 100_000  # Buckets per `RateLimit`. The least recently used bucket is evicted.
 # Smaller requests are not charged: their rows cost less than the request overhead.
 _FREE_ROWS_MAX: Final = 200
-ROWS_SAVED_SECONDS: Final = 10  # Burst size of the row rate limits, in seconds of the sustained rate.
+ROWS_BURST_SECONDS: Final = 10  # Burst size of the row rate limits, in seconds of the sustained rate.
 _RESERVE_SHARE_DIVISOR: Final = 256  # An owner that holds at most 1/256 of a pool may use the pool's reserve.
 
 
-def owner_of(state: State, user: str) -> str:
+def quota_owner_of(state: State, user: str) -> str:
     """Return the quota owner of a user or access key: the name under which its use of a `Pool` is counted.
 
     All access keys of one creator share one owner. The creator is a separate owner, so that overloaded keys
     cannot prevent the creator from revoking them.
     """
-    maker = state.maker_of(user)
+    maker = state.creator_of(user)
     return user if maker == user else f"{maker}/keys"
 
 
@@ -91,12 +91,12 @@ class RateLimit:
             self._full_at.popitem(last=False)
 
 
-def for_maker(key_quota: int) -> int:
+def creator_quota(key_quota: int) -> int:
     """Return the combined quota of all access keys of one creator, given the quota of a single key."""
-    return key_quota * MAKER_QUOTA_PERCENT // 100
+    return key_quota * CREATOR_QUOTA_PERCENT // 100
 
 
-class KeyRate:
+class KeyRateLimit:
     """A `RateLimit` per access key, plus a combined limit per creator, who could otherwise just add keys."""
 
     def __init__(
@@ -104,16 +104,16 @@ class KeyRate:
         what: str,
         burst_max: int,
         per_second: int,
-        maker_of: Callable[[str], str],
+        creator_of: Callable[[str], str],
         monotonic: Callable[[], float],
     ) -> None:
         self._burst_max = burst_max
-        self._maker_of = maker_of
+        self._maker_of = creator_of
         self._per_key = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
         self._per_creator = RateLimit(
             f"{what} by the access keys of this key's creator",
-            for_maker(burst_max),
-            for_maker(per_second),
+            creator_quota(burst_max),
+            creator_quota(per_second),
             monotonic,
         )
 
@@ -128,25 +128,25 @@ class KeyRate:
         return max(creator_debt, self._per_key.owe(user, times))
 
 
-class RowRate:
+class RowRateLimit:
     """Rate-limits large requests by their cost, measured in rows that are listed or parsed."""
 
     def __init__(
         self,
         per_second: int,
         key_per_second: int,
-        maker_of: Callable[[str], str],
+        creator_of: Callable[[str], str],
         monotonic: Callable[[], float],
     ) -> None:
         self._per_user = RateLimit(
-            "large requests by this caller", ROWS_SAVED_SECONDS * per_second, per_second, monotonic
+            "large requests by this caller", ROWS_BURST_SECONDS * per_second, per_second, monotonic
         )
-        self._per_key = KeyRate(
-            "large requests", ROWS_SAVED_SECONDS * key_per_second, key_per_second, maker_of, monotonic
+        self._per_key = KeyRateLimit(
+            "large requests", ROWS_BURST_SECONDS * key_per_second, key_per_second, creator_of, monotonic
         )
 
-    def _limit_for(self, request: Request) -> RateLimit | KeyRate:
-        return self._per_key if request.is_of_key else self._per_user
+    def _limit_for(self, request: Request) -> RateLimit | KeyRateLimit:
+        return self._per_key if request.is_access_key else self._per_user
 
     def take(self, request: Request, rows: int) -> None:
         """Charge for rows before reading them. Raises `ProblemError` (`overloaded`, which clients retry)."""

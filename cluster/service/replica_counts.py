@@ -16,7 +16,7 @@ from prometheus_client.core import Metric
 from cluster.service.metrics import gauge, gauge_by
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.state.meter import METER
 from state_machine.state.rows import File
 
@@ -30,13 +30,13 @@ T = TypeVar("T")
 
 async def in_slices(
     service: Service, group: str, items: Iterable[T], payer: Request | None
-) -> AsyncIterator[tuple[Census, T]]:
+) -> AsyncIterator[tuple[CopyCounter, T]]:
     """Yield each item with an up-to-date `CopyCounter` for the group, pausing after each batch of work.
 
     The state may change during a pause, so the counter is rebuilt after it. Iteration stops early if the
     group is deleted. The caller's loop body must not await.
 
-    The rows that the loop body reads are charged to `payer`, which must already have passed `RowRate.admit`.
+    The rows that the loop body reads are charged to `payer`, which must already have passed `RowRateLimit.admit`.
     A payer in debt is slowed down but never rejected, because the count of a large group could otherwise
     never finish.
     """
@@ -46,7 +46,7 @@ async def in_slices(
 
     if group not in service.machine.state.groups:
         return
-    copy_counter, accesses = service.census(group), 0
+    copy_counter, accesses = service.copy_counter(group), 0
     for item in items:
         accesses_before = METER.accesses
         yield copy_counter, item
@@ -56,13 +56,13 @@ async def in_slices(
             await asyncio.sleep(charge(rows))
             if group not in service.machine.state.groups:
                 return
-            copy_counter, accesses = service.census(group), 0
+            copy_counter, accesses = service.copy_counter(group), 0
     charge(accesses // ACCESSES_PER_ROW)
 
 
-async def histories(
+async def file_histories(
     service: Service, group: str, payer: Request | None
-) -> AsyncIterator[tuple[Census, str, list[File]]]:
+) -> AsyncIterator[tuple[CopyCounter, str, list[File]]]:
     """Yield (copy counter, name, versions oldest first) for each file, in batches like `in_slices`.
 
     Raises `ProblemError` if `payer` is over its rate limit at the start.
@@ -75,27 +75,27 @@ async def histories(
             yield copy_counter, name, history
 
 
-async def copy_metrics(service: Service) -> list[Metric]:
+async def replication_metrics(service: Service) -> list[Metric]:
     """Return gauges for the replicas by state, and for the files that are at risk or under-replicated.
 
     Files are counted only in groups with an accepted replica, because other groups have not opted in to
     replication.
     """
-    replicas_by_state = Counter(dict.fromkeys(("online", "off", "silent", "full", "waiting"), 0))
+    replicas_by_state = Counter(dict.fromkeys(("online", "offline", "stale", "full", "waiting"), 0))
     groups, at_risk, under_replicated = [], 0, 0
     for group, rows in service.machine.state.keepers.items():
-        copy_counter = service.census(group)
+        copy_counter = service.copy_counter(group)
         if any(replica.is_accepted for replica in rows.values()):
             groups.append(group)
         for peer_id, replica in rows.items():
             if not replica.is_accepted:
                 replicas_by_state["waiting"] += 1
-            elif copy_counter.off_ms(peer_id):
-                replicas_by_state["silent" if copy_counter.is_silent(peer_id) else "off"] += 1
+            elif copy_counter.offline_ms(peer_id):
+                replicas_by_state["stale" if copy_counter.is_stale(peer_id) else "offline"] += 1
             else:
                 replicas_by_state["full" if replica.is_full else "online"] += 1
     for group in groups:
-        async for copy_counter, name, history in histories(service, group, payer=None):
+        async for copy_counter, name, history in file_histories(service, group, payer=None):
             file = history[-1]
             at_risk += copy_counter.is_at_risk(name, file)
             under_replicated += copy_counter.kept(name, file) < copy_counter.wanted_for(name, file)
@@ -107,6 +107,6 @@ async def copy_metrics(service: Service) -> list[Metric]:
             at_risk,
         ),
         gauge(
-            "trimaran_files_short", "Files with fewer replicas than their group's target", under_replicated
+            "trimaran_files_under_replicated", "Files with fewer replicas than their group's target", under_replicated
         ),
     ]

@@ -35,12 +35,12 @@ class Request:
     http_request: web.BaseRequest
     route: Route
     params: dict[str, str]
-    # The quota owner (see `owner_of`). For an unauthenticated client, "/" followed by its network.
+    # The quota owner (see `quota_owner_of`). For an unauthenticated client, "/" followed by its network.
     owner: str = ""
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
-    is_of_key: bool = False  # The session belongs to an access key.
-    has_session_ended: bool = False  # The session is revoked or expired, but the route accepts such sessions.
+    is_access_key: bool = False  # The session belongs to an access key.
+    is_session_inactive: bool = False  # The session is revoked or expired, but the route accepts such sessions.
     request_id: str = ""  # The Idempotency-Key. Empty on routes that do not need one.
     query: Any = None
     body: Any = None
@@ -64,12 +64,12 @@ class Request:
 
         User names cannot contain "/", so the two forms never collide.
         """
-        return self.user if self.user and not self.has_session_ended else f"/{self.network}"
+        return self.user if self.user and not self.is_session_inactive else f"/{self.network}"
 
     @property
     def computer(self) -> str:
         """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
-        return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_of_key else self.caller
+        return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_access_key else self.caller
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
         """Return the SHA-256 of the route, path, query and body, which the idempotency cache compares on a

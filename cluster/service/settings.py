@@ -34,7 +34,7 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
     caller_requests_max: int = 256  # concurrent requests per user, or per unauthenticated address
     user_changes_per_second: int = 50  # write rate per user; the burst is 40 times this
     bodies_bytes_max: int = 64 << 20  # memory for large request bodies; one caller may use a quarter
-    answers_bytes_max: int = 256 << 20  # memory for large responses; one caller may use a quarter
+    responses_bytes_max: int = 256 << 20  # memory for large responses; one caller may use a quarter
     user_rows_per_second: int = 20_000  # rows in large requests per user; the burst is 10 times this
 
     # Access keys. One key serves thousands of devices. All keys of a creator get 120% of these limits.
@@ -86,8 +86,8 @@ class ServiceSettings(Struct, frozen=True, kw_only=True):
             raise ValueError(
                 "registrations_per_address, user_changes_per_second and attempts_seconds must be positive"
             )
-        if min(self.answers_bytes_max, self.user_rows_per_second) <= 0:
-            raise ValueError("answers_bytes_max and user_rows_per_second must be positive")
+        if min(self.responses_bytes_max, self.user_rows_per_second) <= 0:
+            raise ValueError("responses_bytes_max and user_rows_per_second must be positive")
         if min(self.relay_user_connections_max, self.relay_user_bytes_per_second) <= 0:
             raise ValueError("relay_user_connections_max and relay_user_bytes_per_second must be positive")
         if min(self.key_changes_per_second, self.key_rows_per_second) <= 0:

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The tracker cluster has no quorum. Writes and new downloads fail.
-      - alert: TrimaranNoSpareNode
+      - alert: TrimaranNoFailureTolerance
         expr: >-
           max by (job) (trimaran_failure_tolerance) == 0
           and max by (job) (count by (job, instance) (trimaran_node_reachable)) >= 3
@@ -61,19 +61,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The trackers elected a leader {{ $value }} times within 30 minutes.
-      - alert: TrimaranClockWrong
+      - alert: TrimaranClockSkew
         expr: abs(trimaran_clock_ahead_seconds) > 10
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The clock of {{ $labels.instance }} differs from the other nodes' clocks by {{ $value | humanizeDuration }}.
-      - alert: TrimaranCertificateEnds
+      - alert: TrimaranCertificateExpiring
         expr: trimaran_certificate_expiry_timestamp_seconds - time() < 60 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: The certificate "{{ $labels.certificate }}" of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-      - alert: TrimaranOperatorEnds
+      - alert: TrimaranOperatorCertificateExpiring
         expr: min by (job, operator) (trimaran_operator_expiry_timestamp_seconds) - time() < 60 * 86400
         for: 1h
         labels: {severity: warning}
@@ -85,7 +85,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: No snapshot of the cluster has been saved for more than two days.
-      - alert: TrimaranFewDescriptors
+      - alert: TrimaranFileDescriptorsLow
         expr: process_open_fds{job="trimaran"} / process_max_fds > 0.8
         for: 5m
         labels: {severity: warning}
@@ -130,8 +130,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: In groups with replicas, {{ $value }} files are stored on fewer than two devices.
-      - alert: TrimaranKeeperNeedsHelp
-        expr: min by (job, state) (trimaran_keepers{state=~"silent|full"}) > 0
+      - alert: TrimaranReplicaUnhealthy
+        expr: min by (job, state) (trimaran_keepers{state=~"stale|full"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

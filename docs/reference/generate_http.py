@@ -157,7 +157,7 @@ def _type(shape: type[Struct]) -> str:
     text = shape.__doc__
     if text and not text.startswith(f"{shape.__name__}("):
         lines.append(inspect.cleandoc(text) + "\n")
-    envelope = set(t.Answer.__struct_fields__) if issubclass(shape, t.Answer) else set()
+    envelope = set(t.ApiResponse.__struct_fields__) if issubclass(shape, t.ApiResponse) else set()
     rows = [field for field in msgspec.structs.fields(shape) if field.name not in envelope]
     if not rows:
         return lines[0] + "\nOnly the common response fields.\n"

@@ -11,7 +11,7 @@ from pathlib import Path
 from trimaran.client import Client
 from trimaran.daemon.connection import Connection
 from trimaran.daemon.routing import Clusters
-from trimaran.rpc.method import Subject
+from trimaran.rpc.method import RpcNamespace
 from trimaran.settings import HomeOptions
 
 PAGE = Path(__file__).with_name("python.md")
@@ -22,7 +22,7 @@ def made() -> str:
     """Return the page with its handwritten part unchanged and the API section regenerated."""
     client = Client(Clusters(Connection(HomeOptions(home="home"))))
     namespaces = {
-        f"client.{name}": value for name, value in vars(client).items() if isinstance(value, Subject)
+        f"client.{name}": value for name, value in vars(client).items() if isinstance(value, RpcNamespace)
     }
     lines = ["", "This section is generated from the docstrings."]
     for prefix, namespace in ({"client": client} | namespaces).items():
@@ -43,7 +43,7 @@ def _signature(method: object) -> str:
         ],
         return_annotation=signature.empty,
     )
-    text = str(bare).replace("Meeting(lan=False, dht=False, dht_nodes=())", "Meeting()")
+    text = str(bare).replace("Discovery(lan=False, dht=False, dht_nodes=())", "Discovery()")
     return f"{text} -> {signature.return_annotation.replace('r.', '')}"
 
 

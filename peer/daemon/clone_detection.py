@@ -28,8 +28,8 @@ from peer.home.account import Account
 from peer.home.device_invites import new_computer_body
 from peer.home.home import KEY_FILE, SESSION_FILE
 from peer.home.identity import SignIn
-from peer.home.saved_credentials import keep_new_account, kept_account
-from peer.rpc.admin.accounts import kept_password
+from peer.home.saved_credentials import generate_credentials, saved_credentials
+from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.host import Host
 from peer.session.accounts import sign_in_with_key
 from peer.session.local import LocalSession
@@ -41,7 +41,7 @@ log = logging.getLogger("trimaran.peer")
 INVITE_SECONDS: Final = 300
 
 
-class CopyCheck:
+class CloneDetector:
     """Runs the clone detection after each announce, one check at a time. For the event loop only."""
 
     def __init__(self, host: Host) -> None:
@@ -51,7 +51,7 @@ class CopyCheck:
         self._is_copy = False  # Whether this process has found that the home is a clone.
         self._task: asyncio.Task[None] | None = None
 
-    def announced(self, answer: t.AnnounceAnswer) -> None:
+    def announced(self, answer: t.AnnounceResponse) -> None:
         session = self._host.open_session
         if session is None or session.is_closing:
             return
@@ -64,13 +64,13 @@ class CopyCheck:
     async def stop(self) -> None:
         await cancel_and_wait(self._task)
 
-    async def _try_to_check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
+    async def _try_to_check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
         try:
             await self._check(session, answer)
         except (TrackerError, TrimaranError, OSError) as error:
             log.warning("the check for a cloned home failed and will be retried: %s", error)
 
-    async def _check(self, session: LocalSession, answer: t.AnnounceAnswer) -> None:
+    async def _check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
         if self._is_copy:  # The trackers may detect the duplicate node only later.
             await set_aside_if_it_runs_twice(self._host.home.folder)
         if answer.revision < self._run or session.engine is None:
@@ -108,18 +108,18 @@ class CopyCheck:
 
     async def _register_new_device(
         self, session: LocalSession, account: Account
-    ) -> tuple[t.SessionAnswer, str]:
+    ) -> tuple[t.SessionResponse, str]:
         """Return a session and a certificate for a new, staged key. Uses the access key or a self-issued device
         invite.
         """
         options, staging, trackers = self._host.options, self._host.home.next_identity, account.trackers
-        saved_password = await asyncio.to_thread(kept_password, options, account.user)
+        saved_password = await asyncio.to_thread(load_saved_password, options, account.user)
         key = await asyncio.to_thread(_next_key, staging)
         if is_key_user(account.user):
             answer = await sign_in_with_key(trackers, saved_password or "", key)
             return answer, answer.certificate_pem
         own = await asyncio.to_thread(
-            lambda: kept_account(staging) or keep_new_account(staging, account.user)
+            lambda: saved_credentials(staging) or generate_credentials(staging, account.user)
         )
         secret = new_secret()
         grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)

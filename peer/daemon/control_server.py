@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from peer.rpc.dispatch import perform
+from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from trimaran.errors import ErrorDocument, TrimaranError, interrupted
@@ -35,7 +35,7 @@ from trimaran.protocol import (
     build,
     encode_message,
     other_version,
-    peer_stopped,
+    daemon_stopped,
     short_path,
 )
 from trimaran.settings import HomeOptions
@@ -151,11 +151,11 @@ class ControlServer:
                 await self._host.adopt(
                     msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
                 )
-                send(Result(await perform(self._host, call.verb, call.arguments, send_event, send_data)))
+                send(Result(await dispatch(self._host, call.verb, call.arguments, send_event, send_data)))
             except Exception as error:  # This includes errors from encoding the result.
                 send(failure_of(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:
-                send(failure_of(peer_stopped()))
+                send(failure_of(daemon_stopped()))
                 raise
         with contextlib.suppress(ConnectionError):
             await writer.drain()

@@ -20,26 +20,26 @@ from typing import Final
 
 from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
-from cluster.api.types import AnnounceAnswer
-from peer.daemon.clone_detection import CopyCheck
+from cluster.api.types import AnnounceResponse
+from peer.daemon.clone_detection import CloneDetector
 from peer.daemon.control_server import ControlServer
 from peer.embedded_tracker.node import running_tracker
 from peer.errors import is_session_unknown
-from peer.home.home import Home, HomeInUseError, learnt_trackers
+from peer.home.home import Home, HomeInUseError, discovered_trackers
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import sign_in_if_needed
-from peer.rpc.admin.accounts import kept_password
+from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.admin.groups import list_groups, waiting_requests
 from peer.rpc.host import Host
 from peer.session.local import LocalSession
 from peer.sharing.listener import DESCRIPTORS
-from peer.web.server import PageServer
+from peer.web.server import WebUiServer
 from state_machine.schema.names import is_key_user
 from trimaran.daemon.connection import ACCEPT_SECONDS_MAX, ask_to_exit
 from trimaran.errors import ConflictError, DeniedError, TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import CONTROL_SOCKET, RESUME, has_tracker, is_kept_running
-from trimaran.reports import WaitingRequest
+from trimaran.reports import PendingRequest
 from trimaran.settings import HomeOptions, is_cluster_of_home, options_of_home
 
 log = logging.getLogger("trimaran.peer")
@@ -50,15 +50,15 @@ GC_THRESHOLD: Final = 20_000  # Allocations between garbage collections. Python'
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # Parameter numbers of mallopt(3).
 
 
-class ServingHost(Host):
+class Daemon(Host):
     """The daemon. To embed it in an event loop, call `serve` and `listen` inside `async with`."""
 
     def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
         super().__init__(options, is_on_demand=is_on_demand)
         self.control = ControlServer(self, self._on_exit_request)
-        self.page = PageServer(self)
+        self.page = WebUiServer(self)
         self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
-        self._copy_check = CopyCheck(self)
+        self._copy_check = CloneDetector(self)
         self._signing_in: asyncio.Task[None] | None = None
         self._sign_in_at = 0.0  # The earliest `time.monotonic()` of the next automatic login.
         self._watching_groups: asyncio.Task[None] | None = None
@@ -87,7 +87,7 @@ class ServingHost(Host):
         own, home = self.options, self.home.folder
         if self.is_on_demand and is_alone and self.running_engine is None and not self.is_persistent:
             await self.reconfigure(caller)
-        elif set(caller.tracker_urls) <= {*own.tracker_urls, *learnt_trackers(home, own.tracker_urls)}:
+        elif set(caller.tracker_urls) <= {*own.tracker_urls, *discovered_trackers(home, own.tracker_urls)}:
             return
         elif not own.trackers:
             await self.reconfigure(
@@ -207,19 +207,19 @@ class ServingHost(Host):
 
     # --- events of the session ------------------------------------------------------------------
 
-    def announced(self, answer: AnnounceAnswer) -> None:
+    def announced(self, answer: AnnounceResponse) -> None:
         self._copy_check.announced(answer)
 
     def join_requests_changed(self) -> None:
         self._requests_changed.set()
 
     def access_ended(self) -> None:
-        self.page.end_access()
+        self.page.revoke_access()
         if self._signing_in is not None and self._signing_in is not asyncio.current_task():
             self._signing_in.cancel()  # A user who logs out stays logged out.
 
     def session_refused(self, refusal: Exception | None) -> None:
-        self.page.end_access()
+        self.page.revoke_access()
         if self._signing_in is None or self._signing_in.done():
             self._signing_in = asyncio.create_task(self._recover_session(refusal))
 
@@ -246,7 +246,7 @@ class ServingHost(Host):
             return False
         if not is_key_user(sign_in.user) and not is_session_unknown(rejection):
             return False
-        password = await asyncio.to_thread(kept_password, self.options, sign_in.user)
+        password = await asyncio.to_thread(load_saved_password, self.options, sign_in.user)
         while password is not None and not session.is_closing:
             if retries:
                 await asyncio.sleep(self._sign_in_at - time.monotonic())
@@ -264,7 +264,7 @@ class ServingHost(Host):
 
     async def _watch_groups(self) -> None:
         """Watch every group of the user, and report the new requests to join them."""
-        reported: list[WaitingRequest] = []
+        reported: list[PendingRequest] = []
         while True:
             await self._requests_changed.wait()
             self._requests_changed.clear()
@@ -285,7 +285,7 @@ class ServingHost(Host):
 
 
 @asynccontextmanager
-async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIterator[ServingHost]:
+async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIterator[Daemon]:
     """Make this process the daemon of a home inside the block. Raises `HomeInUseError` if the home has one.
 
     A foreground daemon replaces an on-demand one, and raises `TrimaranError` if it cannot serve as the logged-in user.
@@ -293,7 +293,7 @@ async def running_daemon(options: HomeOptions, *, is_on_demand: bool) -> AsyncIt
     if is_on_demand and is_kept_running(options.home_folder) and not is_cluster_of_home(options):
         # A caller's wrong options must not keep the daemon from resuming.
         options = options_of_home(options.home_folder)
-    daemon = ServingHost(options, is_on_demand=is_on_demand)
+    daemon = Daemon(options, is_on_demand=is_on_demand)
     if is_on_demand:
         daemon.home.lock()
     else:

@@ -16,7 +16,7 @@ from peer.errors import ConsentError
 from peer.home.records import Copy, Update
 from peer.storage.index import Reason
 from peer.storage.plan import Plan
-from peer.storage.unsafe_paths import each_obeyed
+from peer.storage.unsafe_paths import iter_unsafe_paths
 from trimaran.formatting import format_count
 
 NAMED_MAX: Final = 10  # paths of each kind
@@ -35,7 +35,7 @@ def require_consent(
         if step.reason is Reason.CHANGED
     )
     # Also if only other files change: what is obeyed can link to them, or load them.
-    obeyed = list(each_obeyed(copy.top, paths)) if plan.puts else []
+    obeyed = list(iter_unsafe_paths(copy.top, paths)) if plan.puts else []
     asked = (copy.path, update.version.manifest_id, own, obeyed, is_foreign)
     consent = hashlib.sha256(msgspec.msgpack.encode(asked)).hexdigest()
     if not (own or obeyed or is_foreign) or update.consent == consent:

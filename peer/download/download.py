@@ -21,7 +21,7 @@ from peer.download.driver import Contribution, DownloadDriver
 from peer.download.drivers import DriverContext, Drivers
 from peer.home.records import Copy, Mode, Update
 from peer.manifest import Manifest
-from peer.sharing.fetcher import Answered
+from peer.sharing.fetcher import Responders
 from peer.sharing.group_changes import GroupChanges
 from peer.storage.atomic import remove_tree
 from peer.storage.index import TrashRow
@@ -63,7 +63,7 @@ class Download:
         self.update = update  # has the state and its reason; it is the copy's until the download has ended
         self.reason_code = ""  # of `update.reason`; see `Progress.reason_code`
         self.manifest: Manifest | None = None  # None: the run loads it
-        self.answered = Answered()  # the peers that have just sent it
+        self.answered = Responders()  # the peers that have just sent it
         self.staging: Staging | None = None  # while it is open
         self.driver: DownloadDriver | None = None  # while it fetches
         self.size_bytes = update.version.size_bytes  # of the selected files
@@ -71,7 +71,7 @@ class Download:
         self.read_bytes = 0  # on this machine, in the state `VERIFYING`
         self.sources: dict[str, Contribution] = {}  # of the last run, by peer id
         self.trashed: list[TrashRow] = []
-        self.obeyed: list[str] = []  # see `GetReport`
+        self.obeyed: list[str] = []  # see `DownloadResult`
         self.is_own_copy = False  # a file was there before with the right content, and is not offered
         self.outdated_files = 0  # outside the selection
         self.may_place_some = False  # the complete files need not wait for those that no peer has

@@ -24,8 +24,8 @@ from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from peer.bitfield import PieceSet, to_wire, without
 from peer.manifest import Manifest
 from peer.settings import Compress
-from peer.sharing.fetcher import FAILURES_SHOWN_MAX, NOBODY_RUNS
-from peer.storage.staging import Missing, WrongChunkError
+from peer.sharing.fetcher import FAILURES_SHOWN_MAX, NO_PEER_ONLINE
+from peer.storage.staging import Missing, CorruptChunkError
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure, Fault, WaitReason
@@ -33,7 +33,7 @@ from peer.strategy.scheduler import PieceScheduler
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import RANGES_MAX, NextBody, PieceBody, Range, swarm_path
-from peer.swarm.pieces import PieceError, answer_bytes_max, merged, unpack
+from peer.swarm.pieces import PieceError, response_bytes_max, merged, unpack
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
 
@@ -60,7 +60,7 @@ class Sink(Protocol):
     ) -> tuple[int, bool]:
         """Check and keep the chunks in `parts`: ranges of the joined files. `asked` is None if the whole piece was.
 
-        Return how many bytes were new, and whether the answer was complete. Raises WrongChunkError, and then keeps nothing.
+        Return how many bytes were new, and whether the answer was complete. Raises CorruptChunkError, and then keeps nothing.
         """
 
     def sync(self) -> None: ...
@@ -241,7 +241,7 @@ class DownloadDriver:
         if reason is None:
             return ""
         if reason is WaitReason.NO_PEERS and not self.scheduler.has_listed_peers:
-            return ONLY_WRONG_PIECES if self.swarm.banned else NOBODY_RUNS
+            return ONLY_WRONG_PIECES if self.swarm.banned else NO_PEER_ONLINE
         failures = list(self.swarm.connect_failures.values())[-FAILURES_SHOWN_MAX:]
         if reason in (WaitReason.NO_PEERS, WaitReason.NO_PEERS_NO_TRACKER) and failures:
             return f"{reason.value} ({'; '.join(failures)})"
@@ -359,7 +359,7 @@ class DownloadDriver:
             nonlocal length
             if answer.piece is None or answer.piece < 0 or not want >> answer.piece & 1:
                 raise FetchError(Failure.MALFORMED, "a piece that was not requested")
-            if answer.length > answer_bytes_max(self._sink.manifest):
+            if answer.length > response_bytes_max(self._sink.manifest):
                 raise FetchError(Failure.MALFORMED, "a piece that is too large")
             self.feed(ev.PieceStarted(action.request, answer.piece))
             length = answer.length
@@ -395,10 +395,10 @@ class DownloadDriver:
                     index, unpack(answer.body, sink.manifest, is_compressed=answer.is_compressed), asked
                 ),
             )
-        except (WrongChunkError, PieceError):
+        except (CorruptChunkError, PieceError):
             # No honest peer does that, because each hashes what it sends.
             log.warning("peer %s sent corrupt piece %d of %s", action.peer_id, index, self.swarm.manifest_id)
-            self.feed(ev.PieceWrong(action.request))
+            self.feed(ev.PieceCorrupt(action.request))
             return
         except Exception as error:  # a disk error or a defect; both end the download
             self.feed(ev.PieceFailed(action.request, Failure.LOCAL))

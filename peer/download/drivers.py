@@ -11,7 +11,7 @@ from peer.download.driver import Contribution, DownloadDriver, Sink
 from peer.download.peer_discovery import PeerDiscovery
 from peer.settings import PeerSettings
 from peer.sharing.catalog import SharingContext
-from peer.sharing.fetcher import Answered
+from peer.sharing.fetcher import Responders
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.swarm import Swarm
@@ -41,7 +41,7 @@ class Drivers:
         sink: Sink,
         missing: tuple[PieceSet, PieceSet],
         sources: dict[str, Contribution],
-        answered: Answered,
+        answered: Responders,
         on_answer: Callable[[int, bool], None],
     ) -> DownloadDriver:
         """See `DownloadDriver`. It makes its first requests in the next turn of the loop. The caller must `stop` it."""
@@ -67,7 +67,7 @@ class Drivers:
         self._running.append(driver)
         swarm.drivers.append(driver)
         if context.agent.trackers_unreachable:
-            driver.feed(ev.TrackersAway())
+            driver.feed(ev.TrackersUnreachable())
         driver.start()
         self.update_budgets()
         driver.ask_first(answered.seeders())

@@ -29,7 +29,7 @@ from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import command_line
 from trimaran.reports import Entry, State
 
-OBEYED: Final = "unsafe path"  # begins the reason for which a follower holds such a file back
+UNSAFE_PATH: Final = "unsafe path"  # begins the reason for which a follower holds such a file back
 
 
 def file_unknown() -> TrimaranError:
@@ -62,8 +62,8 @@ def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     getting = command_line("get", name_of(copy), output=copy.folder, replace=True)
     return DeniedError(
-        f"{OBEYED} {path!r} can make other programs run code. If you trust {shared_by}: {getting}",
-        code="obeyed-name",
+        f"{UNSAFE_PATH} {path!r} can make other programs run code. If you trust {shared_by}: {getting}",
+        code="unsafe-path",
     )
 
 

@@ -27,19 +27,19 @@ from peer.download.download import Download, DownloadContext
 from peer.download.manifest_quota import ManifestQuota
 from peer.download.runner import DownloadRunner
 from peer.download.status import get_report, is_in_ps, row_of_copy, row_of_download, state_when_stopped
-from peer.errors import in_quarantine, is_unanswered, path_as_utf8, translate_tracker_error
+from peer.errors import banned_error, is_unanswered, path_as_utf8, translate_tracker_error
 from peer.home.records import Copy, GroupKey, Mode, Selection, ShareKey, Update
 from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
-from peer.sharing.fetcher import Answered, Asked, Fetcher, quick_client, share_again
+from peer.sharing.fetcher import Responders, FetchRequest, Fetcher, quick_client, share_again
 from peer.sharing.inspection import ALL_PATHS
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.plan import Selector
 from peer.storage.unsafe_paths import refuse_homes
 from peer.storage.update import has_any_file, recover
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.reports import GetReport, OnProgress, Progress, PsRow, State
+from trimaran.reports import DownloadResult, OnProgress, Progress, Transfer, State
 
 FOLLOWED_SECONDS_MAX: Final = (
     3.0  # in which the follower asks for a manifest, before other files get their turn
@@ -125,7 +125,7 @@ class DownloadManager:
 
     async def get(
         self, group: str, name: str, folder: Path, wish: Wish, on_progress: OnProgress
-    ) -> GetReport:
+    ) -> DownloadResult:
         """Bring the copy in a folder to a version; see `Client.get`. Raises TrimaranError, and OSError on a full home."""
         target, started_at = self.target(group, name, folder), asyncio.get_running_loop().time()
         Selector(wish.selection)  # raises TrimaranError for a bad pattern
@@ -173,7 +173,7 @@ class DownloadManager:
             room_bytes=wish.room_bytes,
             consent=wish.consent,
         )
-        manifest, answered = None, Answered()
+        manifest, answered = None, Responders()
         if not any(
             each.update.version.manifest_id == file.manifest_id and each.copy.group == key for each in begun
         ):
@@ -323,7 +323,7 @@ class DownloadManager:
         file: t.FileView,
         patience_seconds: float | None,
         on_progress: OnProgress = lambda _: None,
-        answered: Answered | None = None,
+        answered: Responders | None = None,
         *,
         is_pinned: bool = True,
         slow_seconds_max: float = 0.0,
@@ -340,7 +340,7 @@ class DownloadManager:
             on_progress(_waiting(file, code, reason))
 
         key = GroupKey(file.group, context.agent.credentials.require_group_id(file.group))
-        asked = Asked(
+        asked = FetchRequest(
             key, file.name, file.manifest_id, on_waiting, patience_seconds, slow_seconds_max, advice
         )
         try:
@@ -381,7 +381,7 @@ class DownloadManager:
         if all(download.state is State.COMPLETE for download in downloads):
             raise errors.no_download(group, name, is_complete=True)
 
-    async def verify(self, group: str, name: str) -> PsRow:
+    async def verify(self, group: str, name: str) -> Transfer:
         """Hash all copies of a file. Return the row of one that has changed, or else of any.
 
         A download hashes what it has whenever it begins to run, so a running one begins again.
@@ -410,7 +410,7 @@ class DownloadManager:
         """Stop the downloads that were begun in an earlier group of this name."""
         for download in list(self.unfinished.values()):
             copy = download.copy
-            if copy.group.name == group and self._context.agent.credentials.is_earlier_group(*copy.group):
+            if copy.group.name == group and self._context.agent.credentials.is_former_group(*copy.group):
                 self._fail(download, error := errors.of_earlier_group(copy), error.message)
 
     def stop_removed(self, group: str) -> None:
@@ -420,14 +420,14 @@ class DownloadManager:
                 self._context.store.stagings.pop(str(download.copy.folder / download.update.staging), None)
         self.stop_where(group, lambda each: each.copy.is_removed, "it was deleted from the group")
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         """Stop running downloads that no peer would serve: this peer is in quarantine, or its session has ended."""
         context, session_error = self._context, self._context.agent.credentials.session_error
         for download in list(self.unfinished.values()):
             group = download.copy.group.name
             if download.is_running and context.authorizer.is_quarantined(group, context.peer_id):
                 self._fail(
-                    download, in_quarantine(group, context.peer_id), "this device is banned in the group"
+                    download, banned_error(group, context.peer_id), "this device is banned in the group"
                 )
             elif download.is_running and session_error and download.driver and download.driver.waiting:
                 error = translate_tracker_error(session_error)
@@ -440,9 +440,9 @@ class DownloadManager:
 
     # --- ps -------------------------------------------------------------------------------------
 
-    def rows(self) -> list[PsRow]:
+    def rows(self) -> list[Transfer]:
         reachability, lost = self._context.serving_report(), self._context.catalog.lost_groups
-        is_earlier = self._context.agent.credentials.is_earlier_group
+        is_earlier = self._context.agent.credentials.is_former_group
         rows = [
             replace(
                 self._row(copy),
@@ -454,7 +454,7 @@ class DownloadManager:
         ]
         return sorted(rows, key=lambda row: (row.group, row.name, row.path))
 
-    def _row(self, copy: Copy) -> PsRow:
+    def _row(self, copy: Copy) -> Transfer:
         context, group = self._context, copy.group.name
         if (download := self.unfinished.get(copy.id)) is not None:
             return row_of_download(download)
@@ -484,7 +484,7 @@ class DownloadManager:
                 refusal = "not seeding: the session has ended; log in again"
                 row = replace(row, reason_code="session-ended")
             elif context.authorizer.is_quarantined(group, context.peer_id):
-                error = in_quarantine(group, context.peer_id)
+                error = banned_error(group, context.peer_id)
                 refusal = f"not seeding: {error.message} {error.hint}"
                 row = replace(row, reason_code=error.code)
         return replace(row, state=State.WAITING, reason=refusal) if refusal else row

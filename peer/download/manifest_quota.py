@@ -50,7 +50,7 @@ class ManifestQuota:
         """Blocks."""
         home, store = self._context.home, self._context.store
         if store.index.is_manifest_charged(account, manifest.id):
-            home.keep_manifest(manifest)
+            home.touch_manifest(manifest)
             return True
         size_bytes = disk_bytes(len(manifest.encode()))
         if store.index.charged_bytes(account) + size_bytes > quota_bytes:

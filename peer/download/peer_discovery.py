@@ -61,11 +61,11 @@ class PeerDiscovery:
         if self._reports:
             await asyncio.wait(self._reports, timeout=self._agent.timings.shutdown_report_seconds)
 
-    def find(self, driver: DownloadDriver, *, has_news: bool = False) -> None:
+    def find(self, driver: DownloadDriver, *, has_updates: bool = False) -> None:
         """Ask a tracker which peers the swarm has now. In a large swarm only if no bytes arrive, whatever the connected
         peers promise, or if it has a single connection: peer exchange does the rest."""
         now, search = asyncio.get_running_loop().time(), self._searches.setdefault(driver, _Search())
-        if search.sample_seconds and not has_news:
+        if search.sample_seconds and not has_updates:
             if now < search.sample_due_at:
                 return
             before_bytes, search.received_bytes = search.received_bytes, driver.received_bytes
@@ -76,9 +76,9 @@ class PeerDiscovery:
         if search.asked_at <= now:  # otherwise a request is scheduled already
             search.asked_at = max(
                 now,
-                search.asked_at + (NEWS_SECONDS_MIN if has_news else self._agent.timings.peer_lookup_seconds),
+                search.asked_at + (NEWS_SECONDS_MIN if has_updates else self._agent.timings.peer_lookup_seconds),
             )
-            is_stuck = bool(search.sample_seconds) and not has_news
+            is_stuck = bool(search.sample_seconds) and not has_updates
             self._run_in_background(self._find(driver, search, search.asked_at - now, is_stuck=is_stuck))
 
     async def _find(

@@ -20,9 +20,9 @@ from peer.chunks import Chunk, ChunkList, is_hole
 from peer.download import errors
 from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
-from peer.errors import in_quarantine
+from peer.errors import banned_error
 from peer.manifest import FileEntry, Manifest
-from peer.sharing.fetcher import Answered
+from peer.sharing.fetcher import Responders
 from peer.storage.cache import CHUNK_BYTES_MIN
 from peer.storage.staging import Missing, checked_chunks
 from peer.storage.store import existing
@@ -62,7 +62,7 @@ class Reading:
         context: DownloadContext,
         swarm: Swarm,
         manifest: Manifest,
-        answered: Answered,
+        answered: Responders,
         count_readers: Callable[[], int],
         on_received: Callable[[int], None],
     ) -> None:
@@ -103,7 +103,7 @@ class Reading:
     # --- readers --------------------------------------------------------------------------------
 
     async def read(
-        self, number: int, chunks: ChunkList, start: int, end: int, *, takes_all: bool
+        self, number: int, chunks: ChunkList, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
         """Yield a range of a file, which is not empty and lies within it. Raises TrimaranError, and OSError."""
         resting = (each for each in self._resting if (each.number, each.position) == (number, start))
@@ -118,7 +118,7 @@ class Reading:
         try:
             while run.position < end:
                 window_bytes = max(int(WINDOW_SHARE * run.taken_bytes), sure_end - run.position)
-                if takes_all:  # unless `head` ends it; so the window only doubles
+                if reads_whole_range:  # unless `head` ends it; so the window only doubles
                     window_bytes = max(window_bytes, min(run.position - start, end - run.position))
                 share_bytes = WINDOWS_BYTES_MAX // self._count_readers()
                 window_bytes = max(WINDOW_BYTES_MIN, min(window_bytes, share_bytes))
@@ -204,7 +204,7 @@ class Reading:
     def _check_patience(self, waited_seconds: float) -> None:
         context, driver, group = self._context, self._driver, self.swarm.group.name
         if context.authorizer.is_quarantined(group, context.peer_id):
-            raise in_quarantine(group, context.peer_id)
+            raise banned_error(group, context.peer_id)
         if driver is None:
             return
         if driver.done.done():

@@ -22,8 +22,8 @@ from peer.download.reading import Reading
 from peer.errors import is_refusal, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
-from peer.sharing.fetcher import Asked, Fetcher, quick_client
-from peer.strategy.bandwidth import ShownRate
+from peer.sharing.fetcher import FetchRequest, Fetcher, quick_client
+from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from trimaran.errors import NotFoundError, TrimaranError
 from trimaran.reports import Entry
@@ -57,7 +57,7 @@ class Readings:
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self.received_bytes = 0
-        self._rate = ShownRate()
+        self._rate = DisplayRate()
         self._open: dict[SwarmKey, Reading] = {}
         self._cached: dict[SwarmKey, _CachedVersion] = {}
         self._reader_count = 0
@@ -81,7 +81,7 @@ class Readings:
     # --- reading --------------------------------------------------------------------------------
 
     async def read(
-        self, entry: Entry, start: int, end: int, *, takes_all: bool
+        self, entry: Entry, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
         """See `read_range` in `verbs/reading.py`. Also raises OSError."""
         if self._reader_count >= READERS_MAX:
@@ -100,7 +100,7 @@ class Readings:
                 raise errors.no_such_file(entry)
             if start < (end := min(end, reading.manifest.files[number].size_bytes)):
                 chunks = await self._chunks(key, reading, number, self._name_of(key, entry) or reading.name)
-                async with aclosing(reading.read(number, chunks, start, end, takes_all=takes_all)) as blocks:
+                async with aclosing(reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)) as blocks:
                     async for block in blocks:
                         yield block
         except (ManifestError, ChunkListError) as error:
@@ -144,7 +144,7 @@ class Readings:
             file = await self._find_version(key, entry.name, file_id)
             name, file_id = (file.name, file.file_id) if file else (entry.name, file_id)
         listed = context.agent.cache.file(group.name, name)
-        asked = Asked(
+        asked = FetchRequest(
             group, name, manifest_id, lambda *_: self._check_right(group), context.timings.give_up_seconds
         )
         fetcher = Fetcher(context, asked)
@@ -169,7 +169,7 @@ class Readings:
         agent = self._context.agent
         is_known = agent.credentials.group_id(group) is not None
         try:
-            if not (is_known and agent.are_trackers_away):
+            if not (is_known and agent.is_outage_confirmed):
                 await agent.ensure_token(group)
         except TrackerError as error:
             if is_refusal(error) or not is_known:
@@ -218,7 +218,7 @@ class Readings:
             if chunks is not None:
                 return chunks
             if not is_fetched:
-                asked = Asked(
+                asked = FetchRequest(
                     key[0], name, key[1], lambda *_: reading.check(), context.timings.give_up_seconds
                 )
                 fetcher = Fetcher(context, asked, reading.answered)
@@ -233,7 +233,7 @@ class Readings:
         if self._context.agent.credentials.require_group_id(group.name) != group.id:
             raise errors.read_of_earlier_group(group.name)
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         for key in list(self._cached):
             try:
                 self._check_right(key[0])
@@ -281,7 +281,7 @@ class Readings:
 
         async def look_at_all() -> None:
             for each in self._named(group, names):
-                with suppress(TrimaranError):  # `rights_changed` hears of a lost group
+                with suppress(TrimaranError):  # `permissions_changed` hears of a lost group
                     await look(*each)
 
         if self._named(group, names):
@@ -339,6 +339,6 @@ class Readings:
         self._error = self._error or error or errors.reading_stopped()
         for task in self._tasks.values():
             task.cancel()
-        self.rights_changed()
+        self.permissions_changed()
         await asyncio.gather(*self._closing)
         await asyncio.to_thread(self._context.store.cache.close)

@@ -19,7 +19,7 @@ from peer.home.records import Copy
 from peer.manifest import FileEntry
 from peer.storage.index import Reason, TrashRow, disk_bytes
 from peer.storage.plan import Plan
-from peer.storage.trash import may_go_early
+from peer.storage.trash import is_evictable_version
 
 FREE_BYTES: Final = (
     5 << 30
@@ -47,16 +47,16 @@ def fit_into_room(
         and step.reason is Reason.REPLACED
         and not copy.is_source
         and copy.kept is None
-        if may_go_early(step.old.signature.size_bytes, step.new.size_bytes)
+        if is_evictable_version(step.old.signature.size_bytes, step.new.size_bytes)
     )
     trash_bytes = sum(disk_bytes(row.size_bytes) for row in trash)
     used_bytes = context.store.index.used_bytes(copy.group, str(copy.folder)) + trash_bytes + claimed_bytes
     added_bytes = plan.new_bytes - leaving_bytes
     if (excess_bytes := used_bytes + added_bytes - room_bytes) > 0:
-        expendable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.expendable(trash))
+        expendable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.evictable_rows(trash))
         if plan.puts and expendable_bytes < excess_bytes:
             raise errors.no_room(trash_bytes)
-        if context.trash.make_room(copy.group, trash, excess_bytes) < excess_bytes and plan.puts:
+        if context.trash.evict_old_versions(copy.group, trash, excess_bytes) < excess_bytes and plan.puts:
             raise errors.no_room(trash_bytes)
     return max(0, added_bytes)
 
@@ -87,8 +87,8 @@ def fit_onto_disk(context: DownloadContext, copy: Copy, needed_bytes: int, *, ke
     if needed_bytes and needed_bytes > (free_bytes := free_disk_bytes(disk, keeps_reserve=keeps_reserve)):
         trash, lacking_bytes = _trash_of(context, copy), needed_bytes - free_bytes
         if (
-            sum(row.size_bytes for row in context.trash.expendable(trash)) < lacking_bytes
-            or context.trash.make_room(copy.group, trash, lacking_bytes) < lacking_bytes
+            sum(row.size_bytes for row in context.trash.evictable_rows(trash)) < lacking_bytes
+            or context.trash.evict_old_versions(copy.group, trash, lacking_bytes) < lacking_bytes
         ):
             raise (
                 errors.disk_almost_full() if keeps_reserve else errors.no_space(copy, needed_bytes, disk.free)

@@ -39,15 +39,15 @@ from peer.download.status import progress_of
 from peer.home.records import Mode, Selection
 from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
-from peer.sharing.fetcher import Answered, Asked, Fetcher
+from peer.sharing.fetcher import Responders, FetchRequest, Fetcher
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, is_file
 from peer.storage.plan import LocalChanges, Plan, Selector, make_plan, plan_history, wanted_of
 from peer.storage.staging import Staging, file_system_of
 from peer.storage.trash import add_to_history
-from peer.storage.unsafe_paths import each_obeyed, first_obeyed, refuse_homes
-from peer.storage.untracked import strays
-from peer.storage.update import Looker, Outcome, Updater, clashing_paths, recover
+from peer.storage.unsafe_paths import iter_unsafe_paths, first_unsafe_path, refuse_homes
+from peer.storage.untracked import untracked
+from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.strategy import events as ev
 from peer.swarm.swarm import SwarmKey
 from trimaran.errors import TrimaranError
@@ -72,7 +72,7 @@ class _Work(NamedTuple):
     rows: dict[str, Row]
     needed: list[int]
     held: set[bytes]  # files that are there, and are known to be the group's
-    takes_all: bool = False  # the selection has patterns, but they leave nothing of this copy out
+    reads_whole_range: bool = False  # the selection has patterns, but they leave nothing of this copy out
 
 
 class DownloadRunner:
@@ -176,7 +176,7 @@ class DownloadRunner:
 
     async def _perform(self, download: Download) -> None:
         context, copy, update = self._context, download.copy, download.update
-        if context.agent.credentials.is_earlier_group(*copy.group):
+        if context.agent.credentials.is_former_group(*copy.group):
             raise errors.of_earlier_group(copy)
         if copy.is_removed:
             raise errors.withdrawn(copy, "it was deleted from the group")
@@ -219,7 +219,7 @@ class DownloadRunner:
 
     def _fetcher(self, download: Download) -> Fetcher:
         copy, manifest_id = download.copy, download.update.version.manifest_id
-        asked = Asked(
+        asked = FetchRequest(
             copy.group,
             copy.name,
             manifest_id,
@@ -264,10 +264,10 @@ class DownloadRunner:
         # With the rows, because files of two versions can be there at once.
         paths = (path.partition("/")[2] for path in chain(wanted, rows))
         is_unasked = update.mode.is_automatic and copy.top != copy.hidden_top
-        if is_unasked and (obeyed := first_obeyed(copy.name, paths)) is not None:
+        if is_unasked and (obeyed := first_unsafe_path(copy.name, paths)) is not None:
             raise errors.obeyed(copy, update.version.shared_by, obeyed)
         with Tree(copy.folder) as tree:
-            look = Looker(tree, copy, rows, store, on_read, reads_all=reads_all)
+            look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             local = (
                 self._local_changes(download, tree, wanted) if update.mode is Mode.MIRROR else LocalChanges()
             )
@@ -280,7 +280,7 @@ class DownloadRunner:
             raise errors.target_exists(copy, [])
         if rows and not update.mode.is_automatic and not download.obeyed:
             new = (step.path.partition("/")[2] for step in plan.puts)
-            download.obeyed = list(islice(each_obeyed("", new), NAMED_MAX))
+            download.obeyed = list(islice(iter_unsafe_paths("", new), NAMED_MAX))
         kept = {step.new.content: step.new for step in plan.keeps if step.new and step.new.size_bytes}
         held = {row.content for row in rows.values() if row.listing is Listing.LISTED and row.content in kept}
         held |= store.index.statuses(copy.group, kept.keys() - held).keys()
@@ -299,17 +299,17 @@ class DownloadRunner:
             for path, row in others
         )
         download.is_own_copy = not kept.keys() <= held
-        takes_all = (
+        reads_whole_range = (
             update.selection.has_patterns
             and (manifest.kind == "file" or all(f"{copy.top}/{path}" in wanted for path in manifest.paths()))
             and all(path in wanted or selector.takes(path) for path in rows)
         )
-        return _Work(plan, rows, needed, held, takes_all)
+        return _Work(plan, rows, needed, held, reads_whole_range)
 
     def _local_changes(self, download: Download, tree: Tree, wanted: Container[str]) -> LocalChanges:
         """Blocks."""
         copy, update = download.copy, download.update
-        added = strays(tree, copy.top, wanted, Selector(update.selection))
+        added = untracked(tree, copy.top, wanted, Selector(update.selection))
         folders = {path.rpartition("/")[0].partition("/")[2] for path in added}
         refuse_homes(self._context.home.folder, Path(copy.path), folders)
         if copy.version is None or copy.version.manifest_id != update.version.manifest_id:
@@ -386,7 +386,7 @@ class DownloadRunner:
                 download.set_state(State.DOWNLOADING)
                 await download.save()
                 if await self._fetch(download, staging, work, is_stuck=is_stuck):
-                    if staging.is_doubted:
+                    if staging.is_suspect:
                         continue
                     return True
             if download.may_place_some and _has_something_to_place(work.plan, staging):
@@ -452,7 +452,7 @@ class DownloadRunner:
             def on_answer(index: int, is_complete: bool) -> None:
                 swarm.add_pieces(is_complete << index)
 
-            answered, download.answered = download.answered, Answered()
+            answered, download.answered = download.answered, Responders()
             driver = download.driver = context.drivers.start(
                 swarm, staging, missing, download.sources, answered, on_answer
             )
@@ -504,13 +504,13 @@ class DownloadRunner:
                 bool(work.needed) and staging is not None and staging.has(file_hash)
             )
 
-        def carry_out() -> Outcome:
+        def apply_plan() -> Outcome:
             if update.mode is Mode.HISTORY:
                 if work.needed and staging is not None:
                     add_to_history(copy, staging, work.plan.puts, context.store.index, now)
                 return Outcome()
             copy.publishing = ""  # if the group gets that content again, it is not from here
-            outcome = Updater(copy, work.rows, context.store, staging, now).carry_out(work.plan, is_held)
+            outcome = Updater(copy, work.rows, context.store, staging, now).apply_plan(work.plan, is_held)
             copy.conflicts = outcome.conflicts
             context.store.index.change(copy, outcome.rows, saves_copy=True)
             return outcome
@@ -518,7 +518,7 @@ class DownloadRunner:
         async with context.catalog.lock(copy.id):
             context.trash.busy[str(copy.folder)] += 1
             try:
-                outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, carry_out)
+                outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)
             finally:
                 context.trash.busy[str(copy.folder)] -= 1
         download.trashed += outcome.trashed
@@ -526,7 +526,7 @@ class DownloadRunner:
         download.is_own_copy = not all(is_held(each.content) for each in kept)
         has_ended = may_end or (is_complete and not outcome.is_outdated)
         if has_ended and not download.outdated_files and update.mode is not Mode.HISTORY:
-            is_whole = work.takes_all or (
+            is_whole = work.reads_whole_range or (
                 copy.version and copy.version.manifest_id == manifest.id and copy.selection == Selection()
             )
             copy.version, copy.selection = update.version, Selection() if is_whole else update.selection

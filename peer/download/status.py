@@ -20,7 +20,7 @@ from peer.download.download import Download
 from peer.download.driver import Contribution
 from peer.home.records import Copy, Selection, Update
 from peer.home.state_db import StateDatabase
-from peer.sharing.fetcher import NOBODY_RUNS, share_again
+from peer.sharing.fetcher import NO_PEER_ONLINE, share_again
 from peer.sharing.group_changes import TAKEN_OFF
 from peer.storage.index import Reason
 from peer.storage.plan import Selector
@@ -28,7 +28,7 @@ from peer.storage.trash import location
 from peer.strategy.events import WaitReason
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
-from trimaran.reports import Conflict, GetReport, Progress, PsRow, SourceReport, State
+from trimaran.reports import Conflict, DownloadResult, Progress, Transfer, DownloadSource, State
 
 MAP_PARTS_MAX: Final = 100
 _WAIT_CODES: Final = {
@@ -41,10 +41,10 @@ _WAIT_CODES: Final = {
 }
 
 
-def sources(contributions: Mapping[str, Contribution]) -> list[SourceReport]:
+def sources(contributions: Mapping[str, Contribution]) -> list[DownloadSource]:
     """Return the peers that sent pieces, the largest contribution first."""
     return [
-        SourceReport(peer_id=peer_id, **msgspec.structs.asdict(each))
+        DownloadSource(peer_id=peer_id, **msgspec.structs.asdict(each))
         for peer_id, each in sorted(contributions.items(), key=lambda pair: (-pair[1].bytes, pair[0]))
         if each.pieces
     ]
@@ -62,7 +62,7 @@ def progress_of(download: Download) -> Progress:
             state, code, reason = State.WAITING, _WAIT_CODES[driver.waiting], driver.wait_message
             if code == "no-peers" and driver.swarm.banned and not driver.scheduler.has_listed_peers:
                 code = "wrong-pieces"
-            if reason == NOBODY_RUNS and download.is_own_copy and not download.update.mode.is_automatic:
+            if reason == NO_PEER_ONLINE and download.is_own_copy and not download.update.mode.is_automatic:
                 reason += share_again(download.copy.path)
     elif state is State.VERIFYING:
         done_bytes = max(done_bytes, download.read_bytes)
@@ -84,7 +84,7 @@ def progress_of(download: Download) -> Progress:
     )
 
 
-async def get_report(download: Download, seconds: float, *, checksum: bool) -> GetReport:
+async def get_report(download: Download, seconds: float, *, checksum: bool) -> DownloadResult:
     """Return the result of a complete download. If one file of a folder was selected, it names that file."""
     copy, update, manifest = download.copy, download.update, download.manifest
     assert manifest is not None
@@ -103,7 +103,7 @@ async def get_report(download: Download, seconds: float, *, checksum: bool) -> G
             path /= selected[0]
     received_bytes = sum(each.bytes for each in download.sources.values())
     changes = [row for row in download.trashed if row.reason is Reason.CHANGED]
-    return GetReport(
+    return DownloadResult(
         group=copy.group.name,
         name=copy.name,
         path=str(path),
@@ -134,7 +134,7 @@ def _sha256_of(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def row_of_download(download: Download) -> PsRow:
+def row_of_download(download: Download) -> Transfer:
     progress, driver = progress_of(download), download.driver
     row = replace(
         _saved_download_row(download.copy, download.update),
@@ -152,7 +152,7 @@ def row_of_download(download: Download) -> PsRow:
     return _with_uploads(replace(row, piece_map=piece_map), driver.swarm)
 
 
-def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: str = "") -> PsRow:
+def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: str = "") -> Transfer:
     """Return the row of a copy that is not being updated. `note` is what the watch says of it."""
     version, state = copy.version, copy.state
     reason = note if copy.is_watched and note else copy.reason or note
@@ -166,7 +166,7 @@ def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: st
     done_bytes = {State.CHANGED: max(0, size_bytes - copy.lost_bytes), State.MISSING: 0}.get(
         state, size_bytes
     )
-    row = PsRow(
+    row = Transfer(
         group=copy.group.name,
         name=copy.name,
         state=state,
@@ -186,7 +186,7 @@ def row_of_copy(copy: Copy, swarm: Swarm | None = None, code: str = "", note: st
     return row if swarm is None else _with_uploads(row, swarm)
 
 
-def _with_uploads(row: PsRow, swarm: Swarm) -> PsRow:
+def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
     rate = swarm.upload_rate.bytes_per_second(asyncio.get_running_loop().time())
     return replace(row, uploaded_bytes=swarm.uploaded_bytes, upload_bytes_per_second=rate)
 
@@ -196,7 +196,7 @@ def is_in_ps(copy: Copy) -> bool:
     return copy.kept is None or copy.update is not None
 
 
-def saved_rows(database: StateDatabase) -> list[PsRow]:
+def saved_rows(database: StateDatabase) -> list[Transfer]:
     """Return the rows of a home in which no peer runs. Blocks."""
     rows = []
     for copy in filter(is_in_ps, database.copies()):
@@ -212,7 +212,7 @@ def state_when_stopped(update: Update) -> State:
     return update.state if update.state in (State.PAUSED, State.FAILED) else State.WAITING
 
 
-def _saved_download_row(copy: Copy, update: Update) -> PsRow:
+def _saved_download_row(copy: Copy, update: Update) -> Transfer:
     state = state_when_stopped(update)
     return replace(
         row_of_copy(copy),

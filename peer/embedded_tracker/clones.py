@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, TextIO
 
 from cluster.api.durable_files import sync_folder
-from cluster.api.types import StatusAnswer
+from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, load_config
@@ -65,7 +65,7 @@ async def set_aside_if_it_runs_twice(home: Path) -> None:
         return
     config = await asyncio.to_thread(load_config, tracker_folder(home), environment={})
     if any(
-        status.runs_twice for status in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})
+        status.has_clone for status in await _ask(config, {f"https://127.0.0.1:{config.http_listen.port}"})
     ):
         with suppress(ProcessLookupError):
             # During a graceful shutdown, the node would still take part in Raft.
@@ -82,11 +82,11 @@ def _known_urls(config: NodeConfig) -> set[str]:
     return {config.http, *(noted.read_text().split() if noted.exists() else ())}
 
 
-async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusAnswer]:
+async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:
     """Return the status of each tracker at these URLs that responds and belongs to the same cluster."""
     cluster_id = (await asyncio.to_thread(ClusterIdentity.load, config.folder)).cluster_id
 
-    async def status_at(url: str) -> StatusAnswer | None:
+    async def status_at(url: str) -> StatusResponse | None:
         with suppress(TrackerError):
             async with TrackerClient([url], ca=config.folder.ca) as client:
                 return await client.within(ANSWER_SECONDS_MAX).status(at=url)

@@ -34,13 +34,13 @@ from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
 from peer.embedded_tracker.clones import set_aside_if_it_runs_elsewhere
 from peer.errors import not_signed_in
 from peer.home.home import user_of_home
-from peer.home.saved_credentials import kept_account
+from peer.home.saved_credentials import saved_credentials
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, kept_ca, lock_holder, tracker_folder
+from trimaran.home import has_tracker, saved_ca_path, lock_holder, tracker_folder
 from trimaran.settings import HomeOptions
 
 log = logging.getLogger("trimaran.background")
@@ -52,7 +52,7 @@ ORPHAN_SECONDS_MAX = 10.0
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
-def note_folder(home: Path, data_dir: Path) -> None:
+def record_data_folder(home: Path, data_dir: Path) -> None:
     """Record a node's data folder in the home as the default for operator commands. Write errors are ignored."""
     with suppress(OSError):
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -66,8 +66,8 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
     """
     config = _new_node(options, _node_id("1"), own_hosts(), port)
     create_cluster([config])
-    write_durably(kept_ca(options.home_folder), config.folder.ca.read_bytes())
-    note_folder(options.home_folder, config.data_dir)
+    write_durably(saved_ca_path(options.home_folder), config.folder.ca.read_bytes())
+    record_data_folder(options.home_folder, config.data_dir)
     return replace(options, trackers=_own_url(config))
 
 
@@ -85,7 +85,7 @@ async def join_as_tracker(
     await join_cluster(
         config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
     )
-    note_folder(options.home_folder, config.data_dir)
+    record_data_folder(options.home_folder, config.data_dir)
     return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, _own_url(config)])))
 
 
@@ -171,7 +171,7 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     if config.folder.owner.exists():
         return
     user, invite_hash = user_of_home(home), None
-    if user is None and (account := kept_account(home)) is not None:
+    if user is None and (account := saved_credentials(home)) is not None:
         user = account.user
         invite_hash = hash_of(account.password) if is_founder else None
     if user is None:

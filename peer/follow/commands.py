@@ -27,7 +27,7 @@ from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from peer.download.download import DownloadContext
 from peer.follow import command_process
 from peer.home.records import Copy
-from trimaran.reports import HeldBack
+from trimaran.reports import SkippedShare
 
 log = logging.getLogger("trimaran.peer.follow")
 
@@ -127,7 +127,7 @@ class Commands:
     def may_update(self, copy: Copy) -> bool:
         return not self.is_in_use(copy) and not self.offer(copy)
 
-    def standing(self, copy: Copy) -> tuple[t.STANDING, str]:
+    def sync_status(self, copy: Copy) -> tuple[t.SYNC_STATUS, str]:
         """Say how far the command is with a copy that has the group's version."""
         if not self.command or copy.command_mark == self._mark(copy):
             return "done", ""
@@ -140,9 +140,9 @@ class Commands:
             return ""
         return "the command is still running" if self.running is copy else "waiting for an earlier command"
 
-    def failures(self) -> list[HeldBack]:
+    def failures(self) -> list[SkippedShare]:
         failures = (each for each in self._failures.values() if self._job(each.job.copy) == each.job)
-        return [HeldBack(name=each.job.copy.name, code="hook-failed", why=each.why) for each in failures]
+        return [SkippedShare(name=each.job.copy.name, code="hook-failed", why=each.why) for each in failures]
 
     # --- what is due ----------------------------------------------------------------------------
 

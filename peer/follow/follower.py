@@ -41,15 +41,15 @@ from peer.follow.standings import Standings, standing_of
 from peer.home.records import Copy, GroupKey, Mode, Selection
 from peer.home.saved_setting import SavedSetting
 from peer.home.state_db import StateDatabase
-from peer.paths import MARK
-from peer.settings import FollowOptions
-from peer.sharing.fetcher import NOBODY_RUNS
+from peer.paths import METADATA_FOLDER
+from peer.settings import SyncOptions
+from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.storage.index import TrashRow
-from peer.storage.unsafe_paths import first_obeyed, refuse_group_folder, refuse_homes
+from peer.storage.unsafe_paths import first_unsafe_path, refuse_group_folder, refuse_homes
 from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
-from trimaran.reports import Conflict, FollowReport, HeldBack, State
+from trimaran.reports import Conflict, SyncFolder, SkippedShare, State
 
 log = logging.getLogger("trimaran.peer.follow")
 
@@ -66,7 +66,7 @@ class Followed(Struct, kw_only=True):
     group: str
     group_id: int
     folder: str
-    options: FollowOptions
+    options: SyncOptions
     arrived: set[str] = set()  # names of files; if one is not in the folder any more, the user has deleted it
     skipped: dict[str, str] = {}  # with `from_now`: names and manifest ids that the group had before
 
@@ -96,18 +96,18 @@ class _Group:
     def key(self) -> GroupKey:
         return GroupKey(self.followed.group, self.followed.group_id)
 
-    def report(self, why_unlisted: str, trash: Sequence[TrashRow] = ()) -> FollowReport:
+    def report(self, unlisted_reason: str, trash: Sequence[TrashRow] = ()) -> SyncFolder:
         files = self.files.by_name
         due = [files[name] for name in self.plan.coming if name in files]
         stalled = {file.name: held for file in due if (held := self.line.why_stalled(file))}
         coming = [file for file in due if file.name not in stalled and file.name not in self.rechecked]
         held_back = [
-            HeldBack(
+            SkippedShare(
                 name=name,
                 code=held.code,
                 why=held.why,
-                is_chosen=held.is_chosen,
-                since=None if held.is_chosen else files[name].shared_at,
+                is_intentional=held.is_intentional,
+                since=None if held.is_intentional else files[name].shared_at,
             )
             for name, held in (self.plan.held_back | stalled).items()
             if name in files
@@ -124,7 +124,7 @@ class _Group:
             old_versions_bytes=sum(row.size_bytes for row in trash),
             command_runs_for=self.commands.running.name if self.commands.running else None,
             command_failures=self.commands.failures(),
-            why_unlisted=why_unlisted,
+            unlisted_reason=unlisted_reason,
         )
 
     def stuck(self) -> dict[str, str]:
@@ -155,9 +155,9 @@ class _Group:
         self.line.obstacles[file.name] = Obstacle(file.manifest_id, held, until)
 
 
-def _report(followed: Followed, here: int, reason: str) -> FollowReport:
+def _report(followed: Followed, here: int, reason: str) -> SyncFolder:
     options = followed.options
-    return FollowReport(
+    return SyncFolder(
         group=followed.group,
         folder=followed.folder,
         mode="mirror" if options.mirror else "receive-only",
@@ -173,7 +173,7 @@ def _report(followed: Followed, here: int, reason: str) -> FollowReport:
     )
 
 
-def saved_reports(database: StateDatabase, user: str) -> list[FollowReport]:
+def saved_reports(database: StateDatabase, user: str) -> list[SyncFolder]:
     """Return reports about the followed groups of a peer that does not run. Blocks."""
     return [
         _report(followed, len(followed.arrived), "the daemon is not running")
@@ -280,13 +280,13 @@ class GroupFollower:
             group.is_plan_due = True
             self._touch(group, name)
 
-    async def follow(self, name: str, folder: Path, options: FollowOptions) -> FollowReport:
+    async def follow(self, name: str, folder: Path, options: SyncOptions) -> SyncFolder:
         """See `Client.follow`. Raises TrimaranError."""
         context = self._context
         folder = folder.expanduser().absolute()
         Rules(options)  # raises TrimaranError for a bad pattern
         refuse_group_folder(name, folder)
-        await asyncio.to_thread(refuse_homes, context.home.folder, folder / MARK)
+        await asyncio.to_thread(refuse_homes, context.home.folder, folder / METADATA_FOLDER)
         await asyncio.to_thread(check_command, options.command, folder)
         with translated_errors():
             await context.agent.ensure_token(name)
@@ -300,7 +300,7 @@ class GroupFollower:
         else:
             await asyncio.to_thread(mirror.release_folder, folder, name)
         folder.mkdir(parents=True, exist_ok=True)
-        make_own_folder(folder / MARK)
+        make_own_folder(folder / METADATA_FOLDER)
         group_id = context.agent.credentials.require_group_id(name)
         followed = Followed(
             group=name, group_id=group_id, folder=path_as_utf8(folder.resolve()), options=options
@@ -349,7 +349,7 @@ class GroupFollower:
         await self.unfollow(name)
         return True
 
-    async def reports(self) -> list[FollowReport]:
+    async def reports(self) -> list[SyncFolder]:
         reports = []
         for name, group in sorted(self._groups.items()):
             trash: list[TrashRow] = []
@@ -389,7 +389,7 @@ class GroupFollower:
 
     # --- changes in the groups ------------------------------------------------------------------
 
-    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         if (followed := self._groups.get(group)) is not None:
             files, followed.files.revision = {file.name: file for file in listed.files}, listed.revision
             cache = self._context.agent.cache
@@ -538,7 +538,7 @@ class GroupFollower:
     async def _ask_for_peers(self, group: _Group) -> int:
         """For the files that wait: not every new peer has an event. Return how many were read. Raises TrackerError."""
         client, name = self._context.client, group.followed.group
-        wanted = {each for each, held in group.plan.held_back.items() if not held.is_chosen}
+        wanted = {each for each, held in group.plan.held_back.items() if not held.is_intentional}
         files = group.files.by_name.values()
         waiting = [
             file.name
@@ -577,7 +577,7 @@ class GroupFollower:
         if not group.files.is_listed:
             return group.plan
         name = group.followed.group
-        if self._context.agent.credentials.is_earlier_group(name, group.followed.group_id):
+        if self._context.agent.credentials.is_former_group(name, group.followed.group_id):
             group.plan, group.reason_code = Plan(0, [], {}), "group-replaced"
             group.reason = (
                 f"another group now has this name; to sync that group: {command_line('sync add', name)}"
@@ -598,7 +598,7 @@ class GroupFollower:
             folder = group.followed.folder
             group.plan, group.reason_code = Plan(0, [], {}), "directory-missing"
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
-            group.reason += f"; if you moved it or deleted {MARK} in it, add the synced folder again"
+            group.reason += f"; if you moved it or deleted {METADATA_FOLDER} in it, add the synced folder again"
             self._tell(group, failure=f"the synced folder is unavailable ({error.strerror})")
         return group.plan
 
@@ -613,7 +613,7 @@ class GroupFollower:
         """Raises OSError if the folder cannot be read."""
         followed, folder = group.followed, Path(group.followed.folder)
         began_at = time.monotonic()
-        await asyncio.to_thread((folder / MARK).stat)
+        await asyncio.to_thread((folder / METADATA_FOLDER).stat)
         copies = {file.name: self._copy_in_folder(group, file) async for file in _paced(files)}
         refused = {
             name: await self._rename(group, copy)
@@ -668,12 +668,12 @@ class GroupFollower:
     ) -> None:
         """Offer a copy to the command, and note how far its file is."""
         if copy is not None:
-            group.commands.offer(copy, is_wanted=held is None or not held.is_chosen)
+            group.commands.offer(copy, is_wanted=held is None or not held.is_intentional)
         local = Local.CURRENT if file.name in group.rechecked else local
         if group.mirror and group.mirror.is_put_right_soon(copy):
             local = Local.EARLIER
-        standing, why = standing_of(local, copy, held, group.line.setback(file), group.commands)
-        group.standings.note(file, standing, why.replace(group.followed.folder, "FOLDER"))  # members read it
+        sync_status, why = standing_of(local, copy, held, group.line.setback(file), group.commands)
+        group.standings.note(file, sync_status, why.replace(group.followed.folder, "FOLDER"))  # members read it
 
     def _copy_in_folder(self, group: _Group, file: t.FileView) -> Copy | None:
         """Return the copy of a file in the followed folder. After a rename it still has its old name there."""
@@ -712,7 +712,7 @@ class GroupFollower:
     async def _rename(self, group: _Group, copy: Copy) -> HoldReason | None:
         """Give a copy the new name of its file. Return why it keeps the old one, if it does."""
         kept = f"not renamed from {copy.top}"
-        if first_obeyed(copy.name) is not None:
+        if first_unsafe_path(copy.name) is not None:
             return HoldReason(Kind.FAILED, "rename-blocked", f"{kept}: {copy.name!r} is an unsafe path")
         if group.commands.is_in_use(copy):
             return HoldReason(Kind.WAITING, "hook-running", f"{kept} until the command finishes")
@@ -751,7 +751,7 @@ class GroupFollower:
             return HoldReason(
                 Kind.WAITING,
                 "no-peers",
-                f"waiting for a peer: {obstacle.held.why if obstacle else NOBODY_RUNS}",
+                f"waiting for a peer: {obstacle.held.why if obstacle else NO_PEER_ONLINE}",
             )
         if group.mirror and local is Local.NOTHING and group.mirror.awaits_look(file, copy):
             return mirror.COMES_AGAIN
@@ -762,7 +762,7 @@ class GroupFollower:
             if not group.files.has(attempt.file):
                 await self._stop_waiting(group, name)  # the next attempt gives the download the new version
                 self._touch(group, name)
-        unwanted = {name for name, held in plan.held_back.items() if held.is_chosen}
+        unwanted = {name for name, held in plan.held_back.items() if held.is_intentional}
         for download in self._downloads_of(group):
             if download.copy.is_removed or download.copy.name in unwanted:
                 with contextlib.suppress(OSError):
@@ -782,7 +782,7 @@ class GroupFollower:
 
     def _touch(self, group: _Group, name: str) -> None:
         group.files.touched.add(name)
-        group.standings.outdate(name)
+        group.standings.mark_outdated(name)
         self._changed.set()
 
     async def _stop_waiting(self, group: _Group, name: str) -> None:
@@ -860,5 +860,5 @@ class GroupFollower:
             held = NOT_TAKEN
         if held.kind is Kind.FAILED and error.code != "cancelled":
             log.warning("cannot sync %s/%s: %s", group.followed.group, file.name, held.why)
-        is_final = error.code in ("obeyed-name", "not-selected")  # for this version
+        is_final = error.code in ("unsafe-path", "not-selected")  # for this version
         group.hold_back(file, held, math.inf if is_final else self._timings.rescan_seconds)

@@ -16,7 +16,7 @@ from cluster.api import types as t
 from peer.download.download import DownloadContext
 from peer.follow.rules import HoldReason, Kind
 from peer.home.records import Copy, Mode, Selection
-from peer.paths import MARK, is_own_name
+from peer.paths import METADATA_FOLDER, is_internal_name
 from peer.storage.plan import Selector
 from peer.storage.untracked import differs
 from trimaran.errors import ConflictError
@@ -39,13 +39,13 @@ def claim_folder(folder: Path, group: str, names: Collection[str]) -> None:
         return
     folder.mkdir(parents=True, exist_ok=True)
     present = {path.name for path in folder.iterdir()} - {*names, "lost+found"}
-    if others := sorted(ascii(name)[1:-1] for name in present if not is_own_name(name)):
+    if others := sorted(ascii(name)[1:-1] for name in present if not is_internal_name(name)):
         raise ConflictError(
             f"{folder} contains files that do not belong to {group} ({format_names(others)}). Nothing was changed.",
             code="target-exists",
             hint="A mirror needs its own folder. Choose a new or empty one.",
         )
-    make_own_folder(folder / MARK)
+    make_own_folder(folder / METADATA_FOLDER)
     _mark(folder, group).touch()
 
 
@@ -56,7 +56,7 @@ def release_folder(folder: Path, group: str) -> None:
 
 
 def _mark(folder: Path, group: str) -> Path:
-    return folder / MARK / f"mirror-of-{group}"
+    return folder / METADATA_FOLDER / f"mirror-of-{group}"
 
 
 class Mirror:

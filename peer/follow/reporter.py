@@ -44,7 +44,7 @@ _random = random.Random()  # noqa: S311 - jitter
 class FileStanding(NamedTuple):
     shared_at: str
     version: int
-    standing: t.STANDING
+    sync_status: t.SYNC_STATUS
     why: str = ""
     file_id: int = 0
     shared_by: str = ""
@@ -59,17 +59,17 @@ class Findings(Struct, frozen=True):
     has_patterns: bool = False
     failure: str = ""
 
-    def report(self) -> t.FollowerReport:
+    def report(self) -> t.SyncReport:
         """The notes name the newest files that are not done. If there are more, spans tell of the rest."""
         if self.failure:
-            return t.FollowerReport(
+            return t.SyncReport(
                 seen_revision=self.seen_revision, others="failed", why=_line(self.failure)
             )
-        behind = [name for name, file in self.files.items() if file.standing in ("fetching", "failed")]
-        unwanted = [name for name, file in self.files.items() if file.standing == "unwanted"]
-        names = self._newest(behind, limits.FOLLOWER_NOTES_MAX)
-        names += self._newest(unwanted, limits.FOLLOWER_NOTES_MAX - len(names))
-        while notes_bytes((name, "") for name in names) > limits.FOLLOWER_NOTES_BYTES_MAX // 2:
+        behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
+        unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
+        names = self._newest(behind, limits.SYNC_NOTES_MAX)
+        names += self._newest(unwanted, limits.SYNC_NOTES_MAX - len(names))
+        while notes_bytes((name, "") for name in names) > limits.SYNC_NOTES_BYTES_MAX // 2:
             names.pop()  # the other half is for reasons
         named, is_all_named = set(names), len(names) == len(behind) + len(unwanted)
         rest = [] if is_all_named else [file for name, file in self.files.items() if name not in named]
@@ -77,13 +77,13 @@ class Findings(Struct, frozen=True):
         whys = dict.fromkeys(names, "")
         for name in names:  # older files lose their reasons if there is no room for all
             with_it = whys | {name: _line(self.files[name].why)}
-            if notes_bytes(with_it.items()) <= limits.FOLLOWER_NOTES_BYTES_MAX:
+            if notes_bytes(with_it.items()) <= limits.SYNC_NOTES_BYTES_MAX:
                 whys = with_it
         notes = [
-            t.FollowerNote(name=name, standing=self.files[name].standing, why=whys[name])
+            t.SyncNote(name=name, sync_status=self.files[name].sync_status, why=whys[name])
             for name in sorted(names)
         ]
-        return t.FollowerReport(
+        return t.SyncReport(
             seen_revision=self.seen_revision,
             notes=notes,
             others=others,
@@ -103,7 +103,7 @@ class Findings(Struct, frozen=True):
         for name, file in self.files.items():
             if file != (before := sent.files.get(name)):
                 is_new = before is None or before.version != file.version
-                if not is_new or (file.standing, file.why) != ("fetching", ""):
+                if not is_new or (file.sync_status, file.why) != ("fetching", ""):
                     return True
                 is_fetching_new = True
         # A file that was removed and restored while this peer did not listen looks as before. The trackers take it as new.
@@ -111,22 +111,22 @@ class Findings(Struct, frozen=True):
         return has_moved or self.has_patterns != sent.has_patterns
 
 
-def _spans(files: list[FileStanding]) -> tuple[list[t.FollowerSpan], t.STANDING]:
+def _spans(files: list[FileStanding]) -> tuple[list[t.SyncSpan], t.SYNC_STATUS]:
     """Return ranges of files with one standing, and the standing of the files outside them.
 
     Any number of files that were shared in a row are one span. If the spans are too many, each member's newest files get
     theirs first. So a member can crowd out only their own.
     """
-    by_id: dict[int, t.STANDING] = {file.file_id: file.standing for file in files}
-    spans: list[t.FollowerSpan] = []
-    for standing, row in groupby(sorted(by_id), key=by_id.__getitem__):
+    by_id: dict[int, t.SYNC_STATUS] = {file.file_id: file.sync_status for file in files}
+    spans: list[t.SyncSpan] = []
+    for sync_status, row in groupby(sorted(by_id), key=by_id.__getitem__):
         ids = list(row)
-        spans.append(t.FollowerSpan(first_file_id=ids[0], last_file_id=ids[-1], standing=standing))
-    not_done = [span for span in spans if span.standing != "done"]
-    if len(not_done) <= limits.FOLLOWER_SPANS_MAX:
+        spans.append(t.SyncSpan(first_file_id=ids[0], last_file_id=ids[-1], sync_status=sync_status))
+    not_done = [span for span in spans if span.sync_status != "done"]
+    if len(not_done) <= limits.SYNC_SPANS_MAX:
         return not_done, "done"
-    behind = [span for span in not_done if span.standing != "unwanted"]
-    if len(behind) <= limits.FOLLOWER_SPANS_MAX:
+    behind = [span for span in not_done if span.sync_status != "unwanted"]
+    if len(behind) <= limits.SYNC_SPANS_MAX:
         return behind, "unwanted"
     first_ids = [span.first_file_id for span in spans]
     by_member: defaultdict[str, dict[int, None]] = defaultdict(dict)  # places in `spans`, the newest first
@@ -134,7 +134,7 @@ def _spans(files: list[FileStanding]) -> tuple[list[t.FollowerSpan], t.STANDING]
         if by_id[file.file_id] != "fetching":
             by_member[file.shared_by][bisect_right(first_ids, file.file_id) - 1] = None
     by_turns = sorted(each for places in by_member.values() for each in enumerate(places))
-    chosen = list(dict.fromkeys(place for _, place in by_turns))[: limits.FOLLOWER_SPANS_MAX]
+    chosen = list(dict.fromkeys(place for _, place in by_turns))[: limits.SYNC_SPANS_MAX]
     return [spans[place] for place in sorted(chosen)], "fetching"
 
 
@@ -236,7 +236,7 @@ class Reporter:
                 )
             else:
                 coming = (
-                    sum(each.standing == "fetching" for each in findings.files.values()) if findings else 0
+                    sum(each.sync_status == "fetching" for each in findings.files.values()) if findings else 0
                 )
                 row.not_before = time.monotonic() + min(PAUSE_SECONDS * (1 + coming), self._pause_seconds_max)
             if findings is None and row.wanted is None:
@@ -250,7 +250,7 @@ class Reporter:
         row.is_sure, row.has_failed = False, True
         for _ in range(2):  # a second time if the trackers have a report of which this peer did not know
             after_revision = max(row.revision, findings.seen_revision if findings else 0)
-            answer = await self._context.client.put_follower(
+            answer = await self._context.client.put_sync_report(
                 group, self._context.peer_id, report, after_revision, is_repeated
             )
             row.revision = answer.revision

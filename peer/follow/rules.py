@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from peer.patterns import Patterns
-from peer.settings import FollowOptions
+from peer.settings import SyncOptions
 
 
 class Kind(Enum):
@@ -26,11 +26,11 @@ class Kind(Enum):
 
 class HoldReason(Struct, frozen=True):
     kind: Kind
-    code: str  # see `HeldBack.code`
+    code: str  # see `SkippedShare.code`
     why: str  # for the user
 
     @property
-    def is_chosen(self) -> bool:
+    def is_intentional(self) -> bool:
         return self.kind in (Kind.UNWANTED, Kind.DELETED)
 
 
@@ -71,7 +71,7 @@ class Plan(Struct, frozen=True):
 class Rules:
     """The rules with the options of one group. Raises TrimaranError for a pattern that cannot be understood."""
 
-    def __init__(self, options: FollowOptions) -> None:
+    def __init__(self, options: SyncOptions) -> None:
         self._options = options
         self._only = Patterns(options.only)
         self._exclude = Patterns(options.exclude)

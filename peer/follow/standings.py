@@ -66,7 +66,7 @@ class Standings:
 
     def _is_fetching(self, name: str, stuck: _Stuck) -> bool:
         file = self.by_name.get(name)
-        return file is not None and (file.serial, file.standing) == (stuck.serial, "fetching")
+        return file is not None and (file.serial, file.sync_status) == (stuck.serial, "fetching")
 
     def put_file(self, name: str, file: t.FileView | None) -> None:
         if file is None:
@@ -75,13 +75,13 @@ class Standings:
         elif not self._has(file):
             self.note(file, "fetching", "")
 
-    def note(self, file: t.FileView, standing: t.STANDING, why: str) -> None:
+    def note(self, file: t.FileView, sync_status: t.SYNC_STATUS, why: str) -> None:
         serial = self.by_name[file.name].serial if self._has(file) else next(self._serials)
         self.by_name[file.name] = FileStanding(
-            file.shared_at, file.version, standing, why, file.file_id, file.shared_by, serial
+            file.shared_at, file.version, sync_status, why, file.file_id, file.shared_by, serial
         )
 
-    def outdate(self, name: str) -> None:
+    def mark_outdated(self, name: str) -> None:
         """A download or a command has ended. A plan that looked before that could take the new file for a deleted one."""
         if name in self.by_name:
             self._outdated_at[name] = time.monotonic()
@@ -101,18 +101,18 @@ class Standings:
 
 def standing_of(
     local: Local, copy: Copy | None, held: HoldReason | None, setback: HoldReason | None, commands: Commands
-) -> tuple[t.STANDING, str]:
+) -> tuple[t.SYNC_STATUS, str]:
     """`held` is what the plan says, and `setback` why the last download of this version failed."""
     if local is Local.SHARED:
         return "unwanted", "it shares this version itself"
-    if held is not None and held.is_chosen:
+    if held is not None and held.is_intentional:
         return ("failed", "deleted on that device") if held.kind is Kind.DELETED else ("unwanted", held.why)
     if copy is not None and local is Local.CURRENT:
         if copy.conflicts:
             return "failed", f"local changes: {format_names(sorted(copy.conflicts))}"
         if copy.state in (State.CHANGED, State.MISSING) and not copy.is_watched:
             return "failed", "local changes"
-        return commands.standing(copy)
+        return commands.sync_status(copy)
     for each in (setback, held):
         if each is not None and each.kind is Kind.FAILED:
             return "failed", each.why

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from cluster.client.client import TrackerClient
 from peer.errors import not_signed_in
-from peer.home.home import Home, learnt_trackers
+from peer.home.home import Home, discovered_trackers
 from peer.home.identity import SignIn, load_sign_in
 from peer.home.pending_writes import PendingWrites
 from peer.home.state_db import StateDatabase
@@ -73,6 +73,6 @@ async def tracker_client(
         ca=settings.ca,
         insecure=settings.insecure,
         client_certificate=certificate,
-        learnt=learnt_trackers(settings.home, settings.trackers),
+        discovered=discovered_trackers(settings.home, settings.trackers),
     ) as client:
         yield client

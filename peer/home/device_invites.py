@@ -8,10 +8,10 @@ from cluster.api import certificates
 from cluster.api.computer import computer_name
 from cluster.api.invite_links import hash_of
 from cluster.api.types import NewComputerBody
-from peer.home.saved_credentials import KeptAccount
+from peer.home.saved_credentials import SavedCredentials
 
 
-def new_computer_body(secret: str, account: KeptAccount, key: ec.EllipticCurvePrivateKey) -> NewComputerBody:
+def new_computer_body(secret: str, account: SavedCredentials, key: ec.EllipticCurvePrivateKey) -> NewComputerBody:
     """Return the request that registers the device with `key`, and makes `account.password` its device password."""
     return NewComputerBody(
         user=account.user,

@@ -10,7 +10,7 @@ from cluster.api.durable_files import write_durably
 from trimaran.home import GROUPS_FILE, groups_of
 
 
-def note_group(home: Path, group: str) -> None:
+def add_group_route(home: Path, group: str) -> None:
     write_durably(home / GROUPS_FILE, msgspec.json.encode(sorted({*groups_of(home), group})))
 
 

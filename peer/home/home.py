@@ -29,8 +29,8 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
-from peer.manifest import Manifest, ManifestError, OtherManifestError
-from state_machine.schema.names import ANY_KEY, is_key_user, name_fault
+from peer.manifest import Manifest, ManifestError, ManifestMismatchError
+from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
 from trimaran.ownership import refuse_foreign_home
@@ -116,7 +116,7 @@ class Home:
         """Write a manifest durably. Blocks. Raises `OSError`."""
         write_durably(self.manifest_file(manifest.id), manifest.encode())
 
-    def keep_manifest(self, manifest: Manifest) -> None:
+    def touch_manifest(self, manifest: Manifest) -> None:
         """Touch a saved manifest so that it is not deleted as unused, or save it again. Blocks. Raises `OSError`."""
         try:
             os.utime(self.manifest_file(manifest.id))
@@ -127,7 +127,7 @@ class Home:
         """Return a saved manifest, or None if it is missing or corrupt. Blocks."""
         try:
             return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id, is_checked=True)
-        except (OSError, ManifestError, OtherManifestError):
+        except (OSError, ManifestError, ManifestMismatchError):
             return None
 
     def delete_unused_manifests(self, needed: Container[str]) -> None:
@@ -170,12 +170,12 @@ def home_cluster(home: Path, trackers: Sequence[str]) -> HomeCluster | None:
     return None if cluster is None or set(trackers).isdisjoint(cluster.trackers) else cluster
 
 
-def check_home_is_of(home: Path, trackers: Sequence[str], user: str) -> None:
+def check_home_owner(home: Path, trackers: Sequence[str], user: str) -> None:
     """Raise `ConflictError` if the home belongs to a different user.
 
     Call this before registering. The new account could not log in from this home, and its name would stay taken.
     """
-    if name_fault(user, "user") is not None:
+    if name_error(user, "user") is not None:
         return  # The trackers will reject the name with a specific error.
     cluster = home_cluster(home, trackers)
     if cluster is not None and cluster.user != user:
@@ -227,7 +227,7 @@ def has_signed_in(home: Path) -> bool:
     return (home / _CLUSTER_FILE).exists()
 
 
-def learnt_trackers(home: Path, trackers: Sequence[str]) -> tuple[str, ...]:
+def discovered_trackers(home: Path, trackers: Sequence[str]) -> tuple[str, ...]:
     """Return all trackers that are saved for the cluster to which `trackers` belong."""
     cluster = home_cluster(home, trackers)
     return cluster.trackers if cluster is not None else ()

@@ -27,7 +27,7 @@ from trimaran.hints import command_line
 
 ContextMaker: TypeAlias = Callable[[Path, Path, Path], ssl.SSLContext]
 NOT_YET_VALID_SECONDS = 60.0  # The renewal delay for a certificate that is not valid yet.
-RENEW_AT_SHARE: Final = 0.5  # Certificates and sessions are renewed at this fraction of their lifetime.
+RENEW_AT_FRACTION: Final = 0.5  # Certificates and sessions are renewed at this fraction of their lifetime.
 
 
 class SignIn(Struct, frozen=True):
@@ -119,7 +119,7 @@ class Identity:
             return float("inf")
         since = self.sign_in.since_seconds
         life = datetime.fromisoformat(self.sign_in.expires_at).timestamp() - since
-        return max(0.0, since + life * RENEW_AT_SHARE - time.time())
+        return max(0.0, since + life * RENEW_AT_FRACTION - time.time())
 
     # --- certificate ----------------------------------------------------------------------------
 
@@ -150,7 +150,7 @@ class Identity:
         if certificate is None:
             return 0.0
         life = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
-        certificate_renewal = max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_SHARE))
+        certificate_renewal = max(0.0, _seconds_left(certificate) - life * (1 - RENEW_AT_FRACTION))
         if _seconds_left(certificate) > life:  # The issuer's clock was wrong, or this device's clock is.
             certificate_renewal = NOT_YET_VALID_SECONDS
         return min(certificate_renewal, self._session_renewal_in_seconds())

@@ -100,7 +100,7 @@ class Update(Struct, kw_only=True):
     consent: str | None = None
 
 
-class KeptVersion(Struct):
+class ReplicaVersion(Struct):
     """A version that a replica stores. The trackers listed it in this `era`, at this `revision` of their state."""
 
     number: int
@@ -113,10 +113,10 @@ class KeptVersion(Struct):
     is_passing: bool | None = None
 
 
-class Kept(Struct, kw_only=True):
+class ReplicaRecord(Struct, kw_only=True):
     """A replica's record of one share. Times are Unix times by this device's clock."""
 
-    versions: dict[str, KeptVersion] = {}  # By manifest id.
+    versions: dict[str, ReplicaVersion] = {}  # By manifest id.
     lasting: set[bytes] = set()  # Content hashes of history files that are exempt from early eviction.
     read_at: float  # When the last scrub, which hashes all bytes, finished.
     read_path: str = ""  # The position of the current scrub.
@@ -152,7 +152,7 @@ class Copy(Struct, kw_only=True, eq=False):
     is_pinned: bool = False  # The user asked for this version, and wants no newer one here.
     is_source: bool = False  # The user shared the files from this path.
     is_watched: bool = False
-    kept: Kept | None = None  # Set for a replica's copy, which only the replica may change.
+    kept: ReplicaRecord | None = None  # Set for a replica's copy, which only the replica may change.
     is_removed: bool = False  # The share was deleted from its group.
     command_mark: str = ""  # Identifies the content for which the `--exec` command last succeeded.
     # The paths that the last update could not bring to the version's content, with the reasons.

@@ -20,32 +20,32 @@ from peer.home.identity import load_sign_in
 from trimaran.errors import TrimaranError
 
 
-class KeptAccount(msgspec.Struct, frozen=True):
+class SavedCredentials(msgspec.Struct, frozen=True):
     user: str
     password: str
 
 
-def kept_account(home: Path) -> KeptAccount | None:
+def saved_credentials(home: Path) -> SavedCredentials | None:
     """Return the saved credentials, or None if the home has none."""
     try:
-        return msgspec.json.decode((home / ACCOUNT_FILE).read_bytes(), type=KeptAccount)
+        return msgspec.json.decode((home / ACCOUNT_FILE).read_bytes(), type=SavedCredentials)
     except (OSError, msgspec.DecodeError):
         return None
 
 
-def keep_new_account(home: Path, user: str) -> KeptAccount:
+def generate_credentials(home: Path, user: str) -> SavedCredentials:
     """Generate and save a random password for `user`. Call this before registering, so that a crash cannot lose it."""
-    account = KeptAccount(user, secrets.token_urlsafe(24))
-    keep_account(home, account)
+    account = SavedCredentials(user, secrets.token_urlsafe(24))
+    save_credentials(home, account)
     return account
 
 
-def keep_account(home: Path, account: KeptAccount) -> None:
+def save_credentials(home: Path, account: SavedCredentials) -> None:
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(home / ACCOUNT_FILE, msgspec.json.encode(account), mode=0o600)
 
 
-def forget_account(home: Path) -> None:
+def delete_credentials(home: Path) -> None:
     (home / ACCOUNT_FILE).unlink(missing_ok=True)
 
 
@@ -59,7 +59,7 @@ async def sign_in_if_needed(
     Only the first login registers the account, so a deleted user stays deleted. A user who logged out stays logged
     out.
     """
-    account, sign_in = kept_account(home), load_sign_in(home)
+    account, sign_in = saved_credentials(home), load_sign_in(home)
     if account is None:
         return
     if sign_in is None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import tomlkit
 
 from cluster.api.durable_files import write_durably
-from trimaran.home import CONFIG_FILE, kept_ca
+from trimaran.home import CONFIG_FILE, saved_ca_path
 from trimaran.settings import HomeOptions, options_of_home, saved_settings
 
 _HEADING = "# Written by Trimaran. Options and environment variables override this file.\n"
@@ -38,7 +38,7 @@ def save_trackers(options: HomeOptions) -> Path | None:
     """
     if not options.tracker_urls or "trackers" in saved_settings(options.home_folder):
         return None
-    ca, kept = options.ca_file, kept_ca(options.home_folder)
+    ca, kept = options.ca_file, saved_ca_path(options.home_folder)
     if ca is not None and ca != kept:
         write_durably(kept, ca.read_bytes())
     insecure = {"insecure": True} if options.insecure else {}
@@ -54,7 +54,7 @@ def replace_trackers(options: HomeOptions) -> None:
 def save_new_addresses(options: HomeOptions) -> bool:
     """Add the addresses in `options` to the settings file if they are new and have the same CA. Return whether so."""
     saved = options_of_home(options.home_folder).tracker_urls
-    ca, kept = options.ca_file, kept_ca(options.home_folder)
+    ca, kept = options.ca_file, saved_ca_path(options.home_folder)
     is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()
     if not is_same_cluster or set(options.tracker_urls) <= set(saved):
         return False

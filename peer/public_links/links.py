@@ -29,12 +29,12 @@ from cluster.client.errors import TrackerError
 from peer.errors import is_refusal, translated_errors
 from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
-from peer.settings import GuestAddress, PeerSettings
+from peer.settings import PublicLinkAddress, PeerSettings
 from peer.sharing.catalog import Holding, SharingContext
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
-from trimaran.reports import GuestLinkReport, State
+from trimaran.reports import PublicLinkInfo, State
 
 log = logging.getLogger("trimaran.peer.public_links")
 
@@ -71,7 +71,7 @@ class GuestLink(Struct, kw_only=True):
         return ShareKey(self.group, self.name, self.manifest_id)
 
 
-def path_of(link: GuestLink, *parts: str) -> str:
+def link_path(link: GuestLink, *parts: str) -> str:
     """Return the URL path of a link, or of the file at `parts` inside a linked folder.
 
     The secret is in the path because libtorrent rejects web seeds on the local network that have a query
@@ -84,11 +84,11 @@ class _Saved(Struct):
     """The record that is stored in the home's database, as MessagePack."""
 
     links: list[GuestLink] = []
-    address: GuestAddress = GuestAddress()
+    address: PublicLinkAddress = PublicLinkAddress()
     url: str = ""  # The most recent base URL of the links.
 
 
-class GuestContext(SharingContext, Protocol):
+class PublicLinkContext(SharingContext, Protocol):
     """The parts of the running peer that public links use. `Engine` implements it."""
 
     settings: PeerSettings
@@ -101,7 +101,7 @@ class GuestLinks:
     transfers.
     """
 
-    def __init__(self, context: GuestContext, address: GuestAddress) -> None:
+    def __init__(self, context: PublicLinkContext, address: PublicLinkAddress) -> None:
         self._context = context
         saved = _load(context.database)
         self.address = msgspec.structs.replace(address, listen=address.listen or saved.address.listen)
@@ -202,7 +202,7 @@ class GuestLinks:
     async def _confirm(self, link: GuestLink) -> None:
         try:
             response = await self._context.client.show_file(link.group, link.name)
-            is_granted = response.guest_grant == link.grant
+            is_granted = response.public_link_grant == link.grant
         except TrackerError as error:
             if not is_refusal(error):
                 self._to_confirm.add(link.secret)
@@ -226,7 +226,7 @@ class GuestLinks:
         with translated_errors():
             await context.agent.ensure_token(group)
             response = await context.client.show_file(group, name)
-        if response.guest_grant is None:
+        if response.public_link_grant is None:
             raise DeniedError(
                 f"The owner of {group} has not enabled public links.",
                 code="guest-links-off",
@@ -257,7 +257,7 @@ class GuestLinks:
             made_by=context.signed_in_as,
             made_ms=now_ms,
             expires_ms=now_ms + valid_seconds * 1000,
-            grant=response.guest_grant,
+            grant=response.public_link_grant,
         )
         self._links[link.secret] = link
         self._queue_confirmation([link])  # A revocation event may have arrived before this response.
@@ -303,7 +303,7 @@ class GuestLinks:
                 log.warning("failed to save the public links: %s", error.strerror or error)
             return self._is_saved
 
-    async def save_address(self, address: GuestAddress, url: str) -> None:
+    async def save_address(self, address: PublicLinkAddress, url: str) -> None:
         """Save the server's address, so that the URLs of the links survive a restart."""
         if (address, url) != (self.address, self.url):
             self.address, self.url = address, url
@@ -314,7 +314,7 @@ class GuestLinks:
         if self._links or not self._is_saved:
             await self._save()
 
-    def report(self, link: GuestLink) -> GuestLinkReport:
+    def report(self, link: GuestLink) -> PublicLinkInfo:
         """Describe a link for the user. The result's `reason` is empty if the link is fully available."""
         if not self.served(link):
             reason = "it is temporarily unavailable"
@@ -325,7 +325,7 @@ class GuestLinks:
         return _report(link, self.url, reason)
 
 
-def _has_intact_copy(context: GuestContext, key: ShareKey) -> bool:
+def _has_intact_copy(context: PublicLinkContext, key: ShareKey) -> bool:
     """Return whether this peer has a complete and unmodified copy of the version."""
     for copy in context.catalog.find(key.group, key.name):
         offers = context.catalog.offers(copy.group, copy.name)
@@ -339,7 +339,7 @@ def _has_intact_copy(context: GuestContext, key: ShareKey) -> bool:
     return False
 
 
-def saved_guest_links(database: StateDatabase) -> list[GuestLinkReport]:
+def saved_guest_links(database: StateDatabase) -> list[PublicLinkInfo]:
     """Describe the unexpired links in the database, for use while the daemon is stopped. Blocks."""
     saved = _load(database)
     now_ms = time.time() * 1000
@@ -355,11 +355,11 @@ def _load(database: StateDatabase) -> _Saved:
     return _Saved() if body is None else msgspec.msgpack.decode(body, type=_Saved)
 
 
-def _report(link: GuestLink, url: str, reason: str) -> GuestLinkReport:
+def _report(link: GuestLink, url: str, reason: str) -> PublicLinkInfo:
     is_folder = link.kind == "folder"
-    return GuestLinkReport(
+    return PublicLinkInfo(
         link_id=link.link_id,
-        url=f"{url}{path_of(link)}{'/' if is_folder else ''}",
+        url=f"{url}{link_path(link)}{'/' if is_folder else ''}",
         group=link.group,
         name=link.name,
         kind="folder" if is_folder else "file",

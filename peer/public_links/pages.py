@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
-from peer.public_links.links import GuestLink, path_of
+from peer.public_links.links import GuestLink, link_path
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_size, format_time
 
@@ -38,7 +38,7 @@ HEADERS: Final = {
 
 def file_page(link: GuestLink) -> str:
     """Return the landing page of a link to a single file."""
-    return _page(link.name, _summary(link) + _download_button(f"{path_of(link)}?download=1"))
+    return _page(link.name, _summary(link) + _download_button(f"{link_path(link)}?download=1"))
 
 
 def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
@@ -49,7 +49,7 @@ def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[
     rows = []
     for name, size_bytes, is_folder in entries[:ENTRIES_MAX]:
         slash = "/" if is_folder else ""
-        anchor = f'<a href="{escape(path_of(link, *folder, name))}{slash}">{_isolated(name)}{slash}</a>'
+        anchor = f'<a href="{escape(link_path(link, *folder, name))}{slash}">{_isolated(name)}{slash}</a>'
         rows.append(f"<tr><td>{anchor}</td><td>{format_size(size_bytes)}</td></tr>")
     omitted = len(entries) - ENTRIES_MAX
     footer = f"<p>And {omitted} more.</p>" if omitted > 0 else ""
@@ -57,7 +57,7 @@ def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[
     return _page(title, f"{_summary(link)}<table>{''.join(rows)}</table>{footer}")
 
 
-def gone_page() -> str:
+def not_found_page() -> str:
     """Return the page for an unknown, expired or revoked link. It does not reveal which applies."""
     return _page(
         "Link not found",

@@ -14,7 +14,7 @@ from aiohttp import web
 _RANGE: Final = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 
 
-def asked_range(request: web.BaseRequest, size_bytes: int, etag: str) -> range | None:
+def requested_range(request: web.BaseRequest, size_bytes: int, etag: str) -> range | None:
     """Return the byte range that a request selects in a file with this size and ETag.
 
     None means that the whole file is sent with status 200: there is no supported Range header, If-Range

@@ -29,9 +29,9 @@ from cluster.api.network.acceptor import network_of
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.public_links import pages
-from peer.public_links.links import GuestContext, GuestLink, GuestLinks
-from peer.public_links.ranges import asked_range, content_range
-from peer.settings import GuestAddress
+from peer.public_links.links import PublicLinkContext, GuestLink, GuestLinks
+from peer.public_links.ranges import requested_range, content_range
+from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
 from peer.tracker.local_addresses import LocalAddresses
@@ -51,10 +51,10 @@ CERTIFICATE_SECONDS: Final = 3600.0  # How often the TLS certificate is reloaded
 _INTERNET_URL: Final = "https://192.0.2.1"
 
 
-class GuestServer:
+class PublicLinkServer:
     """Serves the public links within the peer's upload limit. Use it only on the event loop."""
 
-    def __init__(self, context: GuestContext, links: GuestLinks, uploads: Uploads) -> None:
+    def __init__(self, context: PublicLinkContext, links: GuestLinks, uploads: Uploads) -> None:
         self._context = context
         self._links = links
         self._had_links = len(links) > 0
@@ -205,7 +205,7 @@ class GuestServer:
             return web.Response(
                 status=304, headers={name: headers[name] for name in ("Cache-Control", "ETag", "Vary")}
             )
-        if (part := asked_range(request, size_bytes, etag)) is not None:
+        if (part := requested_range(request, size_bytes, etag)) is not None:
             if not part:
                 return _plain(416, "The requested range is not satisfiable.", content_range(part, size_bytes))
             start, end = part.start, part.stop
@@ -319,14 +319,14 @@ def _html(page: str, status: int = 200) -> web.Response:
 
 
 def _not_found() -> web.Response:
-    return _html(pages.gone_page(), 404)
+    return _html(pages.not_found_page(), 404)
 
 
 def _plain(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:
     return web.Response(text=f"{text}\n", status=status, headers=pages.HEADERS | (headers or {}))
 
 
-def _tls_context(address: GuestAddress) -> ssl.SSLContext:
+def _tls_context(address: PublicLinkAddress) -> ssl.SSLContext:
     """Load the TLS certificate for public links. Blocks. Raises UsageError."""
     if not address.url.startswith("https://"):
         raise UsageError(
@@ -346,7 +346,7 @@ def _tls_context(address: GuestAddress) -> ssl.SSLContext:
     return context
 
 
-async def _reload_certificate(tls: ssl.SSLContext, address: GuestAddress) -> None:
+async def _reload_certificate(tls: ssl.SSLContext, address: PublicLinkAddress) -> None:
     """Reload the certificate periodically, so that a renewal needs no restart."""
     while True:
         await asyncio.sleep(CERTIFICATE_SECONDS)

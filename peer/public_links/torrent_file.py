@@ -18,7 +18,7 @@ from fastbencode import bencode
 from cluster.api.durable_files import write_durably
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.public_links.links import GuestContext, GuestLink, GuestLinks, path_of
+from peer.public_links.links import PublicLinkContext, GuestLink, GuestLinks, link_path
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
@@ -27,7 +27,7 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 async def write_torrent(
-    context: GuestContext, links: GuestLinks, link: GuestLink, path: Path, on_progress: OnProgress
+    context: PublicLinkContext, links: GuestLinks, link: GuestLink, path: Path, on_progress: OnProgress
 ) -> None:
     """Write a link's torrent to a new file, and record it in the link. Raises TrimaranError and OSError."""
     if os.path.lexists(path):
@@ -48,13 +48,13 @@ async def write_torrent(
 
 
 async def _hash_pieces(
-    context: GuestContext, link: GuestLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
+    context: PublicLinkContext, link: GuestLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
 ) -> list[bytes]:
     """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
 
     def hash_piece(index: int) -> bytes:
         digest = hashlib.sha1()  # noqa: S324 - BEP 3 requires SHA-1
-        for number, start, end in manifest.files_in(*manifest.stretch(index)):
+        for number, start, end in manifest.files_in(*manifest.piece_range(index)):
             data = context.store.read_range(group, manifest.files[number], start, end)
             if data is None:
                 raise _source_changed_error(link)
@@ -97,7 +97,7 @@ def _info_dictionary(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -
 
 def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
     # For a folder, clients append its name and the path of each file.
-    web_seed = url + (path_of(link) if link.kind == "file" else f"/s/{link.secret}/")
+    web_seed = url + (link_path(link) if link.kind == "file" else f"/s/{link.secret}/")
     torrent: dict[bytes, Any] = {
         b"info": info,
         b"url-list": [web_seed.encode()],

@@ -19,7 +19,7 @@ from cluster.api.durable_files import drop_cache, sync_open_folder, write_durabl
 from peer.download.download import DownloadContext
 from peer.download.room import free_disk_bytes
 from peer.home.records import Copy, GroupKey
-from peer.paths import MARK
+from peer.paths import METADATA_FOLDER
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.index import FOLDER, Listing, Reason, Signature, Status, TrashRow, is_file
 from peer.storage.store import NO_RESOURCES, opened
@@ -27,7 +27,7 @@ from peer.storage.trash import location, make_trash
 from peer.storage.update import recover
 from trimaran.reports import State
 
-_OWNER = f"{MARK}/replica"  # names the group and the peer, so that no two keepers use one folder
+_OWNER = f"{METADATA_FOLDER}/replica"  # names the group and the peer, so that no two keepers use one folder
 
 
 def owner_of(folder: Path) -> tuple[str, str] | None:
@@ -53,7 +53,7 @@ def take_folder(folder: Path, group: GroupKey, peer_id: str) -> None:
 def used_bytes(context: DownloadContext, group: GroupKey, folder: Path) -> int:
     """Return what the group costs in a folder, without what may leave the trash early."""
     index = context.store.index
-    return index.used_bytes(group, str(folder)) + index.lasting_trash_bytes(group, str(folder))
+    return index.used_bytes(group, str(folder)) + index.unevictable_trash_bytes(group, str(folder))
 
 
 def free_bytes(context: DownloadContext, group: GroupKey, folder: Path, room_bytes: int) -> int:
@@ -83,7 +83,7 @@ def delete(context: DownloadContext, copy: Copy) -> None:
                     os.rmdir(at.name, dir_fd=at.folder)
                 elif Signature.of(at.status()) == row.signature:
                     os.unlink(at.name, dir_fd=at.folder)
-    context.trash.delete(context.store.index.kept_rows(copy))
+    context.trash.delete(context.store.index.history_rows(copy))
 
 
 def _contents(context: DownloadContext, manifest_id: str) -> set[bytes]:
@@ -104,15 +104,15 @@ def has_any_file(context: DownloadContext, copy: Copy) -> bool:
 def _held(context: DownloadContext, copy: Copy) -> Iterator[bytes]:
     index = context.store.index
     if copy.state is not State.MISSING:  # then its rows stay as they were
-        yield from (row.content for _, row in index.each_row(copy) if row.status is Status.HELD)
-    yield from (row.content for row in index.kept_rows(copy) if row.reason is Reason.KEPT)
+        yield from (row.content for _, row in index.iter_rows(copy) if row.status is Status.HELD)
+    yield from (row.content for row in index.history_rows(copy) if row.reason is Reason.KEPT)
 
 
 def end_versions(context: DownloadContext, copy: Copy, ended: Set[str], now: float) -> set[bytes]:
     """Let the files that only the `ended` versions have become common trash, which expires in 30 days.
 
     A file may go early for room only if all versions that had it were passing. Versions can be withdrawn in any order, so
-    this returns the next `Kept.lasting`: the files that must not go early, although no other version may show that.
+    this returns the next `ReplicaRecord.lasting`: the files that must not go early, although no other version may show that.
     """
     assert copy.kept is not None
     versions, lasting = copy.kept.versions, set(copy.kept.lasting)
@@ -135,7 +135,7 @@ def end_versions(context: DownloadContext, copy: Copy, ended: Set[str], now: flo
             trashed_at=now,
             listing=Listing.OWN if row.listing is Listing.OWN else Listing.UNLISTED,
         )
-        for row in context.store.index.kept_rows(copy)
+        for row in context.store.index.history_rows(copy)
         if row.content in leaving
     )
     return lasting - leaving
@@ -144,13 +144,13 @@ def end_versions(context: DownloadContext, copy: Copy, ended: Set[str], now: flo
 def delete_duplicates(context: DownloadContext, copy: Copy) -> None:
     """Delete from the history what the keeper has twice, as after a revert or a repair. The file that stays is read first."""
     by_content: dict[bytes, list[TrashRow]] = {}
-    for row in context.store.index.kept_rows(copy):
+    for row in context.store.index.history_rows(copy):
         by_content.setdefault(row.content, []).append(row)
     if not by_content:
         return
     placed = {
         row.content: copy.folder / path
-        for path, row in context.store.index.each_row(copy)
+        for path, row in context.store.index.iter_rows(copy)
         if row.content in by_content and row.status is Status.HELD
     }
     for content, rows in by_content.items():
@@ -168,11 +168,11 @@ def read_again(
     Yield each path, below the keeper's folder, and whether the file is sound. Damage in the history is noted in the index.
     """
     index = context.store.index
-    history = {str(location(row).relative_to(copy.folder)): row for row in index.kept_rows(copy)}
+    history = {str(location(row).relative_to(copy.folder)): row for row in index.history_rows(copy)}
     files = {path: (row.content, row.size_bytes) for path, row in history.items()}
     files |= {
         path: (row.content, row.signature.size_bytes)
-        for path, row in index.each_row(copy)
+        for path, row in index.iter_rows(copy)
         if is_file(row.content)
     }
     for path in sorted(path for path in files if path > after):

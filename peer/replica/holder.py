@@ -22,12 +22,12 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.download.download import DownloadContext
 from peer.download.manager import DownloadManager
-from peer.home.records import Copy, GroupKey, Kept, KeptVersion
-from peer.paths import MARK, PathError, check_name, fold
+from peer.home.records import Copy, GroupKey, ReplicaRecord, ReplicaVersion
+from peer.paths import METADATA_FOLDER, PathError, check_name, fold
 from peer.replica import archive
 from peer.replica.rules import Held, is_forgotten
 from peer.sharing.catalog import Holding
-from peer.storage.unsafe_paths import first_obeyed
+from peer.storage.unsafe_paths import first_unsafe_path
 from state_machine.limits import REMOVED_KEPT_MS
 from trimaran.reports import State
 
@@ -42,7 +42,7 @@ class _StoppedError(Exception):
     """The reading was cancelled."""
 
 
-def kept_of(copy: Copy) -> Kept:
+def kept_of(copy: Copy) -> ReplicaRecord:
     assert copy.kept is not None
     return copy.kept
 
@@ -99,7 +99,7 @@ class Holder:
             name=file.name,
             path="",
             file_id=file.file_id,
-            kept=Kept(read_at=time.time()),
+            kept=ReplicaRecord(read_at=time.time()),
         )
         copy.path = str(self.folder / self._top_for(copy))
         self._catalog.add(copy)
@@ -115,7 +115,7 @@ class Holder:
         except PathError:
             return copy.hidden_top
         is_current = not (kept.is_forgotten or kept.removed_at or kept.released_at)
-        is_harmless = not kept.has_obeyed_name and first_obeyed(copy.name) is None
+        is_harmless = not kept.has_obeyed_name and first_unsafe_path(copy.name) is None
         is_free = self._tops.get(fold(copy.name), copy) is copy
         return copy.name if is_current and is_harmless and is_free else copy.hidden_top
 
@@ -136,20 +136,20 @@ class Holder:
 
     # --- listed files ---------------------------------------------------------------------------
 
-    async def compare(self, copy: Copy, duty: t.Duty, answer: t.DutiesAnswer) -> Held:
+    async def compare(self, copy: Copy, assignment: t.AssignmentView, answer: t.AssignmentsResponse) -> Held:
         """Bring the record of a copy into line with the history that the trackers list."""
-        kept, current = kept_of(copy), duty.versions[-1]
+        kept, current = kept_of(copy), assignment.versions[-1]
         before = _summary(kept)
         if copy.is_removed:
-            self._catalog.bring_back(copy, duty.name)
-            for file in duty.versions:  # they may have other numbers now
+            self._catalog.bring_back(copy, assignment.name)
+            for file in assignment.versions:  # they may have other numbers now
                 if file.manifest_id in kept.versions:
                     self.note(copy, file, answer)
         kept.is_forgotten, kept.removed_at = False, None
-        if duty.first is not None:  # restored trackers may have forgotten the release
+        if assignment.first is not None:  # restored trackers may have forgotten the release
             kept.released_at = None
-        listed = {each.manifest_id: each for each in duty.versions}
-        numbers = {each.version for each in duty.versions}
+        listed = {each.manifest_id: each for each in assignment.versions}
+        numbers = {each.version for each in assignment.versions}
         for version in kept.versions.values():
             # It was withdrawn. If its manifest is listed again, that gives no right to the files that it had.
             if version.number not in numbers and not is_forgotten(version, current, answer):
@@ -159,7 +159,7 @@ class Holder:
             version = self.note(copy, listed[manifest_id], answer)
             version.was_whole |= manifest_id in whole
             if version.is_passing is None and version.number != current.version:
-                version.is_passing = version.number in duty.passing
+                version.is_passing = version.number in assignment.intermediate
         unlisted = {key: each for key, each in kept.versions.items() if key not in listed}
         for version in unlisted.values():
             version.is_forgotten = is_forgotten(version, current, answer)
@@ -199,7 +199,7 @@ class Holder:
                     await self._catalog.offer(self.group, copy.name, manifest, listed[manifest_id].shared_at)
         return {each.manifest_id for each in self._catalog.offers(self.group, copy.name) if each.is_kept}
 
-    def note(self, copy: Copy, file: t.FileView, answer: t.DutiesAnswer) -> KeptVersion:
+    def note(self, copy: Copy, file: t.FileView, answer: t.AssignmentsResponse) -> ReplicaVersion:
         """Note that the trackers list a version. The caller saves the copy, before any file of the version arrives."""
         versions = kept_of(copy).versions
         known = versions.get(file.manifest_id)
@@ -209,7 +209,7 @@ class Holder:
             or known.is_purged
             or (known.number, known.era) != (file.version, answer.era)
         ):
-            new = versions[file.manifest_id] = KeptVersion(file.version, answer.era, answer.revision)
+            new = versions[file.manifest_id] = ReplicaVersion(file.version, answer.era, answer.revision)
             if known is not None:
                 new.was_whole, new.is_passing = known.was_whole, False
         return versions[file.manifest_id]
@@ -238,7 +238,7 @@ class Holder:
             await self._cancel(copy)
             await self.place(copy)
 
-    async def leave(self, copy: Copy, answer: t.DutiesAnswer) -> None:
+    async def leave(self, copy: Copy, answer: t.AssignmentsResponse) -> None:
         """Delete a released file after a day. The trackers have just said that enough others hold it.
 
         They must also have said so for a while without a break. Trackers that have just started take every peer for
@@ -250,7 +250,7 @@ class Holder:
         if released_seconds >= answer.silence_seconds and surplus_seconds >= answer.patience_seconds:
             await self.delete(copy)
 
-    async def set_aside(self, copies: list[Copy], removed: t.RemovedAnswer) -> None:
+    async def set_aside(self, copies: list[Copy], removed: t.RemovedFilesResponse) -> None:
         """Deal with the copies of files that the group does not list."""
         records: dict[int | None, t.RemovedView] = {file.file_id: file for file in removed.files}
         clocks = (
@@ -282,7 +282,7 @@ class Holder:
             await self._cancel(copy)
             await self.place(copy)
 
-    async def held(self, removed: t.RemovedAnswer) -> set[int]:
+    async def held(self, removed: t.RemovedFilesResponse) -> set[int]:
         """Return the removals of whose files something is here."""
         copies = {each.removal: self.copies.get(each.file_id) for each in removed.files}
         return await asyncio.to_thread(
@@ -291,7 +291,7 @@ class Holder:
             }
         )
 
-    async def leave_published_again(self, safe: Set[str], answer: t.DutiesAnswer) -> None:
+    async def leave_published_again(self, safe: Set[str], answer: t.AssignmentsResponse) -> None:
         """Let forgotten files go like surplus ones, if another keeper has published all their versions again.
 
         That gave them another id. `safe` are the listed manifests that this keeper, or enough others, hold whole.
@@ -306,7 +306,7 @@ class Holder:
                 self.surplus_since.pop(copy.id, None)
                 await self._catalog.save(copy)
 
-    async def note_forgotten(self, listed: t.FilesAnswer, removed: t.RemovedAnswer) -> None:
+    async def note_forgotten(self, listed: t.FilesResponse, removed: t.RemovedFilesResponse) -> None:
         """Note what restored trackers have forgotten, while this is no keeper to them. It changes no file."""
         files = {each.file_id: each for each in listed.files}
         records = {file.file_id: file for file in removed.files}
@@ -391,7 +391,7 @@ class Holder:
 
     def _stop_counting(self, copy: Copy, path: str) -> None:
         """At once, because a slow reading can take days."""
-        if path.startswith(f"{MARK}/"):
+        if path.startswith(f"{METADATA_FOLDER}/"):
             self._context.run_in_background(self._catalog.refresh(self.group, copy.name))
         else:
             self._catalog.doubt(copy.id, path)
@@ -400,5 +400,5 @@ class Holder:
         self._context.run_in_background(self._catalog.save_if_possible(copy))
 
 
-def _summary(kept: Kept) -> bytes:
+def _summary(kept: ReplicaRecord) -> bytes:
     return msgspec.msgpack.encode(kept)

@@ -37,7 +37,7 @@ from peer.storage.index import disk_bytes
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
-from trimaran.reports import HeldBack, KeepReport, KeptFile, State
+from trimaran.reports import SkippedShare, LocalReplica, ReplicaFile, State
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -104,8 +104,8 @@ def _key(file: t.FileView) -> _Key:
     return file.file_id, file.manifest_id
 
 
-def _change(attempt: _Attempt, file: t.FileView, duty: t.Duty) -> _Change:
-    return attempt.waiting.file.shared_by, file.shared_by, file is duty.versions[-1]
+def _change(attempt: _Attempt, file: t.FileView, assignment: t.AssignmentView) -> _Change:
+    return attempt.waiting.file.shared_by, file.shared_by, file is assignment.versions[-1]
 
 
 class _Obstacle(Struct, frozen=True):
@@ -133,7 +133,7 @@ class Keeper:
         context: DownloadContext,
         downloads: DownloadManager,
         keeping: Keeping,
-        on_listed: Callable[[str, t.FilesAnswer], None],
+        on_listed: Callable[[str, t.FilesResponse], None],
     ) -> None:
         self._context = context
         self._timings = context.timings
@@ -248,7 +248,7 @@ class Keeper:
     async def _round(self) -> _Reason | None:
         """Return why this keeper does not work, or None."""
         context, loop = self._context, asyncio.get_running_loop()
-        if context.agent.credentials.is_earlier_group(*self.keeping.group):
+        if context.agent.credentials.is_former_group(*self.keeping.group):
             return GROUP_REPLACED
         if context.agent.credentials.session_error is not None:
             return _Reason(
@@ -285,7 +285,7 @@ class Keeper:
 
     async def _look_at_all(self) -> _Reason | None:
         await self._context.agent.ensure_token(self._name)
-        if self._context.agent.credentials.is_earlier_group(*self.keeping.group):
+        if self._context.agent.credentials.is_former_group(*self.keeping.group):
             return GROUP_REPLACED
         keepers = (await self._client.list_keepers(self._name)).keepers
         own = next((each for each in keepers if each.peer_id == self._context.peer_id), None)
@@ -337,7 +337,7 @@ class Keeper:
             await self.holder.note_forgotten(await self._client.list_files(self._name), removed)
             self._noted_era = removed.era
 
-    async def _tell_removed(self, removed: t.RemovedAnswer) -> None:
+    async def _tell_removed(self, removed: t.RemovedFilesResponse) -> None:
         """Correct what the trackers think this keeper holds. It may have a new disk, or one that was away."""
         held, peer_id = await self.holder.held(removed), self._context.peer_id
         wrong = [
@@ -374,11 +374,11 @@ class Keeper:
             < (PER_MEMBER_MAX if moving < self._context.settings.downloads_max else 1)
         )
 
-    async def _look(self, names: list[str]) -> t.DutiesAnswer:
+    async def _look(self, names: list[str]) -> t.AssignmentsResponse:
         """Return the last answer. Asks also without names, because the answer says how often to look."""
         while True:
             asked = names[: limits.CLAIMS_PER_REQUEST_MAX]
-            answer = await self._client.list_duties(self._name, self._context.peer_id, asked)
+            answer = await self._client.list_assignments(self._name, self._context.peer_id, asked)
             await self._context.authorizer.wait_while_held(self._name)  # Withdrawn versions end first.
             await self._context.changes.settled()
             self._look_seconds = min(self._timings.rescan_seconds, answer.patience_seconds / 2)
@@ -389,15 +389,15 @@ class Keeper:
             if not (names := names[answer.answered :]):
                 return answer
 
-    async def _do_duties(self, answer: t.DutiesAnswer) -> None:
+    async def _do_duties(self, answer: t.AssignmentsResponse) -> None:
         steps = _Steps()
-        for duty in answer.duties:
-            await self._plan(duty, answer, steps)
-        granted = t.ClaimsAnswer(claimed=[], released=[])
+        for assignment in answer.assignments:
+            await self._plan(assignment, answer, steps)
+        granted = t.ClaimsResponse(claimed=[], released=[])
         if steps.claims or steps.releases:
             granted = await self._send_claims(steps.claims, steps.releases)
-        for duty in answer.duties:
-            name, current = duty.name, duty.versions[-1]
+        for assignment in answer.assignments:
+            name, current = assignment.name, assignment.versions[-1]
             copy = self._copy_of(current)
             if name in granted.released and copy is not None:
                 await self.holder.release(copy)
@@ -408,28 +408,28 @@ class Keeper:
             ):
                 copy, activity = copy or await self.holder.add(current), Activity(self._timings.stall_seconds)
                 if (before := self._attempts.get(copy.id)) is not None:
-                    self._changes.setdefault(copy.id, Counter())[_change(before, waiting.file, duty)] += 1
+                    self._changes.setdefault(copy.id, Counter())[_change(before, waiting.file, assignment)] += 1
                     await self._end(before)
                 fetching = self._fetch(copy, waiting.file, waiting.file is current, answer, activity)
                 task, now = asyncio.create_task(fetching), asyncio.get_running_loop().time()
                 self._attempts[copy.id] = _Attempt(copy, waiting, task, activity, now)
 
-    async def _plan(self, duty: t.Duty, answer: t.DutiesAnswer, steps: _Steps) -> None:
+    async def _plan(self, assignment: t.AssignmentView, answer: t.AssignmentsResponse, steps: _Steps) -> None:
         """Add what should be done about one file."""
-        name, copy = duty.name, self._copy_of(duty.versions[-1])
+        name, copy = assignment.name, self._copy_of(assignment.versions[-1])
         if copy is not None and copy.name != name and not copy.is_removed:
             return  # the news of its new name are on their way
         if (attempt := self._attempt_of(copy)) is not None and attempt.waiting.file.name != name:
             await self._end(attempt)  # it would keep the old name in the folder, which another file may need
-        held = Held() if copy is None else await self.holder.compare(copy, duty, answer)
+        held = Held() if copy is None else await self.holder.compare(copy, assignment, answer)
         self._safe |= self._forgotten & {
             each.manifest_id
-            for each in duty.versions
-            if each.manifest_id in held.whole or each.version in duty.covered
+            for each in assignment.versions
+            if each.manifest_id in held.whole or each.version in assignment.covered
         }
-        may_fetch = partial(self._may_fetch, copy, duty)
-        decision = decide(duty, held, may_fetch)
-        for each in duty.versions:
+        may_fetch = partial(self._may_fetch, copy, assignment)
+        decision = decide(assignment, held, may_fetch)
+        for each in assignment.versions:
             if not each.seeders:
                 self._awaited.setdefault(each.manifest_id, {})[_key(each)] = name
         if copy is not None and decision is Leave.DELETE:
@@ -443,38 +443,38 @@ class Keeper:
         if not isinstance(decision, Take):
             return
         if decision.fetch is None:
-            if attempt is None and duty.first is None and held.whole:
+            if attempt is None and assignment.first is None and held.whole:
                 steps.claims[name] = decision.first
             return
         files = [
             each
-            for each in lacking(duty, held, decision.first)
+            for each in lacking(assignment, held, decision.first)
             if may_fetch(each) and (attempt is None or may_interrupt(each, attempt.waiting.file))
         ]
         if not files:
             return
         may_start = self._may_start(*(each.file for each in steps.downloads.values()), ending=attempt)
         file = next(filter(may_start, files), files[0])
-        if attempt is not None and not self._is_turn_over(attempt, file, duty):
+        if attempt is not None and not self._is_turn_over(attempt, file, assignment):
             return
         if not may_start(file):
-            self._queue[name] = _Waiting(file, duty.first)
+            self._queue[name] = _Waiting(file, assignment.first)
         elif reason := await self._why_unfit(file, steps, is_new=copy is None):
             self._unfit[name] = reason
         else:
             steps.downloads[name] = _Waiting(file, decision.first)
             # Repeating a claim keeps others from the version. After a failure, they should get their chance.
-            if decision.first != duty.first or _key(file) not in self._failed:
+            if decision.first != assignment.first or _key(file) not in self._failed:
                 steps.claims[name] = decision.first
 
-    def _is_turn_over(self, attempt: _Attempt, file: t.FileView, duty: t.Duty) -> bool:
+    def _is_turn_over(self, attempt: _Attempt, file: t.FileView, assignment: t.AssignmentView) -> bool:
         """Whether an attempt gives way to another version now. If not, note when it does.
 
         Each turn is twice as long as the last, or a file that changes all day would never arrive. They are counted for
         each pair of members, or one could make the turns long with versions of their own.
         """
-        is_current = file is duty.versions[-1]
-        changes = self._changes.get(attempt.copy.id, Counter())[_change(attempt, file, duty)]
+        is_current = file is assignment.versions[-1]
+        changes = self._changes.get(attempt.copy.id, Counter())[_change(attempt, file, assignment)]
         turns = CURRENT_VERSION_TURNS if is_current else EARLIER_VERSION_TURNS
         ends_at = attempt.started_at + turns * self._timings.turn_seconds * 2**changes
         if ends_at <= asyncio.get_running_loop().time():
@@ -499,7 +499,7 @@ class Keeper:
         context, keeping = self._context, self.keeping
         begun = len(self._attempts) + len(steps.downloads)
         is_offered = context.catalog.knows((keeping.group, file.manifest_id))
-        if not is_offered and context.agent.announcer.offered_count + begun >= limits.HOLDINGS_PER_PEER_MAX:
+        if not is_offered and context.agent.announcer.offered_count + begun >= limits.SWARM_ENTRIES_PER_PEER_MAX:
             return TOO_MANY
         if not is_new:
             return None
@@ -517,13 +517,13 @@ class Keeper:
     def _copy_of(self, file: t.FileView) -> Copy | None:
         return self.holder.copies.get(file.file_id)
 
-    def _may_fetch(self, copy: Copy | None, duty: t.Duty, file: t.FileView) -> bool:
+    def _may_fetch(self, copy: Copy | None, assignment: t.AssignmentView, file: t.FileView) -> bool:
         update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
         if obstacle is not None and obstacle.reason.code in ("no-room", "no-space"):
-            self._unfit[duty.name] = NO_ROOM
+            self._unfit[assignment.name] = NO_ROOM
         if obstacle is not None or (update and update.state is State.PAUSED):
             return False
-        is_current = file is duty.versions[-1]
+        is_current = file is assignment.versions[-1]
         if is_current and _key(file) in self._unplaceable and self._is_kept(file):
             return False
         # Several peers together may have a version that none has whole, as when two disks have damaged it.
@@ -538,7 +538,7 @@ class Keeper:
         offers = self._context.catalog.offers(self.keeping.group, file.name)
         return any(each.is_kept and each.manifest_id == file.manifest_id for each in offers)
 
-    async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsAnswer:
+    async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
         """Each request also tells whether this keeper is full."""
         result = await self._client.change_claims(
             self._name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
@@ -565,7 +565,7 @@ class Keeper:
     # --- downloads ------------------------------------------------------------------------------
 
     async def _fetch(
-        self, copy: Copy, file: t.FileView, is_current: bool, answer: t.DutiesAnswer, activity: Activity
+        self, copy: Copy, file: t.FileView, is_current: bool, answer: t.AssignmentsResponse, activity: Activity
     ) -> None:
         mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
         try:
@@ -591,7 +591,7 @@ class Keeper:
         except NewerVersionError:
             self._hold_back(file, "superseded", "its publisher has a newer version")
         except TrimaranError as error:
-            if error.code == "obeyed-name" and not kept_of(copy).has_obeyed_name:
+            if error.code == "unsafe-path" and not kept_of(copy).has_obeyed_name:
                 kept_of(copy).has_obeyed_name = True
             elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
                 self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
@@ -633,7 +633,7 @@ class Keeper:
 
     # --- the report -----------------------------------------------------------------------------
 
-    async def report(self) -> KeepReport:
+    async def report(self) -> LocalReplica:
         keeping, holder = self.keeping, self.holder
         used_bytes = await asyncio.to_thread(archive.used_bytes, self._context, keeping.group, holder.folder)
         copies = sorted(holder.copies.values(), key=lambda copy: copy.name)
@@ -647,7 +647,7 @@ class Keeper:
             if each.holds_back
         }
         held_back |= self._unfit
-        return KeepReport(
+        return LocalReplica(
             group=self._name,
             folder=keeping.folder,
             room_bytes=keeping.room_bytes,
@@ -656,11 +656,11 @@ class Keeper:
             coming=len({each.copy.name for each in self._attempts.values()} | self._queue.keys()),
             is_full=bool(self._unfit),
             held_back=[
-                HeldBack(name=name, code=why.code, why=why.text) for name, why in sorted(held_back.items())
+                SkippedShare(name=name, code=why.code, why=why.text) for name, why in sorted(held_back.items())
             ],
-            elsewhere=[KeptFile(name=each.name, path=each.path) for each in current if each.top != each.name],
+            elsewhere=[ReplicaFile(name=each.name, path=each.path) for each in current if each.top != each.name],
             forgotten=[
-                KeptFile(
+                ReplicaFile(
                     name=each.name,
                     path=each.path,
                     versions=[kept_of(each).versions[key].number for key in keys],

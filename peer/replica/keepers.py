@@ -16,7 +16,7 @@ from peer.download.manager import DownloadManager
 from peer.errors import path_as_utf8
 from peer.home.records import Copy, GroupKey
 from peer.home.state_db import StateDatabase
-from peer.paths import MARK
+from peer.paths import METADATA_FOLDER
 from peer.replica import archive
 from peer.replica.holder import forgotten_versions, kept_of
 from peer.replica.keeper import Keeper, Keeping
@@ -24,7 +24,7 @@ from peer.sharing.publisher import Publisher
 from peer.storage.unsafe_paths import refuse_group_folder, refuse_homes
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.hints import command_line
-from trimaran.reports import KeepReport, State
+from trimaran.reports import LocalReplica, State
 
 _SETTING: Final = "kept/"  # then the user's name
 
@@ -34,10 +34,10 @@ def _load(database: StateDatabase, user: str) -> list[Keeping]:
     return msgspec.msgpack.decode(body, type=list[Keeping]) if body is not None else []
 
 
-def saved_keep_reports(database: StateDatabase, user: str) -> list[KeepReport]:
+def saved_keep_reports(database: StateDatabase, user: str) -> list[LocalReplica]:
     """Return reports about the kept groups of a peer that does not run. Blocks."""
     return [
-        KeepReport(
+        LocalReplica(
             group=each.group.name,
             folder=each.folder,
             room_bytes=each.room_bytes,
@@ -56,7 +56,7 @@ class Keepers:
         context: DownloadContext,
         downloads: DownloadManager,
         publisher: Publisher,
-        on_listed: Callable[[str, t.FilesAnswer], None],
+        on_listed: Callable[[str, t.FilesResponse], None],
     ) -> None:
         self._context = context
         self._downloads = downloads
@@ -97,7 +97,7 @@ class Keepers:
     async def check_folder(self, group: GroupKey, folder: Path) -> None:
         """Raise TrimaranError unless a folder can become this peer's folder for a group."""
         refuse_group_folder(group.name, folder)
-        await asyncio.to_thread(refuse_homes, self._context.home.folder, folder / MARK)
+        await asyncio.to_thread(refuse_homes, self._context.home.folder, folder / METADATA_FOLDER)
         path_as_utf8(folder)
         for each in self._saved.values():
             other = Path(each.folder)
@@ -125,7 +125,7 @@ class Keepers:
                 hint=f"Move that folder to {folder}, or delete it. Then repeat the command.",
             )
 
-    async def keep(self, group: GroupKey, folder: Path, room_bytes: int) -> KeepReport:
+    async def keep(self, group: GroupKey, folder: Path, room_bytes: int) -> LocalReplica:
         """Keep a group in a folder that `check_folder` has accepted. The trackers know the keeper already."""
         before, catalog = self.folder_of(group), self._context.catalog
         await self._end(group.name)
@@ -175,7 +175,7 @@ class Keepers:
             self._context.database.put_setting, _SETTING + self._context.records_owner, body
         )
 
-    async def reports(self) -> list[KeepReport]:
+    async def reports(self) -> list[LocalReplica]:
         return [await keeper.report() for _, keeper in sorted(self.by_group.items())]
 
     async def verify(self, group: str, name: str) -> None:

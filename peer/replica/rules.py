@@ -11,7 +11,7 @@ from enum import Enum, auto
 from msgspec import Struct
 
 from cluster.api import types as t
-from peer.home.records import KeptVersion
+from peer.home.records import ReplicaVersion
 
 
 class Held(Struct, frozen=True, kw_only=True):
@@ -37,31 +37,31 @@ class Take(Struct, frozen=True):
     fetch: t.FileView | None
 
 
-def decide(duty: t.Duty, held: Held, may_fetch: Callable[[t.FileView], bool]) -> Take | Leave | None:
+def decide(assignment: t.AssignmentView, held: Held, may_fetch: Callable[[t.FileView], bool]) -> Take | Leave | None:
     """The current version is fetched first, and then the earlier ones, the newest first."""
     # The trackers know only what this keeper has announced, and nothing of the sound parts of a damaged version.
     own = (
-        each for each in duty.versions if each.manifest_id in held.whole or each.manifest_id in held.was_whole
+        each for each in assignment.versions if each.manifest_id in held.whole or each.manifest_id in held.was_whole
     )
-    is_needed = held.has_forgotten or not {each.version for each in own} <= set(duty.covered)
-    if duty.short is None and duty.surplus and not is_needed:
-        if duty.first is not None:
+    is_needed = held.has_forgotten or not {each.version for each in own} <= set(assignment.covered)
+    if assignment.under_replicated is None and assignment.over_replicated and not is_needed:
+        if assignment.first is not None:
             return Leave.RELEASE
         return Leave.DELETE if held.exists else None
-    firsts = [number for number in (duty.first, duty.short) if number is not None]
-    if duty.first is None and not held.is_released:  # the trackers have forgotten its claim
-        firsts += [each.version for each in duty.versions if each.manifest_id in held.whole]
+    firsts = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
+    if assignment.first is None and not held.is_released:  # the trackers have forgotten its claim
+        firsts += [each.version for each in assignment.versions if each.manifest_id in held.whole]
     if not firsts:
         return None
-    return Take(min(firsts), next(filter(may_fetch, lacking(duty, held, min(firsts))), None))
+    return Take(min(firsts), next(filter(may_fetch, lacking(assignment, held, min(firsts))), None))
 
 
-def lacking(duty: t.Duty, held: Held, first: int) -> Iterator[t.FileView]:
+def lacking(assignment: t.AssignmentView, held: Held, first: int) -> Iterator[t.FileView]:
     """Return the versions that are still to be fetched, the newest first."""
-    current = duty.versions[-1]
+    current = assignment.versions[-1]
     return (
         each
-        for each in reversed(duty.versions)
+        for each in reversed(assignment.versions)
         if each.version >= first
         and (each.manifest_id not in held.whole or (each is current and not held.is_placed))
     )
@@ -73,7 +73,7 @@ def may_interrupt(file: t.FileView, running: t.FileView) -> bool:
     return is_other and (file.version > running.version or file.shared_by != running.shared_by)
 
 
-def is_forgotten(version: KeptVersion, current: t.FileView, answer: t.DutiesAnswer) -> bool:
+def is_forgotten(version: ReplicaVersion, current: t.FileView, answer: t.AssignmentsResponse) -> bool:
     """Whether the trackers do not list a version because they have lost their memory of it. Else it was withdrawn."""
     return not version.is_purged and (
         version.is_forgotten

@@ -13,21 +13,21 @@ from typing import Any, get_type_hints
 import msgspec
 
 from peer.rpc.errors import user_error
-from peer.rpc.host import PERFORMERS, Host, SendData
+from peer.rpc.host import HANDLERS, Host, SendData
 from trimaran.errors import usage_error
-from trimaran.rpc.method import VERBS
+from trimaran.rpc.method import RPC_METHODS
 
 SendEvent = Callable[[str, Any], None]  # Takes the name of a callback and its argument.
 # `include_extras` keeps the limits that `Annotated` gives a number.
 _types_of = functools.cache(functools.partial(get_type_hints, include_extras=True))
 
 
-async def perform(
+async def dispatch(
     host: Host, name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None = None
 ) -> Any:
     """Validate the arguments of an RPC method, run its handler, and return the result. Raises only `TrimaranError`."""
     try:
-        return await PERFORMERS[name](host, **_arguments(name, data, send_event, send_data))
+        return await HANDLERS[name](host, **_arguments(name, data, send_event, send_data))
     except Exception as error:
         raise user_error(error, host.options.home_folder) from None
 
@@ -36,14 +36,14 @@ def _arguments(
     name: str, data: dict[str, Any], send_event: SendEvent, send_data: SendData | None
 ) -> dict[str, Any]:
     """Apply the defaults, convert each argument to the handler's type, and add the `on_*` callbacks."""
-    types = _types_of(PERFORMERS[name])
+    types = _types_of(HANDLERS[name])
     callbacks = {
         parameter: send_data if parameter == "on_data" else functools.partial(send_event, parameter)
         for parameter in types
         if parameter.startswith("on_")
     }
     try:
-        arguments = VERBS[name].bind(**data, **callbacks)
+        arguments = RPC_METHODS[name].bind(**data, **callbacks)
     except TypeError as error:
         raise usage_error(f"Invalid arguments for {name}: {error}. Nothing was done.") from None
     for parameter in arguments.keys() - callbacks.keys():

@@ -35,7 +35,7 @@ Port = Annotated[int, Meta(ge=0, le=65_535)]
 SendData = Callable[[bytes | memoryview], Awaitable[None]]
 R = TypeVar("R")
 Performer = TypeVar("Performer", bound=Callable[..., Awaitable[Any]])
-PERFORMERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
+HANDLERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
 
 
 def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
@@ -46,7 +46,7 @@ def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
     """
 
     def register(performer: Performer) -> Performer:
-        PERFORMERS[name_of(declared)] = performer
+        HANDLERS[name_of(declared)] = performer
         return performer
 
     return register
@@ -187,7 +187,7 @@ class Host(SessionEvents, ABC):
         """Start the web UI if necessary, and return its URL with a new login code."""
 
 
-async def call_peer(options: HomeOptions, call: Callable[[Client], R]) -> R:
+async def call_daemon(options: HomeOptions, call: Callable[[Client], R]) -> R:
     """Run `call` with a client of a home's daemon, which may be this process. Starts the daemon if necessary."""
     thread = ThreadPoolExecutor(1)  # A long download must not occupy the loop's small default pool.
     try:

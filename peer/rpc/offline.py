@@ -15,7 +15,7 @@ from peer.home.state_db import StateDatabase
 from peer.rpc.host import Host
 from peer.swarm.authorization import Authorizer
 from peer.tracker.cache import TrackerCache
-from peer.tracker.saved_permissions import SavedRights
+from peer.tracker.saved_permissions import SavedPermissions
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import TrimaranError, UnavailableError
 from trimaran.reports import FileInfo
@@ -23,11 +23,11 @@ from trimaran.reports import FileInfo
 A = TypeVar("A")
 
 
-class Known(NamedTuple):
+class CachedState(NamedTuple):
     """The cached tracker state and the saved tokens, presented in the types that the trackers return."""
 
     cache: TrackerCache
-    rights: SavedRights
+    rights: SavedPermissions
 
     def groups(self) -> list[t.GroupView]:
         return [group for group in self.cache.groups if group.name in self.rights.tokens]
@@ -48,27 +48,27 @@ class Known(NamedTuple):
         return msgspec.convert(fields, FileInfo, from_attributes=True)
 
 
-async def known(host: Host) -> Known:
+async def known(host: Host) -> CachedState:
     """Return the cached state, from the engine or else from the state database. Does not lock the home."""
     if engine := host.running_engine:
-        return Known(engine.agent.cache, engine.agent.rights)
+        return CachedState(engine.agent.cache, engine.agent.rights)
 
-    def load() -> Known:
+    def load() -> CachedState:
         user = stored_sign_in(host.options).user
         with closing(StateDatabase(host.home.state_file)) as database:
-            return Known(TrackerCache(database, user), SavedRights(database, user, Authorizer()))
+            return CachedState(TrackerCache(database, user), SavedPermissions(database, user, Authorizer()))
 
     return await asyncio.to_thread(load)
 
 
-async def are_trackers_away(host: Host) -> bool:
+async def is_outage_confirmed(host: Host) -> bool:
     """Return whether no tracker with a quorum responds in time. Sends no probe while the engine is connected to one."""
     agent = host.running_engine.agent if host.running_engine else None
     if agent and not agent.trackers_unreachable:
         return False
     try:
         seconds = host.settings.timings.tracker_probe_seconds
-        if agent and agent.are_trackers_away:
+        if agent and agent.is_outage_confirmed:
             seconds /= 3  # An election would be over by now.
         async with host.account() as account:
             await account.trackers.within(seconds).list_signing_keys()
@@ -77,14 +77,14 @@ async def are_trackers_away(host: Host) -> bool:
     return False
 
 
-async def ask_or_recall(
-    host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[Known], A | None]
+async def query_or_cached(
+    host: Host, ask: Callable[[], Awaitable[A]], recall: Callable[[CachedState], A | None]
 ) -> A:
     """Return `ask()`, or `recall` of the cached state if the trackers are unreachable.
 
     Raises `UnavailableError` if they are unreachable and the cache has nothing.
     """
-    if await are_trackers_away(host) and (recalled := recall(await known(host))):
+    if await is_outage_confirmed(host) and (recalled := recall(await known(host))):
         return recalled
     try:
         return await ask()

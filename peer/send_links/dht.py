@@ -20,7 +20,7 @@ from fastbencode import bdecode, bencode
 
 from cluster.api.network.addresses import host_and_port
 from peer.send_links.discovery import Found
-from peer.send_links.keys import FileLinkKeys
+from peer.send_links.keys import SendLinkKeys
 from peer.tracker.local_addresses import url_of
 
 log = logging.getLogger("trimaran.peer.dht")
@@ -48,7 +48,7 @@ class Dht:
     def __init__(self, first_nodes: Sequence[Address]) -> None:
         self._first_nodes = first_nodes
 
-    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         pause_seconds = PAUSE_SECONDS
         while True:
             port = next((host_and_port(url)[1] for url in own_addresses()), 0)
@@ -57,7 +57,7 @@ class Dht:
                 *(
                     self._look_up_and_announce(family, info_hash, port, found)
                     for family in families
-                    for info_hash in keys.meeting_places()
+                    for info_hash in keys.rendezvous_keys()
                 )
             )
             if not any(counts):

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol, TypeAlias
 
-from peer.send_links.keys import FileLinkKeys
+from peer.send_links.keys import SendLinkKeys
 
 Found: TypeAlias = Callable[[Iterable[str]], None]  # Receives the URLs of other peers.
 
 
-class MeetingPlace(Protocol):
-    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+class DiscoveryMethod(Protocol):
+    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         """Publish this peer's addresses, and call `found` with those of other peers, until cancelled."""

@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from cluster.api.durable_files import write_durably
 from peer.home.home import Home, HomeInUseError
-from peer.send_links.link import SECRET_BYTES, FileLink
+from peer.send_links.link import SECRET_BYTES, SendLink
 
 UNUSED_SECONDS: Final = 30 * 86_400.0  # A home that has not been opened for this long is deleted.
 # An unlocked home for piping that is older than this was left by a killed process.
@@ -29,7 +29,7 @@ STARTING_SECONDS: Final = 60.0
 _FILE: Final = "link.json"
 
 
-class FileLinkHome(Struct, frozen=True, kw_only=True):
+class SendLinkHome(Struct, frozen=True, kw_only=True):
     """The home of a send link, with the link's secret and the sender's listen port (0 until it has one)."""
 
     folder: Path
@@ -47,7 +47,7 @@ class _Content(Struct):
     port: int
 
 
-def home_for_sending(home: Path, path: Path, *, new_link: bool) -> FileLinkHome:
+def home_for_sending(home: Path, path: Path, *, new_link: bool) -> SendLinkHome:
     """Return the home for sending a path. It has a new secret if `new_link` is set or the path was not sent recently.
 
     Raises `OSError`, and `HomeInUseError` if `new_link` is set while the earlier link is being served.
@@ -57,23 +57,23 @@ def home_for_sending(home: Path, path: Path, *, new_link: bool) -> FileLinkHome:
         _delete(folder)
     with contextlib.suppress(OSError, msgspec.DecodeError):
         saved = msgspec.json.decode((folder / _FILE).read_bytes(), type=_Content)
-        return FileLinkHome(folder=folder, secret=saved.secret, port=saved.port)
-    made = FileLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
+        return SendLinkHome(folder=folder, secret=saved.secret, port=saved.port)
+    made = SendLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     made.save()
     return made
 
 
-def home_for_receiving(home: Path, link: FileLink, target: Path) -> FileLinkHome:
+def home_for_receiving(home: Path, link: SendLink, target: Path) -> SendLinkHome:
     """Return the home for a link whose file is downloaded into the folder `target`."""
     what = link.secret + bytes.fromhex(link.manifest_id) + _path_bytes(target)
     folder = _folder(home, "received", what)
-    return FileLinkHome(folder=folder, secret=link.secret)
+    return SendLinkHome(folder=folder, secret=link.secret)
 
 
-def home_for_reading(home: Path, link: FileLink) -> FileLinkHome:
+def home_for_reading(home: Path, link: SendLink) -> SendLinkHome:
     """Return a new home for piping a link's file. A pipe cannot be resumed, so the caller deletes the home."""
-    return FileLinkHome(folder=_folder(home, "read", secrets.token_bytes(16)), secret=link.secret)
+    return SendLinkHome(folder=_folder(home, "read", secrets.token_bytes(16)), secret=link.secret)
 
 
 def _path_bytes(path: Path) -> bytes:

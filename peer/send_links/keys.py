@@ -23,7 +23,7 @@ _BEGIN: Final = datetime(2000, 1, 1, tzinfo=UTC)
 _END: Final = datetime(2999, 1, 1, tzinfo=UTC)
 
 
-class FileLinkKeys:
+class SendLinkKeys:
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
         # Deriving 16 extra bytes makes the modulo bias negligible (FIPS 186-5, A.2.1).
@@ -32,7 +32,7 @@ class FileLinkKeys:
         self.authority = PeerAuthority(root_certificate("Trimaran file link", key, _BEGIN, _END), key)
         self.token_key = Ed25519PrivateKey.from_private_bytes(self._derive("tokens", 32))
 
-    def meeting_places(self, now: datetime | None = None) -> list[bytes]:
+    def rendezvous_keys(self, now: datetime | None = None) -> list[bytes]:
         """Return today's 20-byte rendezvous key. Within an hour of midnight UTC, return both days' keys, as clocks
         differ.
 

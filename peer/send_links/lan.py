@@ -17,7 +17,7 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from cluster.api.network.addresses import host_and_port
 from peer.send_links.discovery import Found
-from peer.send_links.keys import FileLinkKeys
+from peer.send_links.keys import SendLinkKeys
 from peer.tracker.local_addresses import LocalAddresses, url_of
 
 log = logging.getLogger("trimaran.peer.lan")
@@ -32,7 +32,7 @@ NAMES_MAX: Final = 256
 class Lan:
     """Implements `DiscoveryMethod`."""
 
-    async def visit(self, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
+    async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         while True:
             try:
                 async with AsyncZeroconf() as mdns:
@@ -44,10 +44,10 @@ class Lan:
 
 
 async def _visit_until_change(
-    mdns: AsyncZeroconf, keys: FileLinkKeys, own_addresses: Callable[[], list[str]], found: Found
+    mdns: AsyncZeroconf, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found
 ) -> None:
     """Publish this peer and look for others, until the day or this peer's addresses change."""
-    daily_keys, urls = keys.meeting_places(), own_addresses()
+    daily_keys, urls = keys.rendezvous_keys(), own_addresses()
     prefixes = tuple(key[:16].hex() for key in daily_keys)
     names: set[str] = set()  # The service names that have not been resolved yet.
 
@@ -64,7 +64,7 @@ async def _visit_until_change(
             for prefix in prefixes:
                 # The name is random, so zeroconf can skip probing for conflicts.
                 await mdns.async_register_service(_service(prefix, urls[0]), cooperating_responders=True)
-        while (daily_keys, urls) == (keys.meeting_places(), own_addresses()):
+        while (daily_keys, urls) == (keys.rendezvous_keys(), own_addresses()):
             while names:
                 other = await mdns.async_get_service_info(SERVICE, names.pop(), ANSWER_MS)
                 if other is not None and other.port:

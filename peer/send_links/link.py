@@ -30,7 +30,7 @@ _CODE: Final = re.compile(r"[A-Za-z0-9_-]{70,4000}")
 _COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the sender for it again."
 
 
-class FileLink(Struct, frozen=True, kw_only=True):
+class SendLink(Struct, frozen=True, kw_only=True):
     name: str
     kind: Literal["file", "folder"]
     size_bytes: int
@@ -65,7 +65,7 @@ class _Content(Struct, frozen=True, array_like=True):
     dht: bool = False
 
 
-def parse_file_link(text: str) -> FileLink:
+def parse_send_link(text: str) -> SendLink:
     """Parse a link, ignoring the whitespace and punctuation that chat programs add. Raises `LinkError`."""
     text = "".join(text.split()).strip(AROUND)
     quoted, _, code = text.removeprefix(SCHEME).rpartition("/")
@@ -92,7 +92,7 @@ def parse_file_link(text: str) -> FileLink:
         check_name(name)
     except (ValueError, PathError) as error:
         raise LinkError("That link is not valid.", "Ask for a new link.") from error
-    return FileLink(
+    return SendLink(
         name=name,
         kind="folder" if content.is_folder else "file",
         size_bytes=content.size_bytes,

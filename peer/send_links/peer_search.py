@@ -16,8 +16,8 @@ from cluster.api.certificates import peer_id_of
 from cluster.api.network.addresses import host_and_port
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import SwarmPeer
-from peer.send_links.discovery import MeetingPlace
-from peer.send_links.keys import FileLinkKeys
+from peer.send_links.discovery import DiscoveryMethod
+from peer.send_links.keys import SendLinkKeys
 
 CONNECT_SECONDS_MAX: Final = 4.0
 SEARCH_SECONDS_MAX: Final = 20.0  # How long to wait for discovery to find the first peer.
@@ -28,11 +28,11 @@ ADDRESSES_MAX: Final = 64  # The most unverified addresses to keep, because anyo
 class PeerSearch:
     """The verified peers of one link, and the probes in progress. For the event loop only."""
 
-    keys: FileLinkKeys
+    keys: SendLinkKeys
     own_peer_id: str
     context: Callable[[], ssl.SSLContext]
     link_addresses: Sequence[str]
-    places: Sequence[MeetingPlace]
+    places: Sequence[DiscoveryMethod]
 
     def __post_init__(self) -> None:
         self.own_addresses: list[str] = []
@@ -47,7 +47,7 @@ class PeerSearch:
     async def close(self) -> None:
         await cancel_and_wait(*self._probes.values(), *self._visits)
 
-    def visit_places(self) -> None:
+    def start_discovery(self) -> None:
         if not self._visits:
             self._visits = [
                 asyncio.create_task(place.visit(self.keys, lambda: self.own_addresses, self.add_addresses))

@@ -23,9 +23,9 @@ from cluster.api.tokens import Claims, sign_token
 from cluster.client.errors import ApiProblem
 from cluster.client.watch_stream import Heartbeat
 from peer.manifest import piece_bytes_for
-from peer.send_links.discovery import MeetingPlace
-from peer.send_links.keys import FileLinkKeys
-from peer.send_links.link import FileLink
+from peer.send_links.discovery import DiscoveryMethod
+from peer.send_links.keys import SendLinkKeys
+from peer.send_links.link import SendLink
 from peer.send_links.peer_search import ADDRESSES_MAX, PeerSearch, user_of
 from state_machine.commands import PeerFault, PublishVersion
 
@@ -37,7 +37,7 @@ CLOCK_DIFFERENCE_MS_MAX: Final = 86_400_000
 HEARTBEAT_SECONDS: Final = 0.5
 
 
-class FileLinkTrackers:
+class SendLinkTrackers:
     """Implements the `Trackers` protocol. For the event loop only.
 
     `context` returns the TLS context for connections to peers whose id is not known yet.
@@ -45,11 +45,11 @@ class FileLinkTrackers:
 
     def __init__(
         self,
-        keys: FileLinkKeys,
+        keys: SendLinkKeys,
         peer_id: str,
         context: Callable[[], ssl.SSLContext],
-        link: FileLink | None,  # None for the sender.
-        places: Sequence[MeetingPlace] = (),
+        link: SendLink | None,  # None for the sender.
+        places: Sequence[DiscoveryMethod] = (),
     ) -> None:
         self._keys = keys
         self.files = {link.name: _file_view(link)} if link else {}
@@ -66,11 +66,11 @@ class FileLinkTrackers:
 
     async def show_swarm(
         self, group: str, name: str, *, manifest_id: str | None = None, is_stuck: bool = False
-    ) -> t.SwarmAnswer:
+    ) -> t.SwarmResponse:
         if name in self.files:
             self._wanted.add(name)
         await self._search.find_first_peer()
-        return t.SwarmAnswer(
+        return t.SwarmResponse(
             group=group, name=name, manifest_id=manifest_id or "", peers=list(self._search.peers.values())
         )
 
@@ -98,13 +98,13 @@ class FileLinkTrackers:
 
     async def announce(
         self, peer_id: str, body: t.AnnounceBody, *, after: str = "", until: str = ""
-    ) -> t.AnnounceAnswer:
+    ) -> t.AnnounceResponse:
         self._search.own_addresses = body.addresses
         if not body.leaving:
-            self._search.visit_places()
-        return t.AnnounceAnswer(lease_seconds=1800, announce_seconds=600, whole_wanted=False, dropped=[])
+            self._search.start_discovery()
+        return t.AnnounceResponse(lease_seconds=1800, announce_seconds=600, needs_full_announcement=False, dropped=[])
 
-    async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckAnswer:
+    async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckResponse:
         raise _api_problem(problems.NO_SUCH_ROUTE, "reachability cannot be checked without trackers")
 
     def relay_peer(self, tracker: str, peer_id: str) -> AsyncIterator[t.RelayMessage]:
@@ -112,38 +112,38 @@ class FileLinkTrackers:
 
     # --- the file -------------------------------------------------------------------------------
 
-    async def publish_file(self, version: PublishVersion, *, key: str | None = None) -> t.FileAnswer:
+    async def publish_file(self, version: PublishVersion, *, key: str | None = None) -> t.FileResponse:
         fields = {
             field: value
             for field, value in structs.asdict(version).items()
             if field in t.FileView.__struct_fields__
         }
         self.files[version.name] = t.FileView(seeders=1, leechers=0, shared_by="", shared_at="", **fields)
-        return t.FileAnswer(file=self.files[version.name])
+        return t.FileResponse(file=self.files[version.name])
 
-    async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileAnswer:
+    async def show_file(self, group: str, name: str, *, version: int | None = None) -> t.FileResponse:
         if name not in self.files:
             raise _api_problem(problems.NOT_FOUND, f"this peer knows no file {name}")
-        return t.FileAnswer(file=self.files[name])
+        return t.FileResponse(file=self.files[name])
 
-    async def list_versions(self, group: str, name: str) -> t.VersionsAnswer:
-        return t.VersionsAnswer(versions=[(await self.show_file(group, name)).file])
+    async def list_versions(self, group: str, name: str) -> t.VersionsResponse:
+        return t.VersionsResponse(versions=[(await self.show_file(group, name)).file])
 
-    async def show_group(self, group: str) -> t.GroupAnswer:
+    async def show_group(self, group: str) -> t.GroupResponse:
         raise _api_problem(problems.NOT_FOUND, "A send link has no group.")
 
-    async def list_files(self, group: str) -> t.FilesAnswer:
-        return t.FilesAnswer(files=list(self.files.values()))
+    async def list_files(self, group: str) -> t.FilesResponse:
+        return t.FilesResponse(files=list(self.files.values()))
 
     # --- authorization: anyone who has the link is allowed, and nothing is revoked ----------------
 
-    async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerAnswer:
+    async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerResponse:
         certificate = self._keys.authority.certify(csr_pem, peer_id)
-        return t.PeerAnswer(
+        return t.PeerResponse(
             peer_id=peer_id, certificate_pem=certificate.pem, expires_at=certificate.expires_at.isoformat()
         )
 
-    async def issue_token(self, group: str, peer_id: str) -> t.TokenAnswer:
+    async def issue_token(self, group: str, peer_id: str) -> t.TokenResponse:
         now_ms = time.time_ns() // 1_000_000
         claims = Claims(
             user=user_of(peer_id),
@@ -154,33 +154,33 @@ class FileLinkTrackers:
             expires_at_ms=now_ms + TOKEN_MS + CLOCK_DIFFERENCE_MS_MAX,
         )
         token = sign_token(claims, self._keys.token_key, KEY_ID)
-        return t.TokenAnswer(token=token, epoch=1, issued_at_ms=now_ms, expires_at_ms=now_ms + TOKEN_MS)
+        return t.TokenResponse(token=token, epoch=1, issued_at_ms=now_ms, expires_at_ms=now_ms + TOKEN_MS)
 
-    async def list_signing_keys(self) -> t.KeysAnswer:
+    async def list_signing_keys(self) -> t.SigningKeysResponse:
         raw = self._keys.token_key.public_key().public_bytes_raw()
         public_key = base64.urlsafe_b64encode(raw).decode()
-        return t.KeysAnswer(
+        return t.SigningKeysResponse(
             keys=[t.SigningKeyView(key_id=KEY_ID, node_id="", public_key=public_key, valid_until_ms=None)]
         )
 
-    async def list_revocations(self, group: str) -> t.RevocationsAnswer:
-        return t.RevocationsAnswer(revocations=[])
+    async def list_revocations(self, group: str) -> t.RevocationsResponse:
+        return t.RevocationsResponse(revocations=[])
 
-    async def put_follower(
+    async def put_sync_report(
         self,
         group: str,
         peer_id: str,
-        report: t.FollowerReport | None,
+        report: t.SyncReport | None,
         after_revision: int,
         is_repeated: bool = False,
-    ) -> t.FollowerAnswer:
-        return t.FollowerAnswer(accepted=True)
+    ) -> t.SyncReportResponse:
+        return t.SyncReportResponse(accepted=True)
 
-    async def note_heard(self, peer_id: str, epoch: int) -> t.Done:
+    async def acknowledge_revocations(self, peer_id: str, epoch: int) -> t.Done:
         return t.Done()
 
-    async def list_quarantine(self, group: str) -> t.QuarantineAnswer:
-        return t.QuarantineAnswer(peers=[])
+    async def list_quarantine(self, group: str) -> t.BansResponse:
+        return t.BansResponse(peers=[])
 
     def within(self, seconds: float) -> Self:
         return self
@@ -197,7 +197,7 @@ def _joined(file: t.FileView, peer: t.SwarmPeer) -> t.WatchEvent:
     )
 
 
-def _file_view(link: FileLink) -> t.FileView:
+def _file_view(link: SendLink) -> t.FileView:
     piece_bytes = piece_bytes_for(link.size_bytes)
     return t.FileView(
         group=GROUP,

@@ -16,26 +16,26 @@ from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cluster.api import certificates
 from cluster.api.computer import computer_name
 from cluster.api.invite_links import LinkError, parse_access_key
-from cluster.api.types import KeySessionAnswer, KeySessionBody, SessionAnswer, StatusAnswer
+from cluster.api.types import KeySessionResponse, KeySessionBody, SessionResponse, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
 from peer.home.home import (
     Home,
     HomeCluster,
-    check_home_is_of,
+    check_home_owner,
     check_kind_of_home,
     home_cluster,
-    learnt_trackers,
+    discovered_trackers,
 )
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.home.pending_writes import PendingWrites
-from peer.home.saved_credentials import KeptAccount, forget_account, keep_account
+from peer.home.saved_credentials import SavedCredentials, delete_credentials, save_credentials
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings
 from state_machine.schema.names import is_key_user
 from trimaran.errors import usage_error
-from trimaran.reports import WhoReport
+from trimaran.reports import LoginResult
 
 log = logging.getLogger("trimaran.peer")
 
@@ -44,7 +44,7 @@ KEY_SIGN_IN_SECONDS_MAX: Final = 60.0  # Thousands of devices may log in at once
 WHOAMI_SECONDS_MAX: Final = 2.0  # After this, `whoami` falls back to the saved login.
 
 
-def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeCluster:
+def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeCluster:
     return HomeCluster(
         user=user,
         trackers=tuple(trackers),
@@ -55,7 +55,7 @@ def _cluster_of(user: str, trackers: list[str], status: StatusAnswer) -> HomeClu
 
 async def sign_in_with_key(
     trackers: TrackerClient, key: str, peer_key: EllipticCurvePrivateKey
-) -> KeySessionAnswer:
+) -> KeySessionResponse:
     """Exchange an access key for a session and a certificate for `peer_key`. Raises `TrackerError` and
     `TrimaranError`.
     """
@@ -95,22 +95,22 @@ class AccountSession:
                     self._settings.trackers,
                     ca=self._settings.ca,
                     insecure=self._settings.insecure,
-                    learnt=learnt_trackers(self._home.folder, self._settings.trackers),
-                    on_learnt=self._save_trackers,
+                    discovered=discovered_trackers(self._home.folder, self._settings.trackers),
+                    on_discovered=self._save_trackers,
                 )
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
                 self._client.spread()
         return self._client
 
-    async def _save_trackers(self, trackers: list[str], status: StatusAnswer) -> None:
+    async def _save_trackers(self, trackers: list[str], status: StatusResponse) -> None:
         """Save the addresses and keys of the cluster's trackers, if they have changed."""
         cluster = home_cluster(self._home.folder, trackers)
         if cluster is None:
             return  # The home has not logged in to this cluster yet.
-        learnt = _cluster_of(cluster.user, trackers, status)
+        discovered = _cluster_of(cluster.user, trackers, status)
         try:
-            if learnt != cluster:
-                await asyncio.to_thread(learnt.save, self._home.folder)
+            if discovered != cluster:
+                await asyncio.to_thread(discovered.save, self._home.folder)
         except OSError as error:
             log.warning("cannot save the tracker addresses: %s", error)
 
@@ -119,16 +119,16 @@ class AccountSession:
             raise not_signed_in()
         return self.identity.sign_in
 
-    async def register(self, user: str, password: str, invite: str = "") -> WhoReport:
-        check_home_is_of(self._home.folder, self._settings.trackers, user)
+    async def register(self, user: str, password: str, invite: str = "") -> LoginResult:
+        check_home_owner(self._home.folder, self._settings.trackers, user)
         with translated_errors():
             await self._pending_writes.once(
                 f"register/{user}",
                 lambda key: self.tracker_client().with_key(key).register(user, password, invite),
             )
-        return WhoReport(user=user, peer_id=self.identity.peer_id)
+        return LoginResult(user=user, peer_id=self.identity.peer_id)
 
-    async def login(self, user: str, password: str) -> WhoReport:
+    async def login(self, user: str, password: str) -> LoginResult:
         """Log in and save the session. For an access key, `password` is the key, and is saved for automatic logins."""
         await asyncio.to_thread(check_kind_of_home, self._home.folder, user)
         with translated_errors():
@@ -137,18 +137,18 @@ class AccountSession:
             )
         await self._save_cluster(answer.user)
         if is_key_user(user):
-            await asyncio.to_thread(keep_account, self._home.folder, KeptAccount(answer.user, password))
+            await asyncio.to_thread(save_credentials, self._home.folder, SavedCredentials(answer.user, password))
         await self._use_session(answer)
-        return WhoReport(user=answer.user, peer_id=self.identity.peer_id)
+        return LoginResult(user=answer.user, peer_id=self.identity.peer_id)
 
-    async def _sign_in_with_key(self, key: str) -> SessionAnswer:
+    async def _sign_in_with_key(self, key: str) -> SessionResponse:
         # Spread the load, because all devices of a fleet have the same tracker list.
         self.tracker_client().spread()
         answer = await sign_in_with_key(self.tracker_client(), key, self.identity.key)
         await self.identity.set_certificate(answer.certificate_pem)
         return answer
 
-    async def _sign_in(self, user: str, password: str) -> SessionAnswer:
+    async def _sign_in(self, user: str, password: str) -> SessionResponse:
         """Get a new session, and bind this peer to it. Raises TrackerError."""
         answer = await self.tracker_client().login(user, password)
         trackers = self.tracker_client().as_session(answer.session)
@@ -167,7 +167,7 @@ class AccountSession:
             cluster = _cluster_of(user, trackers.trackers, status)
         await asyncio.to_thread(cluster.save, self._home.folder)
 
-    async def _use_session(self, answer: SessionAnswer) -> None:
+    async def _use_session(self, answer: SessionResponse) -> None:
         await self._set_sign_in(SignIn(answer.user, answer.session, answer.expires_at, time.time()))
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
@@ -176,7 +176,7 @@ class AccountSession:
     async def logout(self) -> int:
         sign_in = self._require_sign_in()
         if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
-            await asyncio.to_thread(forget_account, self._home.folder)
+            await asyncio.to_thread(delete_credentials, self._home.folder)
             await self._set_sign_in(None)
             return 0
         try:
@@ -192,7 +192,7 @@ class AccountSession:
         await self._set_sign_in(None)
         return revision
 
-    async def whoami(self) -> WhoReport:
+    async def whoami(self) -> LoginResult:
         sign_in = self._require_sign_in()
         try:
             trackers = self.tracker_client().within(WHOAMI_SECONDS_MAX)
@@ -201,7 +201,7 @@ class AccountSession:
             if not is_unanswered(error):
                 raise translate_tracker_error(error) from error
             user = sign_in.user
-        return WhoReport(user=user, peer_id=self.identity.peer_id)
+        return LoginResult(user=user, peer_id=self.identity.peer_id)
 
     async def change_password(self, password: str, new_password: str) -> int:
         sign_in = self._require_sign_in()

@@ -35,7 +35,7 @@ from peer.home.identity import Identity
 from peer.home.records import ShareKey
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import GuestLinks
-from peer.public_links.server import GuestServer
+from peer.public_links.server import PublicLinkServer
 from peer.replica.keeper import Keeper
 from peer.replica.keepers import Keepers
 from peer.router.port_mapping import PortMapping
@@ -144,7 +144,7 @@ class Engine:
             connect=self.connections.accept,
         )
         self.guest_links = GuestLinks(self, settings.guests)
-        self.guest_server = GuestServer(self, self.guest_links, self.server.uploads)
+        self.guest_server = PublicLinkServer(self, self.guest_links, self.server.uploads)
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
             identity=identity,
@@ -353,17 +353,17 @@ class Engine:
     def _find_sources(self, group: str) -> None:
         for driver in self._drivers(group):
             if not driver.has_source:
-                self.peer_discovery.find(driver, has_news=True)
+                self.peer_discovery.find(driver, has_updates=True)
 
-    def rights_changed(self) -> None:
-        self.readings.rights_changed()
+    def permissions_changed(self) -> None:
+        self.readings.permissions_changed()
         self.server.recheck()
         self.connections.close_unauthorized()
-        self.downloads.rights_changed()
+        self.downloads.permissions_changed()
         self.guest_links.check()
 
     def session_ended(self) -> None:
-        self.rights_changed()
+        self.permissions_changed()
         self.on_session_ended()
 
     def join_requests_changed(self) -> None:
@@ -373,7 +373,7 @@ class Engine:
         self.guest_links.set_allowed(group, allowed)
 
     def token_renewed(self, group: str) -> None:
-        self.readings.rights_changed()
+        self.readings.permissions_changed()
         self.catalog.show_group(group)
         self.downloads.stop_earlier_group(group)
         self.connections.push_token(group)
@@ -390,7 +390,7 @@ class Engine:
         self.follower.file_published(file.group, file.name)
         self._tell_keeper(file.group, file.name)
 
-    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         self.readings.look_again(group)
         self.changes.files_listed(group, listed)
         self.changes.check_offers(group, listed)
@@ -433,7 +433,7 @@ class Engine:
         self.changes.group_lost(group, reason)
         self.downloads.stop_where(group, lambda _: True, reason)
         self.follower.group_lost(group, reason)
-        self.rights_changed()
+        self.permissions_changed()
 
     def group_deleted(self, group: str, group_id: int) -> None:
         self.run_in_background(self.forget(group, lambda known_id: known_id == group_id))
@@ -471,11 +471,11 @@ class Engine:
 
     def trackers_unreachable(self) -> None:
         for driver in self.drivers:
-            driver.feed(ev.TrackersAway())
+            driver.feed(ev.TrackersUnreachable())
 
     def trackers_reachable(self) -> None:
         for driver in self.drivers:
-            driver.feed(ev.TrackersBack())
+            driver.feed(ev.TrackersReachable())
 
     def _drivers(self, group: str, manifest_id: str = "") -> Iterator[DownloadDriver]:
         """Yield the drivers of a group's downloads and range reads, optionally only those of one version."""

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.types import AnnounceAnswer
+from cluster.api.types import AnnounceResponse
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
 from peer.download.status import saved_rows
@@ -26,16 +26,16 @@ from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
 from peer.sharing.waiting_shares import waiting_rows
-from peer.tracker.saved_permissions import forget_saved_rights
+from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
 from trimaran.errors import TrimaranError
 from trimaran.reports import (
-    FollowReport,
-    GuestLinkReport,
-    KeepReport,
+    SyncFolder,
+    PublicLinkInfo,
+    LocalReplica,
     Limits,
-    PsRow,
+    Transfer,
 )
 
 
@@ -53,7 +53,7 @@ class SessionEvents:
     def session_refused(self, refusal: Exception | None) -> None:
         """The trackers reject the engine's session. The engine may still be starting."""
 
-    def announced(self, answer: AnnounceAnswer) -> None:
+    def announced(self, answer: AnnounceResponse) -> None:
         """A tracker has responded to an announce."""
 
     async def closing(self) -> None:
@@ -137,7 +137,7 @@ class LocalSession(AccountSession):
         await self._stop_engine()
         await super()._set_sign_in(sign_in)
         if sign_in is None:
-            await asyncio.to_thread(forget_saved_rights, self.database)
+            await asyncio.to_thread(clear_saved_permissions, self.database)
         elif was_running:
             await self.start_engine(resume=True)
 
@@ -177,7 +177,7 @@ class LocalSession(AccountSession):
             if engine is not None:
                 await engine.stop()
             # The tokens are bound to the old key.
-            await asyncio.to_thread(forget_saved_rights, self.database)
+            await asyncio.to_thread(clear_saved_permissions, self.database)
             await asyncio.to_thread(adopt_next_identity, self._home)
             self.identity = Identity(self._home, self._settings.ca, insecure=self._settings.insecure)
         await self.start_engine(resume=True)
@@ -198,7 +198,7 @@ class LocalSession(AccountSession):
             self._user_client, engine.agent, self.identity, self._home.folder, self._settings.ca
         )
         engine.server.routes_without_token["GET", TRACKERS_PATH] = search.show
-        engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.take_news
+        engine.server.routes_without_token["PUT", TRACKERS_PATH] = search.receive_addresses
         engine.run_in_background(search.keep_asking())
 
     async def account(self) -> Account:
@@ -211,7 +211,7 @@ class LocalSession(AccountSession):
 
     # --- status, also while the engine is stopped -------------------------------------------------
 
-    async def ps(self) -> list[PsRow]:
+    async def ps(self) -> list[Transfer]:
         waiting = await asyncio.to_thread(waiting_rows, self.database)
         if self.engine is not None:
             return self.engine.downloads.rows() + waiting
@@ -235,19 +235,19 @@ class LocalSession(AccountSession):
         if self.engine is not None:
             self.engine.set_limits(limits)
 
-    async def followed(self) -> list[FollowReport]:
+    async def followed(self) -> list[SyncFolder]:
         if self.engine is not None:
             return await self.engine.follower.reports()
         return await asyncio.to_thread(
             saved_reports, self.database, owner_of_records(self._require_sign_in().user)
         )
 
-    async def kept(self) -> list[KeepReport]:
+    async def kept(self) -> list[LocalReplica]:
         if self.engine is not None:
             return await self.engine.keepers.reports()
         return await asyncio.to_thread(saved_keep_reports, self.database, self._require_sign_in().user)
 
-    async def guest_links(self) -> list[GuestLinkReport]:
+    async def guest_links(self) -> list[PublicLinkInfo]:
         if self.engine is None:
             return await asyncio.to_thread(saved_guest_links, self.database)
         return [self.engine.guest_links.report(link) for link in self.engine.guest_links]

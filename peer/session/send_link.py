@@ -1,6 +1,6 @@
 """`LinkSession`, which sends or receives the file of a send link without an account or a cluster.
 
-It runs the same engine as a group does, but gives it `FileLinkTrackers` instead of a tracker client, and a CA that is
+It runs the same engine as a group does, but gives it `SendLinkTrackers` instead of a tracker client, and a CA that is
 derived from the link's secret.
 """
 
@@ -17,11 +17,11 @@ from cluster.api.durable_files import write_durably
 from peer.bitfield import PieceSet
 from peer.home.home import Home
 from peer.home.identity import SignIn
-from peer.send_links.discovery import MeetingPlace
-from peer.send_links.keys import FileLinkKeys
-from peer.send_links.link import FileLink
+from peer.send_links.discovery import DiscoveryMethod
+from peer.send_links.keys import SendLinkKeys
+from peer.send_links.link import SendLink
 from peer.send_links.peer_search import user_of
-from peer.send_links.trackers import FileLinkTrackers
+from peer.send_links.trackers import SendLinkTrackers
 from peer.session.engine import Engine
 from peer.session.local import LocalSession, SessionEvents
 from peer.settings import PeerSettings
@@ -48,10 +48,10 @@ class LinkSession(LocalSession):
         events: SessionEvents,
         *,
         secret: bytes,
-        link: FileLink | None,
-        places: Sequence[MeetingPlace],
+        link: SendLink | None,
+        places: Sequence[DiscoveryMethod],
     ) -> None:
-        keys = FileLinkKeys(secret)
+        keys = SendLinkKeys(secret)
         ca = home.folder / "ca.pem"
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home, events)
@@ -67,7 +67,7 @@ class LinkSession(LocalSession):
         self._connections: dict[str, tuple[SwarmConnection, int]] = {}
         # The pieces that were sent to each peer. One that streams the file to a pipe never announces what it has.
         self._sent: dict[str, PieceSet] = {}
-        self._link_trackers = FileLinkTrackers(keys, self.identity.peer_id, context, link, places)
+        self._link_trackers = SendLinkTrackers(keys, self.identity.peer_id, context, link, places)
 
     def _trackers_for_engine(self) -> Trackers:
         return self._link_trackers
@@ -90,11 +90,11 @@ class LinkSession(LocalSession):
         assert self.listen_address is not None
         return int(self.listen_address.rpartition(":")[2])
 
-    def link(self, name: str, *, lan: bool = False, dht: bool = False) -> FileLink:
+    def link(self, name: str, *, lan: bool = False, dht: bool = False) -> SendLink:
         """Return the link to the shared or downloaded file, with this peer's addresses. The engine must be running."""
         file, engine = self._link_trackers.files.get(name), self.engine
         assert file is not None and engine is not None, "share or get the file first"
-        return FileLink(
+        return SendLink(
             name=file.name,
             kind=file.kind,
             size_bytes=file.size_bytes,

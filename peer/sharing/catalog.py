@@ -579,7 +579,7 @@ class Catalog:
 
     def why_refused(self, group: GroupKey, key: ShareKey) -> str:
         """Return why a version may not be offered now; "" if it may."""
-        if self._context.agent.credentials.is_earlier_group(*group):
+        if self._context.agent.credentials.is_former_group(*group):
             return EARLIER_GROUP
         return self.lost_groups.get(group.name) or self.refusals.get(key, "")
 

@@ -23,9 +23,9 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
-from peer.errors import in_quarantine, is_refusal, translate_tracker_error
+from peer.errors import banned_error, is_refusal, translate_tracker_error
 from peer.home.records import GroupKey
-from peer.manifest import MANIFEST_BYTES_MAX, Manifest, OtherManifestError
+from peer.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestMismatchError
 from peer.sharing.catalog import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
@@ -38,7 +38,7 @@ from trimaran.errors import UnfinishedError
 
 T = TypeVar("T")
 
-PATIENCE_SECONDS: Final = 0.5  # The hedging delay before the next peer is asked too.
+HEDGE_SECONDS: Final = 0.5  # The hedging delay before the next peer is asked too.
 ASKED_AT_ONCE: Final = 3
 # Leaves one request for a seeder even if all these leechers hang.
 ASKED_BEFORE_SEEDERS: Final = ASKED_AT_ONCE - 1
@@ -56,7 +56,7 @@ BUSY_SECONDS: Final = head_start.SECONDS_MAX + 2.0
 # The tracker request timeout while the trackers are considered unreachable.
 UNREACHABLE_SECONDS_MAX: Final = 1.0
 FAILURES_SHOWN_MAX: Final = 3  # The most connection failures that one message lists.
-NOBODY_RUNS: Final = "no peer that has this file is online"
+NO_PEER_ONLINE: Final = "no peer that has this file is online"
 
 # Decoding a manifest takes many times its size in memory, and the allocator keeps that memory for each thread that has
 # used it. So one thread decodes all responses.
@@ -64,7 +64,7 @@ _DECODING_THREAD: Final = ThreadPoolExecutor(1, "decode")
 _lists_decoder: Final = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=LISTS_MAX)])
 
 
-class Asked(NamedTuple):
+class FetchRequest(NamedTuple):
     """The version to fetch, and how long to try."""
 
     group: GroupKey
@@ -78,7 +78,7 @@ class Asked(NamedTuple):
     advice: str = ""  # Appended to the reason if no peer is online.
 
 
-class Answered(Struct):
+class Responders(Struct):
     """The peers of a swarm, and the ids of those that have responded. A download asks the latter first."""
 
     peers: list[t.SwarmPeer] = []
@@ -92,7 +92,7 @@ class Answered(Struct):
 
 
 def share_again(path: str) -> str:
-    """Return the advice that follows `NOBODY_RUNS` if the download's target exists. Only the user may offer its
+    """Return the advice that follows `NO_PEER_ONLINE` if the download's target exists. Only the user may offer its
     content.
     """
     return f". If {path} has the same content, cancel the download and share it again"
@@ -112,12 +112,12 @@ class Fetcher:
     full.
     """
 
-    def __init__(self, context: SharingContext, asked: Asked, answered: Answered | None = None) -> None:
+    def __init__(self, context: SharingContext, asked: FetchRequest, answered: Responders | None = None) -> None:
         self._context = context
         self._asked = asked
         self._turn_seconds = TURN_SECONDS
         self._was_round_cut = False
-        self.answered = answered or Answered()
+        self.answered = answered or Responders()
 
     async def manifest(self, *, saves: bool = True) -> Manifest:
         """Return the manifest, and save it in the home. Raises ManifestError if it cannot be used.
@@ -135,7 +135,7 @@ class Fetcher:
                 for copy in context.catalog.find(group.name, name)
             )
         )
-        load = context.store.keep_manifest if saves else context.store.manifest
+        load = context.store.touch_manifest if saves else context.store.manifest
         if is_known and (saved := await asyncio.to_thread(load, manifest_id)) is not None:
             if key not in context.store.fetched:  # A range read may outlive the offer.
                 context.store.fetched.append(key)
@@ -144,7 +144,7 @@ class Fetcher:
         def decode(body: memoryview) -> Manifest | None:
             try:
                 return Manifest.decode(body, manifest_id)
-            except OtherManifestError:
+            except ManifestMismatchError:
                 return None
 
         manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
@@ -238,7 +238,7 @@ class Fetcher:
             asked.group.name, asked.name, asked.manifest_id
         ) as listener:
             while True:
-                listener.has_news.clear()
+                listener.has_updates.clear()
                 if listener.is_outdated or loop.time() >= find_at:
                     listener.is_outdated = False
                     found_peers, is_fresh = await self._find_peers(is_stuck=bool(known))
@@ -257,7 +257,7 @@ class Fetcher:
                 if (found := await self._round(asking_order(peers), ask)) is not None:
                     return found
                 if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
-                    raise in_quarantine(asked.group.name, context.peer_id)
+                    raise banned_error(asked.group.name, context.peer_id)
                 code, reason = _reason(others, failures, asked.advice)
                 slow_seconds = asked.slow_seconds_max if self._was_round_cut else 0.0
                 if patience_seconds is not None and loop.time() - started_at >= max(
@@ -337,7 +337,7 @@ async def _first_result(
                 requests.append(asyncio.create_task(ask(not_asked.pop())))
                 turn_ends_at = loop.time() + turn_seconds
             done, _ = await asyncio.wait(
-                requests, timeout=min(PATIENCE_SECONDS, turn_seconds), return_when=asyncio.FIRST_COMPLETED
+                requests, timeout=min(HEDGE_SECONDS, turn_seconds), return_when=asyncio.FIRST_COMPLETED
             )
             for task in done:
                 requests.remove(task)
@@ -355,7 +355,7 @@ async def _first_result(
 def _reason(peers: list[t.SwarmPeer], failures: dict[str, str], advice: str) -> tuple[str, str]:
     """Return a code and a description of why no peer has responded."""
     if not peers:
-        return "no-peers", NOBODY_RUNS + advice
+        return "no-peers", NO_PEER_ONLINE + advice
     if all(peer.quarantined for peer in peers):
         return (
             "quarantined",

@@ -30,7 +30,7 @@ from peer.sharing.choices import SavedChoices
 from peer.sharing.publisher import Publisher, got_all_files, other_version
 from peer.storage.hasher import with_folder_rows
 from peer.storage.index import FOLDER, Row, is_file
-from peer.storage.scanner import Scan, Seen
+from peer.storage.scanner import Scan, ScannedFile
 from trimaran.errors import ConflictError, TrimaranError
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
@@ -49,7 +49,7 @@ class _Watched(Struct):
     scan_at: float
     first_news_at: float = math.inf  # since the last scan
     last_news_at: float = math.inf
-    changes: dict[str, tuple[Seen | None, float]] = {}  # by path: how it looks, and since when
+    changes: dict[str, tuple[ScannedFile | None, float]] = {}  # by path: how it looks, and since when
     hashed: dict[str, Row] = {}  # of those changes, while the trackers or the user are waited for
     since: float | None = None  # Unix time of the oldest change that is not published
     warning: str = ""
@@ -238,7 +238,7 @@ class FolderWatch:
             before = await asyncio.to_thread(context.store.manifest, copy.version.manifest_id)
             current = await publisher.file_in_group(copy.group.name, copy.name)
             is_same_file = current is not None and not copy.is_before(current.file_id)
-            if current is None or not is_same_file or context.agent.credentials.is_earlier_group(*copy.group):
+            if current is None or not is_same_file or context.agent.credentials.is_former_group(*copy.group):
                 raise ConflictError("The group no longer has this file.", code="conflict")
             is_same = before is not None and await asyncio.to_thread(before.has_content_of, manifest)
             has_current = current.manifest_id == copy.version.manifest_id and (got_all_files(copy) or is_same)
@@ -277,7 +277,7 @@ def _since(ctime_ns: int, now: float, news_at: float) -> float:
     return news_at if age_seconds < 0 else now - age_seconds
 
 
-def _changes(found: Scan, rows: Mapping[str, Row]) -> dict[str, tuple[Seen | None, int]]:
+def _changes(found: Scan, rows: Mapping[str, Row]) -> dict[str, tuple[ScannedFile | None, int]]:
     """Return the paths that look different: how they look, and when they changed, in nanoseconds. What is gone looks like
     None, and so does a new empty folder."""
 
@@ -288,7 +288,7 @@ def _changes(found: Scan, rows: Mapping[str, Row]) -> dict[str, tuple[Seen | Non
         except OSError:
             return changed_ns(folder.rpartition("/")[0]) if folder else time.time_ns()
 
-    changes: dict[str, tuple[Seen | None, int]] = {}
+    changes: dict[str, tuple[ScannedFile | None, int]] = {}
     for path, seen in found.files.items():
         row = rows.get(path)
         if (

@@ -74,7 +74,7 @@ class GroupChanges:
 
     def _copies(self, group: str) -> list[Copy]:
         """Return the copies of the group that has this name now."""
-        is_earlier = self._context.agent.credentials.is_earlier_group
+        is_earlier = self._context.agent.credentials.is_former_group
         return [
             copy
             for copy in self._catalog.copies.values()
@@ -95,7 +95,7 @@ class GroupChanges:
 
     # --- files ----------------------------------------------------------------------------------
 
-    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         by_name = {file.name: file for file in listed.files}
         by_id = {file.file_id: file for file in listed.files if file.file_id}  # File links have no ids.
         copies = self._copies(group)
@@ -195,7 +195,7 @@ class GroupChanges:
             self._to_ask.add(key[:2])
             self._context.run_in_background(check())
 
-    def check_offers(self, group: str, listed: t.FilesAnswer) -> None:
+    def check_offers(self, group: str, listed: t.FilesResponse) -> None:
         """Find the offers that were withdrawn while this peer missed events. Call this after `files_listed`.
 
         Until that is done, or no tracker responds, the group's content is neither served nor reused. It costs one request
@@ -261,7 +261,7 @@ class GroupChanges:
 
     def _known_publications(self, group: str, name: str) -> Publications:
         """Return the publications of this peer's offers of a file, in the group that has this name now."""
-        is_earlier = self._context.agent.credentials.is_earlier_group
+        is_earlier = self._context.agent.credentials.is_former_group
         keys = {copy.group for copy in self._catalog.find(group, name) if not is_earlier(*copy.group)}
         return {
             offer.manifest_id: offer.publications for key in keys for offer in self._catalog.offers(key, name)

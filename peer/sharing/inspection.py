@@ -52,7 +52,7 @@ def inspect(
     found, folder = Inspection(), copy.path.rpartition("/")[0]
     troubles: dict[str, str] = {}
     files = 0
-    for path, row in store.index.each_row(copy):
+    for path, row in store.index.iter_rows(copy):
         if not is_file(row.content):
             continue
         files += 1

@@ -22,7 +22,7 @@ from aiohttp import web
 
 from cluster.api.certificates import peer_id_of
 from cluster.api.network.abort import abort
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, network_of, shake_hands
+from cluster.api.network.acceptor import Acceptor, ConnectionSlots, network_of, accept_with_tls
 from cluster.api.network.server_log import server_log
 
 log = logging.getLogger("trimaran.peer.listener")
@@ -30,7 +30,7 @@ log = logging.getLogger("trimaran.peer.listener")
 SERVER_NAME: Final = "Trimaran"
 CONNECTIONS_MAX: Final = 1024
 HANDSHAKE_SECONDS_MAX: Final = 10.0
-STRANGER_SECONDS_MAX: Final = 30.0  # A connection that sends no valid token in this time is closed.
+UNAUTHENTICATED_SECONDS_MAX: Final = 30.0  # A connection that sends no valid token in this time is closed.
 # The most unsent bytes that the kernel buffers per socket. More would delay other responses on a slow link.
 UNSENT_BYTES_MAX: Final = 128 << 10
 BACKLOG: Final = 512
@@ -101,7 +101,7 @@ class LimitedServer(web.Server):
     async def _serve(self, make_connection: Callable[[], web.RequestHandler], opened: socket.socket) -> None:
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-        await shake_hands(make_connection, opened, self._tls, HANDSHAKE_SECONDS_MAX)
+        await accept_with_tls(make_connection, opened, self._tls, HANDSHAKE_SECONDS_MAX)
 
     def connection_made(self, handler: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Give a new connection an unauthenticated slot. aiohttp calls this after the handshake."""
@@ -112,7 +112,7 @@ class LimitedServer(web.Server):
         address = self._relayed.get(handler, address)
         _close(self._unauthenticated.take(handler, network_of(str(address))))
         self._deadlines[handler] = asyncio.get_running_loop().call_later(
-            STRANGER_SECONDS_MAX, _close, handler
+            UNAUTHENTICATED_SECONDS_MAX, _close, handler
         )
 
     def connection_lost(self, handler: web.RequestHandler, exc: BaseException | None = None) -> None:

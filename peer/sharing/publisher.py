@@ -29,18 +29,18 @@ from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_share_name
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import Choices, Given, SavedChoices, changed
-from peer.sharing.fetcher import Asked, Fetcher
+from peer.sharing.fetcher import FetchRequest, Fetcher
 from peer.sharing.file_rights import FileRights
 from peer.sharing.saved_place import take_place
 from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
 from peer.storage.index import Row, is_file, link_target
-from peer.storage.plan import beside, two_sides
+from peer.storage.plan import conflict_copy_path, conflict_message
 from peer.storage.scanner import Scan, ScanOptions, scan
 from peer.storage.staging import sync_new_files
 from state_machine.commands import PublishVersion
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError
 from trimaran.hints import command_line
-from trimaran.reports import OnProgress, Progress, ShareReport, State
+from trimaran.reports import OnProgress, Progress, ShareResult, State
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -68,7 +68,7 @@ class Publisher:
         message: str = "",
         is_saved: bool = False,
         on_progress: OnProgress,
-    ) -> ShareReport:
+    ) -> ShareResult:
         """See `Client.share`. It reads all files, because some change without a trace.
 
         A file that `is_saved` only for this then moves to its place (`saved_place.py`).
@@ -102,7 +102,7 @@ class Publisher:
                 )
             if copy.update is not None:
                 raise _being_downloaded(copy)
-            if sides := [beside(path) for path in copy.conflicts if beside(path) in rows]:
+            if sides := [conflict_copy_path(path) for path in copy.conflicts if conflict_copy_path(path) in rows]:
                 raise ConflictError(
                     f"{copy.folder / sides[0]} is a conflict copy. Nothing was shared.",
                     code="conflict",
@@ -130,7 +130,7 @@ class Publisher:
             saved_at, warnings = await finish_even_if_cancelled(record())
         await self._forget_missing(key, name)
         await self.flush_announcements()
-        return ShareReport(
+        return ShareResult(
             group=group,
             name=name,
             manifest_id=manifest.id,
@@ -280,7 +280,7 @@ class Publisher:
 
         def save() -> None:
             changes: dict[str, Row | None] = dict(rows)
-            for path, old in index.each_row(copy):
+            for path, old in index.iter_rows(copy):
                 row = changes.setdefault(path, None)
                 if row and not old.ctime_ns and link_target(old.content) and old.signature == row.signature:
                     row = changes[path] = replaced(row, ctime_ns=0)  # it stays a received link
@@ -353,7 +353,7 @@ class Publisher:
         """
         if current.manifest_id == manifest.id or current.size_bytes != manifest.size_bytes:
             return None
-        asked = Asked(group, current.name, current.manifest_id, patience_seconds=0)
+        asked = FetchRequest(group, current.name, current.manifest_id, patience_seconds=0)
         try:
             async with asyncio.timeout(COMPARE_SECONDS_MAX):
                 theirs = await Fetcher(self._context, asked).manifest()
@@ -417,7 +417,7 @@ def _is_fresh(row: Row) -> bool:
 
 def got_all_files(copy: Copy) -> bool:
     """Whether each file of its version has reached a copy, at least beside the user's. Else it would publish their removal."""
-    return copy.is_whole and all(why == two_sides(path) for path, why in copy.conflicts.items())
+    return copy.is_whole and all(why == conflict_message(path) for path, why in copy.conflicts.items())
 
 
 def other_version(copy: Copy, current: t.FileView, outcome: str = "") -> TrimaranError:

@@ -26,7 +26,7 @@ from peer.sharing.saved_place import put_into_trash
 from peer.storage.trash import location
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
-from trimaran.reports import OnProgress, PsRow, ShareReport, State
+from trimaran.reports import OnProgress, Transfer, ShareResult, State
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -63,7 +63,7 @@ class WaitingShares:
     def __init__(self, context: SharingContext, publisher: Publisher) -> None:
         self._context = context
         self._publisher = publisher
-        self.tasks: dict[str, asyncio.Task[ShareReport | Exception]] = {}  # by the setting of each that waits
+        self.tasks: dict[str, asyncio.Task[ShareResult | Exception]] = {}  # by the setting of each that waits
         self._turn = asyncio.Lock()  # to publish
         self._changing = asyncio.Lock()  # to replace or drop a request, so that each has at most one task
 
@@ -72,7 +72,7 @@ class WaitingShares:
             if not request.refusal:
                 self._begin(request)
 
-    async def share(self, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool) -> ShareReport:
+    async def share(self, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool) -> ShareResult:
         """Share now, or else let the request wait. It can wait only for a group that this peer knows."""
         group_id = self._context.agent.credentials.group_id(request.group)
         if is_offline and group_id is not None:
@@ -91,7 +91,7 @@ class WaitingShares:
             warnings = await self._give_way(earlier, request)
         return msgspec.structs.replace(report, warnings=(*report.warnings, *warnings))
 
-    def task_of(self, group: str, name: str) -> asyncio.Task[ShareReport | Exception] | None:
+    def task_of(self, group: str, name: str) -> asyncio.Task[ShareResult | Exception] | None:
         """Return the task that publishes a waiting request. It is cancelled if the request is replaced or dropped."""
         return self.tasks.get(f"{_PREFIX}{group}/{name}")
 
@@ -128,7 +128,7 @@ class WaitingShares:
                 return [f"{said} It is in the trash: {location(row)}"] if row else []
         return [f"{said} It stays in {path}."]
 
-    async def _add(self, request: ShareRequest, group_id: int) -> ShareReport:
+    async def _add(self, request: ShareRequest, group_id: int) -> ShareResult:
         """Scan the path first, so that the user hears of secrets and bad names now."""
         path, group = Path(request.path), request.group
         choices, kept = await self._publisher.choose(
@@ -145,7 +145,7 @@ class WaitingShares:
             self._begin(request)
             replaced = await self._give_way(earlier, request)
         warning = f"{group} has a file {choices.name}. If yours differs, it needs --replace."
-        return ShareReport(
+        return ShareResult(
             group=group,
             name=choices.name,
             manifest_id="",
@@ -162,8 +162,8 @@ class WaitingShares:
     def _begin(self, request: ShareRequest) -> None:
         self.tasks[request.setting] = self._context.run_in_background(self._finish(request))
 
-    async def _finish(self, request: ShareRequest) -> ShareReport | Exception:
-        outcome: ShareReport | Exception | None
+    async def _finish(self, request: ShareRequest) -> ShareResult | Exception:
+        outcome: ShareResult | Exception | None
         async with self._turn:
             try:
                 while self._context.agent.trackers_unreachable or not (outcome := await self._try(request)):  # noqa: ASYNC110
@@ -180,7 +180,7 @@ class WaitingShares:
         del self.tasks[request.setting]
         return outcome
 
-    async def _try(self, request: ShareRequest) -> ShareReport | None:
+    async def _try(self, request: ShareRequest) -> ShareResult | None:
         """Return None if it must wait longer. Much may have happened since the user asked for it."""
         context, group = self._context, request.group
         try:
@@ -200,7 +200,7 @@ class WaitingShares:
                 return None
             raise
 
-    async def _publish(self, request: ShareRequest, on_progress: OnProgress) -> ShareReport:
+    async def _publish(self, request: ShareRequest, on_progress: OnProgress) -> ShareResult:
         return await self._publisher.share(
             Path(request.path),
             request.group,
@@ -227,10 +227,10 @@ def _load(database: StateDatabase) -> list[ShareRequest]:
     return [msgspec.msgpack.decode(body, type=ShareRequest) for (body,) in rows]
 
 
-def waiting_rows(database: StateDatabase) -> list[PsRow]:
+def waiting_rows(database: StateDatabase) -> list[Transfer]:
     """Return a row of `ps` for each request. Blocks."""
     return [
-        PsRow(
+        Transfer(
             group=each.group,
             name=each.name or "",
             state=State.WAITING,

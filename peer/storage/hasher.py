@@ -14,7 +14,7 @@ from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Kind, LinkEntry, Manifest
 from peer.paths import with_folders
 from peer.storage.index import FOLDER, Index, Row, Signature, is_file, link_content, link_target
-from peer.storage.scanner import Scan, Seen, unreadable
+from peer.storage.scanner import Scan, ScannedFile, unreadable
 from peer.storage.store import opened
 
 _LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
@@ -86,7 +86,7 @@ class Hasher:
                 with open(descriptor, "rb", closefd=False) as file:
                     chunks = cut(file, seen.signature.size_bytes, self._add_progress)
                 is_unchanged = (
-                    Seen.of(os.fstat(descriptor)) == seen and chunks.size_bytes == seen.signature.size_bytes
+                    ScannedFile.of(os.fstat(descriptor)) == seen and chunks.size_bytes == seen.signature.size_bytes
                 )
         except FileNotFoundError:
             is_unchanged = False

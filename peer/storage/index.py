@@ -144,7 +144,7 @@ class TrashRow(Struct, frozen=True, kw_only=True):
         return Signature(self.size_bytes, self.mtime_ns, self.inode)
 
 
-class Place(Struct, frozen=True, gc=False):
+class ContentLocation(Struct, frozen=True, gc=False):
     """A candidate location of a file: a path in a working copy, or an absolute path if `copy_id` is None."""
 
     copy_id: int | None
@@ -162,9 +162,9 @@ class Index:
 
     def rows(self, copy: Copy, *, pending: bool = False) -> dict[str, Row]:
         """Return a working copy's rows by path. With `pending`, return the journal of an unfinished update."""
-        return dict(self.each_row(copy, pending=pending))
+        return dict(self.iter_rows(copy, pending=pending))
 
-    def each_row(self, copy: Copy, *, pending: bool = False) -> Iterator[tuple[str, Row]]:
+    def iter_rows(self, copy: Copy, *, pending: bool = False) -> Iterator[tuple[str, Row]]:
         """Yield a working copy's (path, row) pairs in path order, reading one page at a time."""
         sql = (
             "SELECT path, content, size, mtime, inode, executable, status, listing, ctime FROM files "
@@ -229,7 +229,7 @@ class Index:
             if saves_copy:
                 self._database.put_copy(copy)
 
-    def intend(self, copy: Copy, rows: Mapping[str, Row], trashed: Iterable[TrashRow]) -> None:
+    def write_journal(self, copy: Copy, rows: Mapping[str, Row], trashed: Iterable[TrashRow]) -> None:
         """Write an update's journal: the pending rows, the planned trash entries, and the `Copy` record."""
         with self._database.transaction() as sql:
             sql.executemany(_PUT_ROW, _values(copy, rows, is_pending=True))
@@ -284,27 +284,27 @@ class Index:
         )
         return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder, Status.GONE))[0][0])
 
-    def lasting_trash_bytes(self, group: GroupKey, folder: str) -> int:
+    def unevictable_trash_bytes(self, group: GroupKey, folder: str) -> int:
         """Return the estimated disk usage of a group's trash in a folder, excluding evictable old versions."""
         sql = "SELECT total(size / ?1 + 1) * ?1 FROM trash WHERE group_key=?2 AND folder=?3 AND reason!='replaced'"
         return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder))[0][0])
 
     # --- Lookup by hash ---
 
-    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
+    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return candidate locations by file hash, unmodified files first. Unknown hashes are omitted."""
-        found: dict[bytes, list[Place]] = {}
+        found: dict[bytes, list[ContentLocation]] = {}
         for file_hash, copy_id, path, status in self._in_batches(_PLACES, group, file_hashes):
-            found.setdefault(file_hash, []).append(Place(copy_id, path, Status(status)))
+            found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, Status(status)))
         return found
 
-    def unlisted_places(self, copy: Copy) -> dict[bytes, list[Place]]:
+    def unlisted_places(self, copy: Copy) -> dict[bytes, list[ContentLocation]]:
         """Return a working copy's `UNLISTED` files. Only the same author's next version may reuse their
         chunks.
         """
         sql = "SELECT content, path FROM files WHERE copy=? AND listing=2"
         return {
-            content: [Place(copy.id, path, Status.CHANGED)]
+            content: [ContentLocation(copy.id, path, Status.CHANGED)]
             for content, path in self._database.read(sql, (copy.id,))
         }
 
@@ -464,7 +464,7 @@ class Index:
         """Return the entries of the trash in `folder`, or of every trash, oldest first."""
         return self._trash_rows("?1 IS NULL OR folder=?1", folder)
 
-    def kept_rows(self, copy: Copy) -> list[TrashRow]:
+    def history_rows(self, copy: Copy) -> list[TrashRow]:
         """Return the trash entries that form a replica's version history."""
         return self._trash_rows("group_key=? AND name=?", str(copy.group), copy.history_name)
 

@@ -181,7 +181,7 @@ def plan_history(wanted: Mapping[str, Wanted], held: Container[bytes]) -> Plan:
     return Plan(puts=[step for content, step in by_content.items() if content not in held])
 
 
-def beside(path: str) -> str:
+def conflict_copy_path(path: str) -> str:
     """Return the path of the conflict copy, which holds the group's version: `notes.conflict.txt` for
     `notes.txt`.
     """
@@ -195,9 +195,9 @@ def beside(path: str) -> str:
     return f"{folder}{slash}{stem}{suffix}"
 
 
-def two_sides(path: str) -> str:
+def conflict_message(path: str) -> str:
     """Return the message for a conflict in which the group's version was saved as a conflict copy."""
-    return f"yours stays; the group's is {beside(path).rpartition('/')[2]}"
+    return f"yours stays; the group's is {conflict_copy_path(path).rpartition('/')[2]}"
 
 
 def make_plan(
@@ -232,12 +232,12 @@ def make_plan(
         elif new.content == FOLDER:
             blocked.add(path)
             planner.plan.conflicts[path] = "something of yours is in the place of this folder"
-        elif beside(path) not in wanted and planner.settle(path, new):
+        elif conflict_copy_path(path) not in wanted and planner.settle(path, new):
             continue
-        elif beside(path) not in wanted and planner.want(beside(path), new):
-            planner.plan.conflicts[path] = two_sides(path)
+        elif conflict_copy_path(path) not in wanted and planner.want(conflict_copy_path(path), new):
+            planner.plan.conflicts[path] = conflict_message(path)
         else:
-            planner.plan.conflicts[path] = f"yours stays, and so does your {beside(path).rpartition('/')[2]}"
+            planner.plan.conflicts[path] = f"yours stays, and so does your {conflict_copy_path(path).rpartition('/')[2]}"
     for path in sorted(rows.keys() - wanted.keys() - planner.placed, reverse=True):
         if selector.takes(path, is_folder=rows[path].content == FOLDER):
             planner.drop(path)
@@ -294,8 +294,8 @@ class _Planner:
 
         The local file then counts as a modification of the group's version.
         """
-        row = self._rows.get(beside(path))
-        if row is None or row.content != new.content or self._inspect(beside(path), None) is not None:
+        row = self._rows.get(conflict_copy_path(path))
+        if row is None or row.content != new.content or self._inspect(conflict_copy_path(path), None) is not None:
             return False
         self.plan.settled[path] = replace(row, status=Status.CHANGED)
         return True

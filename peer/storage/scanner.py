@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from peer.manifest import Kind
 from peer.paths import PathError, check_link, is_reserved_name, path_errors
-from peer.patterns import LEFT_BEHIND, Patterns
+from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import Signature
 from peer.storage.secret_files import (
     KEY_SUFFIXES,
@@ -40,7 +40,7 @@ _LINK_OUT: Final = "a link out of the folder"
 _JOURNAL_SUFFIXES: Final = ("-wal", "-journal")
 
 
-class Seen(Struct, frozen=True, gc=False):
+class ScannedFile(Struct, frozen=True, gc=False):
     """The metadata of a file or symlink at scan time. `target` is set for a symlink."""
 
     signature: Signature
@@ -49,7 +49,7 @@ class Seen(Struct, frozen=True, gc=False):
     target: str | None = None
 
     @classmethod
-    def of(cls, status: os.stat_result, target: str | None = None) -> Seen:
+    def of(cls, status: os.stat_result, target: str | None = None) -> ScannedFile:
         return cls(
             Signature.of(status),
             status.st_ctime_ns,
@@ -66,7 +66,7 @@ class Scan(Struct):
 
     path: Path
     kind: Kind
-    files: dict[str, Seen] = {}  # Includes symlinks.
+    files: dict[str, ScannedFile] = {}  # Includes symlinks.
     empty_folders: list[str] = []
     left_out: int = 0
     warnings: list[str] = []
@@ -97,7 +97,7 @@ def scan(path: Path, options: ScanOptions) -> Scan:
                 for journal in journals
                 if journal.exists() and journal.stat().st_size
             ]
-            return Scan(path, "file", {path.name: Seen.of(top)}, warnings=warnings)
+            return Scan(path, "file", {path.name: ScannedFile.of(top)}, warnings=warnings)
         if not stat.S_ISDIR(top.st_mode):
             raise _not_shareable_error(path, [(path, "neither a file nor a folder")])
         walk = _Walk(Scan(path, "folder"), options)
@@ -123,7 +123,7 @@ class _Walk:
         self.rejected: list[tuple[Path, str]] = []  # Pairs of path and reason.
         self._options = options
         self._top = f"{found.path.name}/"
-        self._excluded = Patterns([*LEFT_BEHIND, *options.exclude])
+        self._excluded = Patterns([*DEFAULT_IGNORES, *options.exclude])
         self._allowed_secrets = Patterns(options.allow_secrets)
 
     def add_folder(self, folder: str, prefix: str, *ancestors: tuple[int, int]) -> None:
@@ -173,7 +173,7 @@ class _Walk:
         elif target is None and not stat.S_ISREG(status.st_mode):
             self.rejected.append((Path(entry.path), "a special file (socket, pipe or device)"))
         else:
-            self.scan.files[self._top + relative] = Seen.of(status, target)
+            self.scan.files[self._top + relative] = ScannedFile.of(status, target)
             if is_new:
                 self.new_paths.append(relative)
             # A certificate file that was shared before may have gained its private key since.

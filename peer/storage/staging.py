@@ -23,7 +23,7 @@ from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, hash_of, is_hole
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import remove_tree, reserve, sync_file_system
-from peer.storage.index import Place
+from peer.storage.index import ContentLocation
 from peer.storage.store import Store, existing, opened
 from trimaran.ownership import is_own
 
@@ -36,7 +36,7 @@ _COPY_BATCH_BYTES: Final = 4 << 20  # Bytes per local copy operation.
 _LOOKUP_BATCH_SIZE: Final = 500  # Files or chunks per index query.
 
 
-class WrongChunkError(Exception):
+class CorruptChunkError(Exception):
     """Received bytes do not match the chunk's hash."""
 
 
@@ -56,7 +56,7 @@ class Missing(NamedTuple):
 def checked_chunks(
     missing: Iterable[Missing], parts: Sequence[tuple[int, memoryview]]
 ) -> tuple[list[tuple[Missing, memoryview]], bool]:
-    """Find and verify the `missing` chunks in `parts`. Raises WrongChunkError.
+    """Find and verify the `missing` chunks in `parts`. Raises CorruptChunkError.
 
     `parts` are (offset, data) ranges of the concatenated files, and both arguments are sorted by offset.
     Returns the chunks found, each with a buffer that starts at the chunk, and whether all were found.
@@ -74,7 +74,7 @@ def checked_chunks(
             continue
         data = parts[part_index][1][start - parts[part_index][0] :]
         if hash_of(data[: chunk.length]) != chunk.digest:
-            raise WrongChunkError
+            raise CorruptChunkError
         found.append((item, data))
     return found, is_complete
 
@@ -148,13 +148,13 @@ class Staging:
         for entry in self._needed_entries():
             chunks = self._chunks(entry)
             staged_path = self._path_of(entry.file_hash)
-            is_doubted = staged_path in self._store.doubted_parts
-            if is_doubted:
-                self._store.doubted_parts.discard(staged_path)
+            is_suspect = staged_path in self._store.suspect_files
+            if is_suspect:
+                self._store.suspect_files.discard(staged_path)
             if entry.file_hash.hex() not in present:
                 holes = (is_hole(chunks[number], entry.size_bytes) for number in range(len(chunks)))
                 self._missing[entry.file_hash] = bytearray(not hole for hole in holes)
-            elif entry.file_hash not in self._missing or is_doubted:
+            elif entry.file_hash not in self._missing or is_suspect:
                 self._missing[entry.file_hash] = self._rehash(entry, chunks, on_read)
             self.missing_bytes += sum(chunks[number].length for number in self._missing_numbers(entry))
 
@@ -175,9 +175,9 @@ class Staging:
         return f"{self.path}/{file_hash.hex()}"
 
     @property
-    def is_doubted(self) -> bool:
+    def is_suspect(self) -> bool:
         """Whether a staged file is suspected of corruption. The next `want` rehashes it."""
-        doubted = self._store.doubted_parts
+        doubted = self._store.suspect_files
         return bool(doubted) and any(self._path_of(file_hash) in doubted for file_hash in self._needed)
 
     def _staged_names(self) -> set[str]:
@@ -252,7 +252,7 @@ class Staging:
     # --- Reuse of local content ---
 
     def reuse(
-        self, on_read: Callable[[int], object], also: Mapping[bytes, list[Place]] | None = None
+        self, on_read: Callable[[int], object], also: Mapping[bytes, list[ContentLocation]] | None = None
     ) -> None:
         """Fill missing chunks from local content, and delete staged files that are no longer needed.
 
@@ -300,7 +300,7 @@ class Staging:
             on_read(len(buffer))
 
     def _copy_chunks(
-        self, entry: FileEntry, on_read: Callable[[int], object], also: Mapping[bytes, list[Place]]
+        self, entry: FileEntry, on_read: Callable[[int], object], also: Mapping[bytes, list[ContentLocation]]
     ) -> None:
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)
         for start in range(0, len(numbers), _LOOKUP_BATCH_SIZE):
@@ -334,7 +334,7 @@ class Staging:
     def missing_in(self, index: int) -> list[Missing]:
         """Return the missing chunks of a piece, in order."""
         found = []
-        for number, start, end in self.manifest.files_in(*self.manifest.stretch(index)):
+        for number, start, end in self.manifest.files_in(*self.manifest.piece_range(index)):
             entry = self.manifest.files[number]
             if self._needed.get(entry.file_hash) == number:
                 chunks, missing = self._chunks(entry), self._missing[entry.file_hash]
@@ -351,7 +351,7 @@ class Staging:
     ) -> tuple[int, bool]:
         """Verify and write the missing chunks of a piece that are in `parts`, as the download's `Sink`.
 
-        Returns the number of new bytes, and whether the piece is complete. Raises WrongChunkError.
+        Returns the number of new bytes, and whether the piece is complete. Raises CorruptChunkError.
         """
         found, is_complete = checked_chunks(self.missing_in(index), parts)
         by_file: dict[FileEntry, list[tuple[int, Chunk, memoryview]]] = {}

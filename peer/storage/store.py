@@ -24,7 +24,7 @@ from peer.home.home import Home
 from peer.home.records import Copy, GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.cache import ReadCache
-from peer.storage.index import Index, Place, Status
+from peer.storage.index import Index, ContentLocation, Status
 
 T = TypeVar("T")
 
@@ -70,23 +70,23 @@ class _LruCache(Generic[T]):
 class Store:
     """Reads manifests, chunk lists and verified chunks.
 
-    `copies` holds the working copies by id. `on_doubt(copy_id, path)` is called, from any thread, when a file
+    `copies` holds the working copies by id. `on_suspect(copy_id, path)` is called, from any thread, when a file
     that the index considers unmodified fails verification.
     """
 
     def __init__(
-        self, home: Home, index: Index, copies: Mapping[int, Copy], on_doubt: Callable[[int, str], object]
+        self, home: Home, index: Index, copies: Mapping[int, Copy], on_suspect: Callable[[int, str], object]
     ) -> None:
         self.index = index
         self.cache = ReadCache(home.folder / "read-cache")
         self._home = home
         self._copies = copies
-        self._on_doubt = on_doubt
+        self._on_suspect = on_suspect
         # The staging folders of unfinished downloads, and their groups.
         self.stagings: dict[str, GroupKey] = {}
         # By copy id: the file hashes whose chunk lists a running download needs. The sets are never modified.
         self.pinned_lists: dict[int, frozenset[bytes]] = {}
-        self.doubted_parts: set[str] = set()  # Staged files that failed verification and must be rehashed.
+        self.suspect_files: set[str] = set()  # Staged files that failed verification and must be rehashed.
         self._manifests: _LruCache[Manifest] = _LruCache(
             MANIFEST_BYTES_CACHED, lambda manifest: manifest.memory_bytes + 3000
         )
@@ -107,10 +107,10 @@ class Store:
         self._home.save_manifest(manifest)
         self._manifests.get(manifest.id, lambda: manifest)
 
-    def keep_manifest(self, manifest_id: str) -> Manifest | None:
+    def touch_manifest(self, manifest_id: str) -> Manifest | None:
         """Like `manifest`, but also ensure that the manifest stays in the home. Raises OSError."""
         if (manifest := self.manifest(manifest_id)) is not None:
-            self._home.keep_manifest(manifest)
+            self._home.touch_manifest(manifest)
         return manifest
 
     def lists_of_downloads(self) -> set[bytes]:
@@ -159,7 +159,7 @@ class Store:
         empty_pieces = {
             index
             for index in affected_pieces
-            if all(number in missing_files for number, _, _ in manifest.files_in(*manifest.stretch(index)))
+            if all(number in missing_files for number, _, _ in manifest.files_in(*manifest.piece_range(index)))
         }
         return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
 
@@ -170,7 +170,7 @@ class Store:
 
     # --- Reading ---
 
-    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[Place]]:
+    def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
         """Return the candidate locations of each file, including staging folders."""
         wanted = set(file_hashes)
         found = self.index.places(group, wanted)
@@ -179,17 +179,17 @@ class Store:
                 copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
                 if copy and place.status is Status.CHANGED and (update := copy.update) and update.staging:
                     path = f"{copy.folder}/{update.staging}/{NEW_TREE}/{place.path}"
-                    places.append(Place(None, path, Status.CHANGED))
+                    places.append(ContentLocation(None, path, Status.CHANGED))
         for folder, owner in list(self.stagings.items()):
             if owner == group:
                 for file_hash in wanted:
                     found.setdefault(file_hash, []).append(
-                        Place(None, f"{folder}/{file_hash.hex()}", Status.CHANGED)
+                        ContentLocation(None, f"{folder}/{file_hash.hex()}", Status.CHANGED)
                     )
         return found
 
     def read(
-        self, places: Iterable[Place], chunks: Sequence[Chunk], buffer: memoryview, *, may_lack: bool = False
+        self, places: Iterable[ContentLocation], chunks: Sequence[Chunk], buffer: memoryview, *, may_lack: bool = False
     ) -> Sequence[Chunk]:
         """Read consecutive chunks of one file into `buffer`, trying each location. Return the chunks not
         found.
@@ -208,14 +208,14 @@ class Store:
                 with opened(path) as descriptor:
                     chunks = _read_chunks(descriptor, chunks, buffer, base)
                 if chunks and not may_lack and path.rpartition("/")[0] in self.stagings:
-                    self.doubted_parts.add(path)
+                    self.suspect_files.add(path)
             except OSError as error:
                 if error.errno in NO_RESOURCES:
                     raise
             if not chunks:
                 break
             if copy is not None and place.status is Status.HELD:
-                self._on_doubt(copy.id, place.path)
+                self._on_suspect(copy.id, place.path)
         return chunks
 
     def read_from_others(
@@ -223,7 +223,7 @@ class Store:
         group: GroupKey,
         file_hash: bytes,
         chunks: Sequence[Chunk],
-        also: Mapping[bytes, list[Place]] | None = None,
+        also: Mapping[bytes, list[ContentLocation]] | None = None,
     ) -> Iterator[tuple[Chunk, memoryview]]:
         """Yield the chunks of a file that can be read from other files of the group, or from the files in
         `also`.
@@ -234,7 +234,7 @@ class Store:
         found = [(digest, other, offset) for digest, other, offset in matches if other != file_hash]
         by_file = self.places(group, (other for _, other, _ in found))
         places = {other: existing(all_places) for other, all_places in by_file.items()}
-        sources: dict[bytes, list[tuple[list[Place], int]]] = {}
+        sources: dict[bytes, list[tuple[list[ContentLocation], int]]] = {}
         for digest, other, offset in found:
             if source := places.get(other) or (also or {}).get(other):
                 sources.setdefault(digest, []).append((source, offset))
@@ -243,7 +243,7 @@ class Store:
                 buffer = memoryview(bytearray(chunk.length))
                 # Use status `CHANGED`, so that a failed read does not cast doubt on the source file. A
                 # hostile chunk list may claim a wrong length for the hash.
-                hints = [Place(place.copy_id, place.path, Status.CHANGED) for place in source]
+                hints = [ContentLocation(place.copy_id, place.path, Status.CHANGED) for place in source]
                 if not self.read(hints, [chunk._replace(offset=offset)], buffer, may_lack=True):
                     yield chunk, buffer
                     break
@@ -287,7 +287,7 @@ class Store:
         return True
 
 
-def existing(places: Iterable[Place]) -> list[Place]:
+def existing(places: Iterable[ContentLocation]) -> list[ContentLocation]:
     """Filter out absolute paths that do not exist, which saves a failed open for every chunk."""
     return [place for place in places if place.copy_id is not None or os.path.lexists(place.path)]
 

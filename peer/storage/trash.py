@@ -28,7 +28,7 @@ from msgspec.structs import asdict, replace
 from cluster.api.durable_files import sync_open_folder
 from peer.chunks import hash_of
 from peer.home.records import Copy, GroupKey
-from peer.paths import MARK, PART_BYTES_MAX, staging_name
+from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
 from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
 from peer.storage.index import Index, Listing, Reason, Row, Signature, Status, TrashRow, disk_bytes, is_file
 from peer.storage.plan import Step
@@ -36,14 +36,14 @@ from peer.storage.staging import Staging
 from peer.storage.store import Store, opened
 from trimaran.ownership import make_own_folder
 
-KEPT_SECONDS: Final = 30 * 86_400.0
+TRASH_RETENTION_SECONDS: Final = 30 * 86_400.0
 ID_CHARS: Final = 10
-TRASH: Final = f"{MARK}/trash"
+TRASH: Final = f"{METADATA_FOLDER}/trash"
 
 
 def make_trash(folder: Path) -> None:
     """Create the trash in `folder` if needed. Raises OSError, or TrimaranError if another user owns it."""
-    make_own_folder(folder / MARK)
+    make_own_folder(folder / METADATA_FOLDER)
     make_own_folder(folder / TRASH)
 
 
@@ -89,7 +89,7 @@ def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
     )
 
 
-def may_go_early(old_bytes: int, present_bytes: int) -> bool:
+def is_evictable_version(old_bytes: int, present_bytes: int) -> bool:
     """Whether an old version may be evicted early: the current file must be at least half as large.
 
     A file that shrank further may have been truncated by accident.
@@ -122,7 +122,7 @@ class Trash:
                 now = Signature.of(location(row).lstat())
             except OSError:
                 # Without the metadata folder, the disk may just be unmounted.
-                if Path(row.folder, MARK).is_dir():
+                if Path(row.folder, METADATA_FOLDER).is_dir():
                     gone.append(row)
                 continue
             # The inode is not compared, because some file systems change it on every mount.
@@ -185,7 +185,7 @@ class Trash:
         """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""
         now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
         self.delete(
-            row for row in self.rows() if now - row.trashed_at > KEPT_SECONDS and not row.reason.is_history
+            row for row in self.rows() if now - row.trashed_at > TRASH_RETENTION_SECONDS and not row.reason.is_history
         )
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
@@ -209,7 +209,7 @@ class Trash:
         self._index.delete_trash([row])
         self._on_deleted([row])
 
-    def expendable(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
+    def evictable_rows(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
         """Return the rows that may be evicted early, in eviction order.
 
         Intermediate versions of each file go first, then the oldest versions, then the newest.
@@ -218,7 +218,7 @@ class Trash:
         for row in rows:
             with suppress(OSError):
                 is_version = row.reason is Reason.REPLACED and is_file(row.content)
-                if is_version and may_go_early(row.size_bytes, Path(row.folder, row.path).lstat().st_size):
+                if is_version and is_evictable_version(row.size_bytes, Path(row.folder, row.path).lstat().st_size):
                     by_path.setdefault(row.path, []).append(row)
         ranked = []
         for versions in by_path.values():
@@ -232,13 +232,13 @@ class Trash:
                 ranked.append((rank, row.trashed_at, row))
         return [row for *_, row in sorted(ranked, key=lambda ranking: ranking[:2])]
 
-    def make_room(self, group: GroupKey, rows: Sequence[TrashRow], needed_bytes: int) -> int:
+    def evict_old_versions(self, group: GroupKey, rows: Sequence[TrashRow], needed_bytes: int) -> int:
         """Evict entries from `rows` until `needed_bytes` are freed, if possible. Return the bytes freed.
 
         An entry that no longer matches its hash is kept, and reclassified as a local change.
         """
         freed_bytes, chosen = 0, []
-        for row in self.expendable(rows):
+        for row in self.evictable_rows(rows):
             if freed_bytes >= needed_bytes:
                 break
             with suppress(OSError), opened(str(location(row)), flags=os.O_NOFOLLOW) as file:

@@ -43,12 +43,12 @@ _HARMLESS: Final = frozenset({".gitignore", ".gitattributes", ".gitkeep", ".edit
 _HOME_SUBFOLDERS: Final = frozenset({"manifests", "maps", "links", "clusters", "tracker"})
 
 
-def first_obeyed(name: str, paths: Iterable[str] = ()) -> str | None:
+def first_unsafe_path(name: str, paths: Iterable[str] = ()) -> str | None:
     """Return the first unsafe name or path of a share, or None."""
-    return next(each_obeyed(name, paths), None)
+    return next(iter_unsafe_paths(name, paths), None)
 
 
-def each_obeyed(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
+def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
     """Yield the share's `name` if it is unsafe, and then each unsafe path among `paths` and their parents.
 
     The rules for the share's name are stricter, because its parent may be one of the user's own folders. For
@@ -80,10 +80,10 @@ def refuse_group_folder(group: str, folder: Path) -> None:
     """Raise TrimaranError if a folder is named after its group and that name is unsafe. Another user chose
     it.
     """
-    if folder.name == group and first_obeyed(group) is not None:
+    if folder.name == group and first_unsafe_path(group) is not None:
         raise DeniedError(
             f"The folder name {group!r} is unsafe: other programs load such a folder automatically. Nothing was written.",
-            code="obeyed-name",
+            code="unsafe-path",
             hint="Use the command line to choose another folder for this group.",
         )
 

@@ -12,7 +12,7 @@ from collections.abc import Container, Mapping
 from typing import Final
 
 from peer.home.records import Copy
-from peer.paths import MARK, is_own_name
+from peer.paths import METADATA_FOLDER, is_internal_name
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import Selector
@@ -20,7 +20,7 @@ from peer.storage.plan import Selector
 DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
 
 
-def strays(tree: Tree, top: str, known: Container[str], selector: Selector) -> list[str]:
+def untracked(tree: Tree, top: str, known: Container[str], selector: Selector) -> list[str]:
     """Return the paths below `top` that are not in `known`, children before parents.
 
     These are omitted, together with their parent folders: unselected paths, Trimaran's internal files, nested
@@ -35,14 +35,14 @@ def strays(tree: Tree, top: str, known: Container[str], selector: Selector) -> l
             descriptor = tree.at(f"{folder}/.").folder
             with os.scandir(descriptor) as entries:
                 names = {entry.name: entry.is_dir(follow_symlinks=False) for entry in entries}
-            if os.fstat(descriptor).st_dev != device or (MARK in names and folder not in known):
+            if os.fstat(descriptor).st_dev != device or (METADATA_FOLDER in names and folder not in known):
                 return False
         except OSError:  # This includes a file or link where the folder should be.
             return False
         added = 0
         for name, is_folder in names.items():
             path = f"{folder}/{name}"
-            if is_own_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
+            if is_internal_name(name) or not _is_utf8(name) or selector.excludes(path, is_folder=is_folder):
                 continue
             if is_folder and (path.count("/") > DEPTH_MAX or not collect(path)):
                 continue
@@ -66,7 +66,7 @@ def differs(copy: Copy, rows: Mapping[str, Row], selector: Selector) -> bool:
             is_selected = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
             if is_selected and not _matches_row(tree, path, row):
                 return True
-        return bool(strays(tree, copy.top, rows, selector))
+        return bool(untracked(tree, copy.top, rows, selector))
 
 
 def _matches_row(tree: Tree, path: str, row: Row) -> bool:

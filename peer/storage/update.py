@@ -70,7 +70,7 @@ _NO_SIGNATURE: Final = Signature(0, 0, 0)
 _TOMBSTONE: Final = Row(b"", _NO_SIGNATURE, status=Status.GONE)
 
 
-class Looker:
+class DiskInspector:
     """Inspects the paths of a working copy for the planner.
 
     A file whose stat signature matches its row is trusted without being read, unless `reads_all` is set.
@@ -176,7 +176,7 @@ class Updater:
         self._unstorable_links = 0
         self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
-    def carry_out(self, plan: Plan, held: Callable[[bytes], bool]) -> Outcome:
+    def apply_plan(self, plan: Plan, held: Callable[[bytes], bool]) -> Outcome:
         """Execute the plan. `held(file_hash)` says whether content is known to belong to the group.
 
         Raises OSError, after which the caller must call `recover`.
@@ -200,7 +200,7 @@ class Updater:
         pending |= {path: row for path, (_, row) in self._staged.items()}
         if pending:
             self._copy.is_mixed = self._copy.version is not None
-            self._store.index.intend(self._copy, pending, self._trashed.values())
+            self._store.index.write_journal(self._copy, pending, self._trashed.values())
         with ExitStack() as stack:
             tree = stack.enter_context(Tree(self._copy.folder))
             trash = stack.enter_context(Tree(tree.root)).at(f"{TRASH}/.").folder if self._trashed else -1
@@ -477,7 +477,7 @@ def _set_executable(at: At, *, executable: bool) -> None:
 
 def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
     """Whether `top` contains any entry of the working copy with a matching stat signature."""
-    for path, row in store.index.each_row(copy):
+    for path, row in store.index.iter_rows(copy):
         with suppress(OSError):
             if Signature.of(tree.at(top + path.removeprefix(copy.top)).status()) == row.signature:
                 return True

@@ -104,7 +104,7 @@ class Delivery:
             self._measured_at = now
 
 
-class ShownRate:
+class DisplayRate:
     """The upload rate displayed by `ps` and the web UI. It resets after a pause."""
 
     def __init__(self) -> None:

@@ -8,11 +8,11 @@ The scheduler is a sans-I/O state machine. `DownloadDriver` owns the sockets, th
 
 `now` is a monotonic time in seconds.
 
-The scheduler numbers its requests. A request ends with exactly one of the events `PieceVerified`, `PieceWrong` and
+The scheduler numbers its requests. A request ends with exactly one of the events `PieceVerified`, `PieceCorrupt` and
 `PieceFailed`, or with the action `CancelRequest`. Later events for that request are ignored. The life cycle is:
 
-    RequestPiece -> [PieceStarted] -> BytesArrived* -> PieceArrived -> PieceVerified | PieceWrong
-    RequestNext  ->  PieceStarted  -> BytesArrived* -> PieceArrived -> PieceVerified | PieceWrong
+    RequestPiece -> [PieceStarted] -> BytesArrived* -> PieceArrived -> PieceVerified | PieceCorrupt
+    RequestNext  ->  PieceStarted  -> BytesArrived* -> PieceArrived -> PieceVerified | PieceCorrupt
                  ->  PieceFailed(NOTHING_TO_CHOOSE)
 
 `PieceFailed` may occur at any point.
@@ -130,7 +130,7 @@ class PieceVerified(Struct, frozen=True, gc=False):
     index: int
 
 
-class PieceWrong(Struct, frozen=True, gc=False):
+class PieceCorrupt(Struct, frozen=True, gc=False):
     """A chunk of the piece failed verification. Senders verify what they send, so an honest peer never causes
     this.
     """
@@ -163,11 +163,11 @@ class Wanted(Struct, frozen=True, gc=False):
     pieces: tuple[int, ...]
 
 
-class TrackersAway(Struct, frozen=True, gc=False):
+class TrackersUnreachable(Struct, frozen=True, gc=False):
     """No tracker is reachable."""
 
 
-class TrackersBack(Struct, frozen=True, gc=False):
+class TrackersReachable(Struct, frozen=True, gc=False):
     """A tracker is reachable again."""
 
 
@@ -189,12 +189,12 @@ Event: TypeAlias = (
     | BytesArrived
     | PieceArrived
     | PieceVerified
-    | PieceWrong
+    | PieceCorrupt
     | PieceFailed
     | BudgetChanged
     | Wanted
-    | TrackersAway
-    | TrackersBack
+    | TrackersUnreachable
+    | TrackersReachable
     | TokenExpired
     | TokenRenewed
 )

@@ -15,7 +15,7 @@ from cluster.api.network.acceptor import ConnectionSlots
 from peer.bitfield import PieceSet, without
 from peer.strategy import events as ev
 from peer.strategy.events import Action, Fault
-from peer.strategy.peer_stats import Contact, SourcePeer
+from peer.strategy.peer_stats import ConnectionState, SourcePeer
 from peer.strategy.piece_picker import PiecePicker
 
 CONNECTIONS_MAX: Final = 48  # A download opens no more connections than this, but may accept more.
@@ -38,7 +38,7 @@ CONNECTING_MAX: Final = 16
 REPORT_AFTER_FAILURES: Final = 2
 # In a swarm this large, an unresponsive peer is more likely overloaded than gone, and many peers would report
 # it at once.
-CROWD_PEERS: Final = 8
+LARGE_SWARM_PEERS: Final = 8
 DROPPED_PEER_FAILURES: Final = 4  # A dropped peer is backed off as if it had this many connection failures.
 REPLACED_CONNECTION_SECONDS: Final = 30.0  # The wait before reconnecting to a peer that was replaced.
 UNVERIFIED_PEERS_MAX: Final = 1024  # Bounds the memory that a hostile peer can fill with fake PEX entries.
@@ -129,7 +129,7 @@ class PeerList:
             source.is_leaving = False
             if not event.unverified or event.peer_id in self._unverified:
                 source.is_complete = event.complete
-            if source.contact is Contact.NONE:
+            if source.contact is ConnectionState.NONE:
                 self._schedule_connect(source.connect_at)
 
     def peer_left(self, event: ev.PeerLeft, now: float) -> None:
@@ -152,7 +152,7 @@ class PeerList:
         if source.is_connected:
             self._picker.remove_copies(source.have)
         else:
-            source.contact = Contact.CONNECTED
+            source.contact = ConnectionState.CONNECTED
             self.connection_count += 1
         source.addresses = event.addresses or source.addresses
         source.connect_failures = 0
@@ -226,7 +226,7 @@ class PeerList:
         """Report a peer to the trackers, once per kind of fault. In a large swarm, report only corrupt
         pieces.
         """
-        is_large_swarm = len(self.sources) - len(self._unverified) >= CROWD_PEERS
+        is_large_swarm = len(self.sources) - len(self._unverified) >= LARGE_SWARM_PEERS
         if fault not in source.reported and (fault is Fault.BAD_PIECE or not is_large_swarm):
             source.reported.add(fault)
             self._actions.append(ev.ReportPeer(source.peer_id, fault))
@@ -249,7 +249,7 @@ class PeerList:
         seeders: list[SourcePeer] = []
         leechers: list[SourcePeer] = []
         for source in self.sources.values():
-            if source.contact is not Contact.NONE or not (source.is_listed and source.all_addresses):
+            if source.contact is not ConnectionState.NONE or not (source.is_listed and source.all_addresses):
                 continue
             if source.connect_at > now:
                 self._schedule_connect(source.connect_at)
@@ -268,7 +268,7 @@ class PeerList:
             if len(seeders) > free_slots // 2:
                 seeders = seeders[: max(free_slots // 2, free_slots - len(leechers))]
         for source in (seeders + leechers)[:free_slots]:
-            source.contact = Contact.CONNECTING
+            source.contact = ConnectionState.CONNECTING
             self._connecting += 1
             self._actions.append(ev.Connect(source.peer_id, source.all_addresses))
 
@@ -310,7 +310,7 @@ class PeerList:
         is_new = self._received_pieces < FIRST_PIECES
         wanted = FIRST_LEECHER_CONNECTIONS_MAX if is_new else LEECHER_CONNECTIONS_MAX
         count = sum(
-            source.contact is not Contact.NONE and not source.is_complete for source in self.sources.values()
+            source.contact is not ConnectionState.NONE and not source.is_complete for source in self.sources.values()
         )
         return max(0, wanted - count)
 
@@ -320,14 +320,14 @@ class PeerList:
             self.connect_at = at
 
     def _stop_connecting(self, source: SourcePeer) -> None:
-        if source.contact is Contact.CONNECTING:
-            source.contact = Contact.NONE
+        if source.contact is ConnectionState.CONNECTING:
+            source.contact = ConnectionState.NONE
             self._connecting -= 1
             self._schedule_connect(0.0)
 
     def _disconnect(self, source: SourcePeer) -> None:
         if source.is_connected:
-            source.contact = Contact.NONE
+            source.contact = ConnectionState.NONE
             self.connection_count -= 1
             self._picker.remove_copies(source.have)
             source.have = 0
@@ -340,7 +340,7 @@ class PeerList:
 
     def _remove_if_unused(self, source: SourcePeer) -> None:
         """Forget a departed peer, unless it delivered pieces: its measurements are useful if it returns."""
-        is_in_use = source.contact is not Contact.NONE or source.is_listed or source.requests
+        is_in_use = source.contact is not ConnectionState.NONE or source.is_listed or source.requests
         if not is_in_use and not source.received_bytes:
             del self.sources[source.peer_id]
             self._unverified.release(source.peer_id)

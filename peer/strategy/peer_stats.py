@@ -29,7 +29,7 @@ REQUEST_RETRY_SECONDS: Final = 0.5
 REQUEST_RETRY_SECONDS_MAX: Final = 30.0
 
 
-class Contact(Enum):
+class ConnectionState(Enum):
     """The state of the swarm connection to a peer."""
 
     NONE = auto()
@@ -45,7 +45,7 @@ class SourcePeer:
     addresses: tuple[str, ...] = ()  # From the trackers or the peer itself.
     unverified_addresses: tuple[str, ...] = ()  # From the latest PEX message.
     is_listed: bool = False  # A tracker or PEX reports the peer as being in the swarm.
-    contact: Contact = Contact.NONE
+    contact: ConnectionState = ConnectionState.NONE
     connect_failures: int = 0  # Consecutive failures.
     connect_at: float = 0.0  # The earliest time to connect again.
     is_leaving: bool = False
@@ -68,7 +68,7 @@ class SourcePeer:
 
     @property
     def is_connected(self) -> bool:
-        return self.contact is Contact.CONNECTED
+        return self.contact is ConnectionState.CONNECTED
 
     @property
     def all_addresses(self) -> tuple[str, ...]:
@@ -79,7 +79,7 @@ class SourcePeer:
         """Return whether pieces may be requested from the peer now."""
         return self.is_connected and not self.is_leaving and now >= self.available_at
 
-    def has_room(self, piece_bytes: int, connection_count: int) -> bool:
+    def has_pipeline_capacity(self, piece_bytes: int, connection_count: int) -> bool:
         """Return whether the peer's request pipeline has a free slot."""
         return self.in_flight < self._pipeline_depth(piece_bytes, connection_count)
 

@@ -103,7 +103,7 @@ class RequestPlanner:
                 continue
             if source.available_at > now:
                 self._peers.candidates.add(peer_id)  # Keep the peer as a candidate until its backoff ends.
-            elif source.has_room(self._piece_bytes, self._peers.connection_count):
+            elif source.has_pipeline_capacity(self._piece_bytes, self._peers.connection_count):
                 sources.append(source)
         return sources
 
@@ -119,7 +119,7 @@ class RequestPlanner:
                     self._peers.candidates.update(waiting.peer_id for waiting in sources)
                     return
                 is_requested = self._request_from(source, has_leechers, now)
-                if is_requested and source.has_room(self._piece_bytes, self._peers.connection_count):
+                if is_requested and source.has_pipeline_capacity(self._piece_bytes, self._peers.connection_count):
                     still_ready.append(source)
             sources = still_ready
 

@@ -105,12 +105,12 @@ class PieceScheduler:
             ev.BytesArrived: self._on_bytes_arrived,
             ev.PieceArrived: self._on_piece_arrived,
             ev.PieceVerified: self._on_piece_verified,
-            ev.PieceWrong: self._on_piece_wrong,
+            ev.PieceCorrupt: self._on_piece_wrong,
             ev.PieceFailed: self._on_piece_failed,
             ev.BudgetChanged: self._on_budget_changed,
             ev.Wanted: self._on_wanted,
-            ev.TrackersAway: self._on_trackers_away,
-            ev.TrackersBack: self._on_trackers_back,
+            ev.TrackersUnreachable: self._on_trackers_away,
+            ev.TrackersReachable: self._on_trackers_back,
             ev.TokenExpired: self._on_token_expired,
             ev.TokenRenewed: self._on_token_renewed,
         }
@@ -190,7 +190,7 @@ class PieceScheduler:
         source = self.peers.get(event.peer_id)
         if source is None or not self.peers.add_pieces(source, event.pieces):
             return
-        if source.has_room(self._piece_bytes, self.peers.connection_count):
+        if source.has_pipeline_capacity(self._piece_bytes, self.peers.connection_count):
             self.peers.candidates.add(source.peer_id)
 
     # ---- Request events ----
@@ -258,7 +258,7 @@ class PieceScheduler:
             if request is not keep:
                 self.requests.cancel(request, now)
 
-    def _on_piece_wrong(self, event: ev.PieceWrong, now: float) -> None:
+    def _on_piece_wrong(self, event: ev.PieceCorrupt, now: float) -> None:
         request = self.requests.get(event.request)
         if request is not None:
             source = self.peers[request.peer_id]
@@ -327,10 +327,10 @@ class PieceScheduler:
                 self.requests.cancel(request, now)
         self.peers.add_all_candidates()
 
-    def _on_trackers_away(self, event: ev.TrackersAway, now: float) -> None:
+    def _on_trackers_away(self, event: ev.TrackersUnreachable, now: float) -> None:
         self._has_tracker = False
 
-    def _on_trackers_back(self, event: ev.TrackersBack, now: float) -> None:
+    def _on_trackers_back(self, event: ev.TrackersReachable, now: float) -> None:
         self._has_tracker = True
         self._find_peers_at = now
         self._find_peers_seconds = FIND_PEERS_SECONDS

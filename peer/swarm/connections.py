@@ -210,7 +210,7 @@ class SwarmConnections:
         token = self._token(claims.group)
         if token is None:
             return web.Response(status=503, text="this peer has no valid token for the group")
-        if not swarm.accepts_connection(peer_id) and not swarm.make_room_for(claims.user):
+        if not swarm.accepts_connection(peer_id) and not swarm.evict_connection_for(claims.user):
             return web.Response(status=409, text="this peer has too many connections")
         socket = web.WebSocketResponse(
             max_msg_size=frame_bytes_max(swarm.pieces),

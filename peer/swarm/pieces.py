@@ -39,7 +39,7 @@ class Piece(NamedTuple):
     lacks_chunks: bool
 
 
-def answer_bytes_max(manifest: Manifest) -> int:
+def response_bytes_max(manifest: Manifest) -> int:
     """Return the maximum uncompressed size of a piece response for a manifest."""
     ranges_max = min(FILES_MAX, len(manifest.files) + manifest.piece_bytes // 1024)
     return manifest.piece_bytes + chunk_bytes_max(manifest.size_bytes) + _RANGE_BYTES_MAX * ranges_max
@@ -104,7 +104,7 @@ def _chunk_runs(
     """
     # An offset is inside a wanted range if an odd number of these edges are at or before it.
     edges = [edge for start, end in merged(sorted(wanted or ())) if start < end for edge in (start, end)]
-    for number, first, last in manifest.files_in(*manifest.stretch(index)):
+    for number, first, last in manifest.files_in(*manifest.piece_range(index)):
         entry, start, chunk_list = manifest.files[number], manifest.starts[number], None
         with suppress(ChunkListError):
             chunk_list = store.chunks(group, entry.file_hash, entry.size_bytes)
@@ -127,7 +127,7 @@ def unpack(body: memoryview, manifest: Manifest, *, is_compressed: bool) -> list
     """Decode a piece response into (offset in the concatenated files, data) pairs. Raises PieceError."""
     try:
         if is_compressed:
-            body = memoryview(decompress(body, answer_bytes_max(manifest)))
+            body = memoryview(decompress(body, response_bytes_max(manifest)))
         table_offset = len(body) - 4 - int.from_bytes(body[-4:])
         ranges: list[Range] = _ranges_decoder.decode(body[max(0, table_offset) : -4])
     except (DecompressionError, msgspec.DecodeError) as error:

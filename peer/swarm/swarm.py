@@ -15,7 +15,7 @@ from typing import Final, Protocol, TypeAlias
 from cluster.api.tokens import Claims
 from peer.bitfield import PieceSet, full_mask, without
 from peer.home.records import GroupKey
-from peer.strategy.bandwidth import ShownRate
+from peer.strategy.bandwidth import DisplayRate
 from peer.strategy.events import Event
 from peer.strategy.head_start import HeadStart
 from peer.strategy.peer_list import accepts_connection
@@ -61,7 +61,7 @@ class Swarm:
         # Peers that sent corrupt pieces or flooded a connection. They are neither accepted nor served.
         self.banned: set[str] = set()
         self.uploaded_bytes = 0
-        self.upload_rate = ShownRate()
+        self.upload_rate = DisplayRate()
         self.drivers: list[SwarmDownload] = []  # The running download and streaming read, if any.
 
     @property
@@ -96,7 +96,7 @@ class Swarm:
         is_full = len(self.connections) + len(self.accepting) >= CONNECTIONS_PER_SWARM_MAX
         return not is_full and accepts_connection(complete=self.is_complete, leechers=leechers)
 
-    def make_room_for(self, user: str) -> bool:
+    def evict_connection_for(self, user: str) -> bool:
         """In a full swarm, close the oldest connection of the user with the most, to admit `user`.
 
         Return False, and close nothing, unless that spreads the connections more evenly among users. The

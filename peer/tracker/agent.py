@@ -3,8 +3,8 @@
 * `Announcer` reports which files this peer offers.
 * `Credentials` renews its tokens, certificate and session.
 * `GroupWatch` applies the trackers' events, such as revocations and file changes.
-* `Reachability` and `RelayedAddress` check for inbound connectivity and fall back to a relay.
-* `SavedRights` and `TrackerCache` persist what the peer needs during a tracker outage.
+* `Reachability` and `RelayClient` check for inbound connectivity and fall back to a relay.
+* `SavedPermissions` and `TrackerCache` persist what the peer needs during a tracker outage.
 
 The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
 the components through it.
@@ -31,8 +31,8 @@ from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.group_watch import GroupWatch
 from peer.tracker.reachability import Reachability
-from peer.tracker.relay_client import RelayedAddress
-from peer.tracker.saved_permissions import SavedRights
+from peer.tracker.relay_client import RelayClient
+from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
@@ -65,8 +65,8 @@ class TrackerAgent:
         self._last_contact_ms = 0  # The same moment on the cluster clock.
         self.trackers_unreachable = False
         # Like `trackers_unreachable`, but false during a grace period at start-up.
-        self.are_trackers_away = False
-        self.rights = rights = SavedRights(database, user, authorizer)
+        self.is_outage_confirmed = False
+        self.rights = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
         self.swarm_listeners = SwarmListeners()
         self.credentials = Credentials(
@@ -75,7 +75,7 @@ class TrackerAgent:
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, events, self._on_tracker_response
         )
-        self._relayed_address = RelayedAddress(client, identity.peer_id, self.announcer, events)
+        self._relayed_address = RelayClient(client, identity.peer_id, self.announcer, events)
         self.reachability = Reachability(
             client, identity.peer_id, self.announcer, clock, self._relayed_address
         )
@@ -124,7 +124,7 @@ class TrackerAgent:
 
     async def ensure_token(self, group: str) -> str:
         """Return a valid token for the group, and start watching the group. Raises `TrackerError`."""
-        token = await self.credentials.ensure_token(group, hurries=self.are_trackers_away)
+        token = await self.credentials.ensure_token(group, fail_fast=self.is_outage_confirmed)
         self.join_group(group)
         return token
 
@@ -153,14 +153,14 @@ class TrackerAgent:
             pause_seconds = self.timings.tracker_check_seconds * random.uniform(0.7, 1.3)  # noqa: S311 - jitter
             await asyncio.sleep(min(pause_seconds, self.credentials.seconds_to_next_expiry()))
             self.credentials.renew_due(list(self._watch.groups))
-            self._events.rights_changed()  # Other peers' tokens may have expired too.
+            self._events.permissions_changed()  # Other peers' tokens may have expired too.
 
     # --- outage detection -----------------------------------------------------------------------
 
     def _on_tracker_response(self) -> None:
         self._last_contact, self._last_contact_ms = time.monotonic(), self.clock.now_ms()
         if self.trackers_unreachable:
-            self.trackers_unreachable = self.are_trackers_away = False
+            self.trackers_unreachable = self.is_outage_confirmed = False
             self._events.trackers_reachable()
 
     async def _detect_outages(self) -> None:
@@ -174,6 +174,6 @@ class TrackerAgent:
                 self.rights.setting.mark_changed()
                 self._events.trackers_unreachable()
             if self.trackers_unreachable and time.monotonic() - started_at > SILENCE_SECONDS_MAX:
-                self.are_trackers_away = True
+                self.is_outage_confirmed = True
                 # Serve peers based on the saved permissions until a tracker is back.
                 self._authorizer.release_all()

@@ -77,7 +77,7 @@ class Announcer:
         self.relayed_addresses: list[str] = []
         self._local_addresses: LocalAddresses | None = None  # None if the settings specify the addresses.
         self.revision = 0  # The highest revision of any announce response.
-        self.on_announced: Callable[[t.AnnounceAnswer], None] = lambda answer: None
+        self.on_announced: Callable[[t.AnnounceResponse], None] = lambda answer: None
         # Called when the trackers have lost this peer's list, for example after its lease expired.
         self.on_forgotten: Callable[[], None] = lambda: None
         self._offered: dict[ShareKey, Offered] = {}
@@ -208,7 +208,7 @@ class Announcer:
                 interval_seconds = await self._announce()
             except TrackerError as error:
                 _resolve(flushes, error)
-                if self._credentials.ended_session(error):
+                if self._credentials.handle_session_error(error):
                     return
                 if is_refusal(error):
                     log.warning("an announcement was rejected: %s", error.message)
@@ -240,12 +240,12 @@ class Announcer:
         self.revision = max(self.revision, response.revision)
         self._on_answer()
         self.on_announced(response)
-        if response.whole_wanted:
+        if response.needs_full_announcement:
             self.on_forgotten()
-        self._full_list_wanted = response.whole_wanted
-        return 0.0 if response.whole_wanted else response.announce_seconds * _random.uniform(0.7, 1.0)
+        self._full_list_wanted = response.needs_full_announcement
+        return 0.0 if response.needs_full_announcement else response.announce_seconds * _random.uniform(0.7, 1.0)
 
-    async def _send(self, keys: list[ShareKey], *, is_full_list: bool) -> t.AnnounceAnswer:
+    async def _send(self, keys: list[ShareKey], *, is_full_list: bool) -> t.AnnounceResponse:
         """Announce these shares in batches, and return the last response.
 
         An empty batch still renews the lease.

@@ -23,7 +23,7 @@ from peer.home.identity import Identity
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
-from peer.tracker.saved_permissions import SavedRights, SavedToken
+from peer.tracker.saved_permissions import SavedPermissions, SavedToken
 from peer.tracker.trackers import Trackers
 from trimaran.errors import DeniedError
 from trimaran.hints import command_line
@@ -48,7 +48,7 @@ class Credentials:
         self,
         client: Trackers,
         identity: Identity,
-        rights: SavedRights,
+        rights: SavedPermissions,
         clock: ClusterClock,
         events: TrackerEvents,
         run_in_background: Callable[[Coroutine[Any, Any, None]], object],
@@ -72,7 +72,7 @@ class Credentials:
 
     # --- session --------------------------------------------------------------------------------
 
-    def ended_session(self, error: TrackerError) -> bool:
+    def handle_session_error(self, error: TrackerError) -> bool:
         """Return whether `error` means that the session is no longer valid. If so, stop renewing and serving.
 
         Without a session, the peer receives no revocations and cannot tell who still has access, so the saved
@@ -139,20 +139,20 @@ class Credentials:
             )
         return group_id
 
-    def is_earlier_group(self, group: str, group_id: int) -> bool:
+    def is_former_group(self, group: str, group_id: int) -> bool:
         """Return whether `group_id` is known to be a former group whose name has been reused."""
         return self.group_id(group) not in (None, group_id)
 
-    async def ensure_token(self, group: str, *, hurries: bool = False) -> str:
+    async def ensure_token(self, group: str, *, fail_fast: bool = False) -> str:
         """Return a valid token, renewing it first if that is due. Raises `TrackerError`.
 
-        If the renewal fails because of an outage, a token that is still valid is returned. With `hurries`,
+        If the renewal fails because of an outage, a token that is still valid is returned. With `fail_fast`,
         the request has a short deadline even if there is no token to fall back on.
         """
         token = self.token(group)
         if token is None:
             return await self._renew_token(
-                group, self._client.within(RENEW_SECONDS_MAX) if hurries else self._client
+                group, self._client.within(RENEW_SECONDS_MAX) if fail_fast else self._client
             )
         if self._is_renewal_due(group):
             try:
@@ -198,7 +198,7 @@ class Credentials:
             if error.code == "denied":
                 self._events.group_lost(group, NOT_A_MEMBER)
             else:
-                self.ended_session(error)
+                self.handle_session_error(error)
         finally:
             self._renewing.discard(group)
 

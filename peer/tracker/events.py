@@ -22,7 +22,7 @@ class TrackerEvents(Protocol):
     def swarms_changed(self, group: str) -> None:
         """Any of the group's swarms may have new peers. Any member can trigger this frequently."""
 
-    def rights_changed(self) -> None:
+    def permissions_changed(self) -> None:
         """Tokens may have become valid or invalid. Also called about once a second, because tokens expire."""
 
     def session_ended(self) -> None:
@@ -38,7 +38,7 @@ class TrackerEvents(Protocol):
         """This peer no longer has a valid token for the group."""
 
     def file_published(self, file: t.FileView) -> None: ...
-    def files_listed(self, group: str, listed: t.FilesAnswer) -> None:
+    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         """`listed` is the group's complete file list, and replaces any earlier one."""
 
     def file_removed(self, group: str, name: str) -> None: ...

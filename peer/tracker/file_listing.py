@@ -18,7 +18,7 @@ class FileListing:
 
     def __init__(self, task: asyncio.Task[None]) -> None:
         self.task = task
-        self.response: t.FilesAnswer | None = None
+        self.response: t.FilesResponse | None = None
         # Maps a file name to its latest event's revision and the resulting file, or None if it was removed.
         self.changes: dict[str, tuple[int, t.FileView | None]] = {}
 
@@ -30,7 +30,7 @@ class FileListing:
         if event.type == "file.renamed":
             self.changes[event.value["old_name"]] = (revision, None)
 
-    def result(self, stream_revision: int) -> t.FilesAnswer | None:
+    def result(self, stream_revision: int) -> t.FilesResponse | None:
         """Return the merged list, or None if the list or the stream is not far enough yet.
 
         All events up to `stream_revision` must have been recorded.
@@ -44,7 +44,7 @@ class FileListing:
         for name, (revision, file) in self.changes.items():
             if revision > response.revision:
                 files[name] = file
-        return t.FilesAnswer(
+        return t.FilesResponse(
             files=[file for file in files.values() if file is not None],
             revision=max(response.revision, stream_revision),
         )

@@ -4,7 +4,7 @@ The watch first lists each group's revocations and bans, and the cluster's signi
 trackers' event stream from the revision of those lists. File lists can be large, so they are fetched in the
 background (`FileListing`) and never delay a revocation.
 
-Events update `SavedRights` and `TrackerCache`, and are passed on to the rest of the peer through
+Events update `SavedPermissions` and `TrackerCache`, and are passed on to the rest of the peer through
 `TrackerEvents`. `_HANDLERS` maps each event type to its method. `TrackerAgent` runs the watch.
 """
 
@@ -35,7 +35,7 @@ from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import NOT_A_MEMBER, Credentials
 from peer.tracker.events import TrackerEvents
 from peer.tracker.file_listing import FileListing
-from peer.tracker.saved_permissions import SavedRights
+from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
 
@@ -96,7 +96,7 @@ class GroupWatch:
         peer_id: str,
         *,
         authorizer: Authorizer,
-        rights: SavedRights,
+        rights: SavedPermissions,
         cache: TrackerCache,
         swarm_listeners: SwarmListeners,
         credentials: Credentials,
@@ -146,7 +146,7 @@ class GroupWatch:
         self._lost_groups.add(group)
         self._forget_files([group])
         self._peers_listed_at.pop(group, None)
-        self._swarm_listeners.outdate(group)
+        self._swarm_listeners.mark_outdated(group)
         self._groups_changed.set()
 
     # --- list and watch -------------------------------------------------------------------------
@@ -169,7 +169,7 @@ class GroupWatch:
                     self._reset()
                     continue
                 except TrackerError as error:
-                    has_ended = self._credentials.ended_session(error)
+                    has_ended = self._credentials.handle_session_error(error)
                     # Keep holding requests if the tracker is merely overloaded, because the list will succeed
                     # soon.
                     if has_ended or is_outage(error):
@@ -215,7 +215,7 @@ class GroupWatch:
                 self._start_serving(group)
             elif group in self.groups and group not in self._listings:
                 self._listings[group] = FileListing(asyncio.create_task(self._list_files(group)))
-        self._events.rights_changed()
+        self._events.permissions_changed()
         return revision
 
     async def _list_revocations(self, groups: list[str]) -> tuple[list[str], list[int]]:
@@ -243,10 +243,10 @@ class GroupWatch:
             raise failure
         return memberships, revisions
 
-    def _apply_revocations(self, group: str, listed: t.RevocationsAnswer) -> None:
+    def _apply_revocations(self, group: str, listed: t.RevocationsResponse) -> None:
         self._rights.set_revocations(group, listed.revocations)
         self._on_answer()
-        self._events.rights_changed()
+        self._events.permissions_changed()
         if group in self._lost_groups:
             self._lost_groups.discard(group)
             self.groups.add(group)
@@ -285,7 +285,7 @@ class GroupWatch:
         self._events.files_listed(group, files)
         del self._listings[group]
         self._files_listed_at[group] = files.revision
-        self._swarm_listeners.outdate(group)
+        self._swarm_listeners.mark_outdated(group)
         if listing.changes:
             # Swarm events for these files arrived before the files were known.
             self._events.swarms_changed(group)
@@ -319,7 +319,7 @@ class GroupWatch:
                 epoch, self._unconfirmed_epoch = self._unconfirmed_epoch, 0
                 if await self._rights.setting.save() is not None:
                     with suppress(TrackerError):
-                        await self._client.note_heard(self._peer_id, epoch)
+                        await self._client.acknowledge_revocations(self._peer_id, epoch)
                 await asyncio.sleep(CONFIRM_SECONDS_MIN)
         finally:
             self._is_confirming = False
@@ -434,7 +434,7 @@ class GroupWatch:
         if "addresses" in event.value:
             peer = msgspec.convert({**event.value, "complete": False}, t.SwarmPeer)
             self._cache.put_group_peer(event.group, peer)
-        self._swarm_listeners.outdate(event.group)
+        self._swarm_listeners.mark_outdated(event.group)
         self._events.swarms_changed(event.group)
 
     def _member_added(self, event: GroupEvent) -> None:
@@ -479,21 +479,21 @@ class GroupWatch:
             current = msgspec.convert(event.value, t.FileView).manifest_id
             for manifest_id in (current, *event.value.get("restored_manifest_ids", ())):
                 self._rights.allow_again(event.group, manifest_id, event.revision)
-            self._events.rights_changed()
+            self._events.permissions_changed()
 
     def _file_published(self, event: GroupEvent) -> None:
         file = msgspec.convert(event.value, t.FileView)
         self._cache.put_file(file)
         self._events.file_published(file)
         if unlisted := event.value.get("unlisted_manifest_ids"):
-            self._swarm_listeners.outdate(file.group, file.name)
+            self._swarm_listeners.mark_outdated(file.group, file.name)
             self._events.versions_unlisted(file.group, file.name, unlisted)
 
     def _file_renamed(self, event: GroupEvent) -> None:
         file, old_name = msgspec.convert(event.value, t.FileView), str(event.value["old_name"])
         self._cache.remove_file(file.group, old_name)
         self._cache.put_file(file)
-        self._swarm_listeners.outdate(file.group, old_name)
+        self._swarm_listeners.mark_outdated(file.group, old_name)
         self._events.file_renamed(file, old_name)
 
     def _version_removed(self, event: GroupEvent) -> None:
@@ -502,7 +502,7 @@ class GroupWatch:
         )
 
     def _revoke_manifests(self, event: GroupEvent) -> None:
-        self._swarm_listeners.outdate(event.group, event.file_name)
+        self._swarm_listeners.mark_outdated(event.group, event.file_name)
         for manifest_id in event.value.get("revoked_manifest_ids", ()):
             self._revoke(event, manifest_id=str(manifest_id))
 
@@ -531,14 +531,14 @@ class GroupWatch:
 
     def _set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
         self._rights.set_quarantined(group, peer_ids)
-        self._events.rights_changed()
-        self._swarm_listeners.outdate(group)
+        self._events.permissions_changed()
+        self._swarm_listeners.mark_outdated(group)
 
     def _revoke(self, event: GroupEvent, *, user: str = "", manifest_id: str = "") -> None:
         self._rights.revoke(
             t.RevocationView(group=event.group, user=user, manifest_id=manifest_id, epoch=event.epoch)
         )
-        self._events.rights_changed()
+        self._events.permissions_changed()
 
     # --- signing keys, and the cache ------------------------------------------------------------
 

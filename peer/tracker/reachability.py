@@ -3,7 +3,7 @@ AutoNAT).
 
 A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs
 periodically and whenever the peer's addresses change. While it fails, the peer uses a relay
-(`RelayedAddress`). `TrackerAgent` runs the check, and `ps` shows the result.
+(`RelayClient`). `TrackerAgent` runs the check, and `ps` shows the result.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from cluster.client.errors import TrackerError
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.announcer import Announcer
-from peer.tracker.relay_client import RelayedAddress
+from peer.tracker.relay_client import RelayClient
 from peer.tracker.trackers import Trackers
 
 log = logging.getLogger("trimaran.peer.trackers")
@@ -43,7 +43,7 @@ class Reachability:
         peer_id: str,
         announcer: Announcer,
         clock: ClusterClock,
-        relayed_address: RelayedAddress,
+        relayed_address: RelayClient,
     ) -> None:
         self._client = client.within(ANSWER_SECONDS_MAX)
         self._peer_id = peer_id
@@ -126,7 +126,7 @@ def _is_loopback(url: str) -> bool:
         return host == "localhost"
 
 
-def _describe(checks: list[t.AddressCheck], relay: RelayedAddress) -> str:
+def _describe(checks: list[t.AddressCheck], relay: RelayClient) -> str:
     reached = [check.address for check in checks if check.result == "reached"]
     if reached and all(map(_is_loopback, reached)):
         return f"Only peers on this device can reach this one at {', '.join(reached)}."

@@ -37,7 +37,7 @@ TRANSIENT_CODES: Final = ("denied", "cluster-unavailable")
 TRANSIENT_RETRY_SECONDS_MAX: Final = 5.0
 
 
-class RelayedAddress:
+class RelayClient:
     """Maintains a relay while one is wanted. Call `stop` at shutdown. Use only from the event loop."""
 
     def __init__(self, client: Trackers, peer_id: str, announcer: Announcer, events: TrackerEvents) -> None:

@@ -44,12 +44,12 @@ class _Content(Struct):
     heard_at_ms: dict[str, int] = {}  # The time of the last contact with a tracker.
 
 
-def forget_saved_rights(database: StateDatabase) -> None:
+def clear_saved_permissions(database: StateDatabase) -> None:
     """Delete the saved state of a peer that is not running. Blocks. Raises OSError."""
     database.put_setting(_SETTING, msgspec.msgpack.encode(_Content()))
 
 
-class SavedRights:
+class SavedPermissions:
     """Loads the saved state, unless it belongs to another user, and keeps the `Authorizer` in step with it.
 
     Use only from the event loop.

@@ -20,13 +20,13 @@ class Listener:
         self.manifest_id = manifest_id
         self.peers: dict[str, t.SwarmPeer] = {}  # Peers that have joined the swarm, by id.
         self.is_outdated = True  # True if the subscriber should query the trackers again.
-        self.has_news = asyncio.Event()
+        self.has_updates = asyncio.Event()
 
     async def wait(self, seconds: float) -> None:
         """Wait for an update, for at most `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self.has_news.wait()
+                await self.has_updates.wait()
 
 
 class SwarmListeners:
@@ -51,11 +51,11 @@ class SwarmListeners:
         for listener in self._listeners.get(group, ()):
             if listener.manifest_id == manifest_id and len(listener.peers) < t.SWARM_SAMPLE_PEERS:
                 listener.peers[peer.peer_id] = peer
-                listener.has_news.set()
+                listener.has_updates.set()
 
-    def outdate(self, group: str, name: str | None = None) -> None:
+    def mark_outdated(self, group: str, name: str | None = None) -> None:
         """Mark the listeners of a file as outdated, or those of the whole group if `name` is None."""
         for listener in self._listeners.get(group, ()):
             if name in (None, listener.name):
                 listener.is_outdated = True
-                listener.has_news.set()
+                listener.has_updates.set()

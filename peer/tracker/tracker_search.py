@@ -21,7 +21,7 @@ import msgspec
 from aiohttp import web
 
 from cluster.api import certificates
-from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_peer, read_urls, status_of_node
+from cluster.client.address_updates import URLS_MAX, TrackerUrls, call_daemon, read_urls, status_of_node
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.home.home import HomeCluster, load_cluster
@@ -76,7 +76,7 @@ class TrackerSearch:
                 await asyncio.gather(*(self._ask(*peer) for peer in asked))
 
     async def _ask(self, peer_id: str, addresses: list[str]) -> None:
-        urls = await call_peer(self._identity.client_context(), peer_id, addresses) or []
+        urls = await call_daemon(self._identity.client_context(), peer_id, addresses) or []
         if new := [url for url in urls if url not in self._client.trackers]:
             await self._verify_and_adopt(new)
 
@@ -90,7 +90,7 @@ class TrackerSearch:
         known = TrackerUrls(self._client.trackers[-URLS_MAX:])
         return web.Response(body=msgspec.json.encode(known), content_type="application/json")
 
-    async def take_news(self, request: web.BaseRequest) -> web.Response:
+    async def receive_addresses(self, request: web.BaseRequest) -> web.Response:
         """Handle PUT: a node reports its new addresses. Responds 502 if they cannot be verified."""
         caller = certificates.certificate_of(request.get_extra_info("ssl_object"))
         node_keys = (await self._cluster()).node_keys

@@ -29,7 +29,7 @@ _SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + 
 _TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
 
 
-class PageAccess:
+class WebUiAuth:
     """Issues and validates login codes and tokens. Use it only on the event loop."""
 
     def __init__(self) -> None:
@@ -62,13 +62,13 @@ class PageAccess:
     def is_valid(self, token: str) -> bool:
         return time.time() < self._tokens.get(_hash(token), 0.0)
 
-    def end_all(self) -> None:
+    def revoke_credentials(self) -> None:
         """Revoke all codes and tokens."""
         self._codes.clear()
         self._tokens.clear()
 
 
-def is_of_this_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
+def is_same_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
     """Return whether the client's socket belongs to the OS user who runs this process. Blocks.
 
     `client` and `server` are the (IPv4 address, port) endpoints of a local TCP connection. On Linux the

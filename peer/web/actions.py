@@ -17,21 +17,21 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api.invite_links import LinkError, parse_link
-from peer.rpc.dispatch import perform
+from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, sync, working_copies
 from peer.rpc.shares.spooling import DOWNLOADS_FOLDER
 from peer.web import browsing
 from peer.web.clusters import ClusterDocuments
-from peer.web.documents import Board
+from peer.web.documents import DocumentStore
 from peer.web.downloads import Agree, Downloads, Get
 from peer.web.local_files import LocalFiles
 from peer.web.previews import Previews
 from peer.web.write_locations import check_directory, check_share_path
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
-from trimaran.rpc.method import VERBS
+from trimaran.rpc.method import RPC_METHODS
 from trimaran.values import parse_shared_name, split_version
 
 S = TypeVar("S")
@@ -72,7 +72,7 @@ class Actions:
     """Validates and executes the actions of all browser tabs. Use it only on the event loop."""
 
     def __init__(
-        self, store: Board, host: Host, other_clusters: ClusterDocuments, previews: Previews
+        self, store: DocumentStore, host: Host, other_clusters: ClusterDocuments, previews: Previews
     ) -> None:
         self._host = host
         self._other_clusters = other_clusters
@@ -115,12 +115,12 @@ class Actions:
             case "page.name_for":
                 chosen = _parse(arguments, ShareArguments)
                 return await working_copies.name_for(self._host, chosen.group, Path(chosen.path))
-            case "page.share_copy":
-                return await self._share_copy(_parse(arguments, CopyArguments))
+            case "page.share_spooled":
+                return await self._share_spooled(_parse(arguments, CopyArguments))
             case "page.guest_link":
                 # The RPC method can also write a torrent file, so its arguments are limited.
                 link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
-                return await perform(self._host, "links.create", link, lambda callback, value: None)
+                return await dispatch(self._host, "links.create", link, lambda callback, value: None)
             case "page.dismiss":
                 return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
             case "page.open_cluster":
@@ -143,7 +143,7 @@ class Actions:
 
     async def _call_rpc(self, name: str, arguments: dict[str, Any]) -> Any:
         """Call an RPC method, provided that the web UI may use it with these arguments."""
-        if name not in VERBS or not VERBS[name].is_for_page:
+        if name not in RPC_METHODS or not RPC_METHODS[name].is_for_web_ui:
             raise usage_error(
                 f"The web UI has no action {name!r}. Nothing was changed.",
                 "Reload the page. The daemon may have been upgraded.",
@@ -152,13 +152,13 @@ class Actions:
         if name in ("sync.add", "sync.remove"):
             await self._reject_command_and_mirror(arguments)
         if name == "groups.config":
-            changes = _converted(arguments.get("changes") or {}, dict[str, Any])
+            changes = _convert(arguments.get("changes") or {}, dict[str, Any])
             if changes.keys() - _WEB_UI_GROUP_SETTINGS:
                 raise usage_error(
                     "The web UI cannot change this setting. Nothing was done.", "Use a terminal."
                 )
         arguments = await self._check_destination(name, arguments)
-        return await perform(self._host, name, arguments, lambda callback, value: None)
+        return await dispatch(self._host, name, arguments, lambda callback, value: None)
 
     async def _check_destination(self, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
         """Check where an RPC method will write, and return its arguments with that path resolved."""
@@ -198,7 +198,7 @@ class Actions:
                 "Use the command line.",
             )
 
-    async def _share_copy(self, upload: CopyArguments) -> None:
+    async def _share_spooled(self, upload: CopyArguments) -> None:
         """Share an uploaded file.
 
         If sharing definitely failed, delete the upload; the user has the original.
@@ -208,7 +208,7 @@ class Actions:
         self.copies.remove(upload.path)
         arguments = msgspec.structs.asdict(upload)
         try:
-            await perform(self._host, "client.share_copy", arguments, lambda callback, value: None)
+            await dispatch(self._host, "client.share_spooled", arguments, lambda callback, value: None)
         except TrimaranError as error:
             if error.outcome == "definite":
                 await asyncio.to_thread(Path(upload.path).unlink, missing_ok=True)

@@ -12,12 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from peer.rpc.host import Host, call_peer
-from peer.web.documents import Board
+from peer.rpc.host import Host, call_daemon
+from peer.web.documents import DocumentStore
 from trimaran.client import Client
-from trimaran.daemon.connection import has_background_peer
+from trimaran.daemon.connection import has_daemon
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import first_home, groups_of, other_homes
+from trimaran.home import primary_home, groups_of, other_homes
 from trimaran.settings import options_of_home
 
 READ_SECONDS: Final = 5.0
@@ -26,15 +26,15 @@ READ_SECONDS: Final = 5.0
 class ClusterDocuments:
     """Polls the daemons of the other clusters for their group names."""
 
-    def __init__(self, store: Board, host: Host) -> None:
+    def __init__(self, store: DocumentStore, host: Host) -> None:
         self._store = store
         self._home = host.options.home_folder
 
     def _other_homes(self) -> list[Path]:
-        first = first_home(self._home)
+        first = primary_home(self._home)
         return [home for home in (first, *other_homes(first)) if home != self._home]
 
-    async def keep_reading(self) -> None:
+    async def keep_updated(self) -> None:
         """Refresh the documents every `READ_SECONDS` until cancelled."""
         while True:
             await self.read()
@@ -48,14 +48,14 @@ class ClusterDocuments:
         key = f"elsewhere/{home}"
         # Show the saved names until that cluster's trackers respond.
         self._store.put(key, sorted({*groups_of(home), *(self._store[key] or ())}))
-        if not has_background_peer(home):  # Polling must not start a daemon.
+        if not has_daemon(home):  # Polling must not start a daemon.
             return
         with suppress(TrimaranError):
-            groups = await call_peer(options_of_home(home), lambda peer: peer.groups.list(own=True))
+            groups = await call_daemon(options_of_home(home), lambda peer: peer.groups.list(own=True))
             self._store.put(key, [group.name for group in groups])
 
     async def open_page(self, home: str) -> str:
         """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""
         if Path(home) not in self._other_homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
-        return await call_peer(options_of_home(Path(home)), Client.ui)
+        return await call_daemon(options_of_home(Path(home)), Client.ui)

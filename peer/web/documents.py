@@ -15,7 +15,7 @@ from typing import Any, Final
 _MISSING: Final = object()
 
 
-class Board:
+class DocumentStore:
     """The current documents and their subscribers. Use it only on the event loop."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class Board:
         for key, document in documents.items():
             self.put(key, document)
 
-    def names_below(self, prefix: str) -> set[str]:
+    def keys_below(self, prefix: str) -> set[str]:
         """Return the keys that start with `prefix`, without the prefix."""
         return {key.removeprefix(prefix) for key in self._documents if key.startswith(prefix)}
 

@@ -30,11 +30,11 @@ from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, working_copies
 from peer.rpc.shares.spooling import group_folder
-from peer.web.documents import Board
+from peer.web.documents import DocumentStore
 from peer.web.write_locations import check_share_path
 from trimaran.errors import ConflictError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.formatting import format_names
-from trimaran.reports import GetReport, Progress
+from trimaran.reports import DownloadResult, Progress
 from trimaran.values import parse_shared_name
 
 WAITING_MAX: Final = 100  # Jobs per share, including the running one.
@@ -66,7 +66,7 @@ class _Job(Struct, frozen=True):
 class Downloads:
     """The download queues of all shares. Use it only on the event loop."""
 
-    def __init__(self, store: Board, host: Host) -> None:
+    def __init__(self, store: DocumentStore, host: Host) -> None:
         self._store = store
         self._host = host
         # These three are keyed by GROUP/NAME. A share has a task exactly as long as it has a queue.
@@ -142,18 +142,18 @@ class Downloads:
             del self._tasks[shared], self._queues[shared]
             self._store.remove(f"start/{shared}")
 
-    async def _get(self, group: str, name: str, job: _Job) -> GetReport:
+    async def _get(self, group: str, name: str, job: _Job) -> DownloadResult:
         def publish_progress(progress: Progress) -> None:
             self._store.put(f"start/{group}/{name}", {"state": progress.state, "reason": progress.message})
 
         # A paused download can last for days, and no event signals its end.
-        while await working_copies.gets_others(self._host, group, name, job.only):  # noqa: ASYNC110
+        while await working_copies.selects_other_files(self._host, group, name, job.only):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
         to = job.followed or await working_copies.earlier_copy(self._host, group, name)
         if to is None:
             to = await asyncio.to_thread(group_folder, group)
         await check_share_path((await self._host.engine()).downloads.target(group, name, to))
-        report = await files.get_asking(self._host, group, name, to, job.only, job.consent, publish_progress)
+        report = await files.get_with_consent(self._host, group, name, to, job.only, job.consent, publish_progress)
         if job.followed:
             await conflicts.look_again(self._host, group, name)
         return report
@@ -169,7 +169,7 @@ class Downloads:
             problem["hint"] = "Download it again."
         self._store.put(f"problem/{shared}", problem)
 
-    def _publish_trashed(self, shared: str, report: GetReport) -> None:
+    def _publish_trashed(self, shared: str, report: DownloadResult) -> None:
         if report.trashed_changes:
             message = f"Moved your version of {format_names(report.trashed_changes)} to the trash."
             self._store.put(f"problem/{shared}", {"message": message, "is_notice": True})

@@ -30,8 +30,8 @@ from peer.rpc import offline
 from peer.rpc.admin import accounts, daemon, groups, members
 from peer.rpc.host import Host
 from peer.rpc.shares import files
-from peer.rpc.shares.permissions import Describe, with_rights
-from peer.web.documents import Board
+from peer.rpc.shares.permissions import Describe, with_permissions
+from peer.web.documents import DocumentStore
 from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.reports import Change, Trackers
@@ -55,7 +55,7 @@ _FULL_REFRESH: Final = Change()
 class GroupDocuments:
     """Keeps the group, file, tracker and account documents current. Use it only on the event loop."""
 
-    def __init__(self, store: Board, host: Host) -> None:
+    def __init__(self, store: DocumentStore, host: Host) -> None:
         self._store = store
         self._host = host
         self._changes: set[Change] = set()  # Events that have not been processed yet.
@@ -64,7 +64,7 @@ class GroupDocuments:
         self._has_changes = asyncio.Event()
         self._refresh_seconds = REFRESH_SECONDS
 
-    async def keep_reading(self) -> None:
+    async def keep_updated(self) -> None:
         """Watch the trackers and update the documents until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for work in (
@@ -79,11 +79,11 @@ class GroupDocuments:
 
     async def _publish_cached(self) -> None:
         """Publish the cached groups and files if no tracker is reachable when the first tab opens."""
-        if not await offline.are_trackers_away(self._host):
+        if not await offline.is_outage_confirmed(self._host):
             return
         known, user = await offline.known(self._host), (await accounts.saved(self._host)).user
         for group in known.groups():
-            self._describers[group.name] = with_rights(user or "", group.role)
+            self._describers[group.name] = with_permissions(user or "", group.role)
             listed = {
                 f"file/{group.name}/{file.name}": self._describers[file.group](file)
                 for file in known.files(group.name)
@@ -164,7 +164,7 @@ class GroupDocuments:
         own = {
             group.name: msgspec.to_builtins(group) for group in await groups.list_groups(self._host, own=True)
         }
-        for name in self._store.names_below("group/") - own.keys():
+        for name in self._store.keys_below("group/") - own.keys():
             self._store.replace_all(f"file/{name}/", {})
             self._store.remove(f"group/{name}")
             self._describers.pop(name, None)
@@ -187,7 +187,7 @@ class GroupDocuments:
         group["is_key"] = is_key_user(user)
         if is_admin or group["role"] == "member":
             group |= await groups.config(self._host, name, None)
-        self._describers[name] = with_rights(user, group["role"], group.get("editors"))
+        self._describers[name] = with_permissions(user, group["role"], group.get("editors"))
         self._store.put(f"group/{name}", group | {"newest": newest and f"{newest.name}@{newest.version}"})
         self._store.replace_all(
             f"file/{name}/",

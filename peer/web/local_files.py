@@ -19,7 +19,7 @@ from peer.rpc.shares import conflicts, files, versions, working_copies
 from peer.web import file_manager
 from peer.web.write_locations import check_share_path
 from trimaran.errors import NotFoundError
-from trimaran.reports import Trashed
+from trimaran.reports import TrashEntry
 from trimaran.values import parse_shared_name
 
 LISTED_MAX: Final = 200
@@ -88,13 +88,13 @@ class LocalFiles:
         ]
         return {"rows": found[:LISTED_MAX], "total": len(found)}
 
-    async def _find_in_trash(self, trashed_id: str) -> Trashed:
+    async def _find_in_trash(self, trashed_id: str) -> TrashEntry:
         for row in await versions.list_trash(self._host, None):
             if row.id == trashed_id:
                 return row
         raise NotFoundError("This file is no longer in the trash.", code="not-in-trash")
 
-    async def _restore(self, arguments: TrashedArguments) -> Trashed:
+    async def _restore(self, arguments: TrashedArguments) -> TrashEntry:
         row = await self._find_in_trash(arguments.id)
         folder = Path(row.stored_at).parents[2]  # The folder that contains `.trimaran/trash`.
         to = folder / f"restored-{row.id}" if arguments.beside else None

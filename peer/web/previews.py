@@ -24,7 +24,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from cluster.api.tasks import cancel_and_wait
-from peer.public_links.ranges import asked_range, content_range
+from peer.public_links.ranges import requested_range, content_range
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from peer.rpc.shares import range_reads
@@ -209,7 +209,7 @@ def _response_for(request: web.Request, entry: Entry) -> tuple[web.StreamRespons
         kind = _OCTET_STREAM  # An SVG can run scripts unless it is loaded as an image.
     disposition = "attachment" if kind in (_OCTET_STREAM, _SVG) else "inline"
     headers = _HEADERS | {"Content-Type": kind, "Content-Disposition": disposition, "ETag": etag}
-    part = asked_range(request, entry.size_bytes, etag)
+    part = requested_range(request, entry.size_bytes, etag)
     if part is None:
         status, part = 200, range(entry.size_bytes)
     else:

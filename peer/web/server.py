@@ -25,14 +25,14 @@ from aiohttp import web
 
 from peer.rpc.host import Host
 from peer.rpc.shares.spooling import group_folder, save_copy
-from peer.web.access import PageAccess
+from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
-from peer.web.documents import Board
+from peer.web.documents import DocumentStore
 from peer.web.groups import GroupDocuments
 from peer.web.previews import Previews
-from peer.web.site import HEADERS, PREVIEWS, json_answer, json_body, local_site, refuse, site_runner, token_of
-from peer.web.transfers import keep_reading_followed, keep_reading_transfers
+from peer.web.site import HEADERS, PREVIEWS, json_response, json_body, create_app, refuse, create_runner, bearer_token
+from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
 from trimaran.errors import ConflictError
 from trimaran.hints import command_line
@@ -46,23 +46,23 @@ RETRY_SECONDS: Final = 5.0  # The delay before a crashed reader is restarted.
 Reader = Callable[[], Awaitable[None]]  # Keeps some documents current until it is cancelled.
 
 
-class PageServer:
+class WebUiServer:
     """Owns the listener, the document store and the tasks that update it. Use it only on the event loop."""
 
     def __init__(self, host: Host) -> None:
-        self._access = PageAccess()
+        self._access = WebUiAuth()
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
         self._port = 0
         self._start_lock = asyncio.Lock()
-        self._store = Board()
+        self._store = DocumentStore()
         other_clusters = ClusterDocuments(self._store, host)
         self._previews = Previews(host, self._access.is_valid)
         self._actions = Actions(self._store, host, other_clusters, self._previews)
         self._readers: tuple[Reader, ...] = (
-            partial(keep_reading_transfers, self._store, host),
-            GroupDocuments(self._store, host).keep_reading,
-            partial(keep_reading_followed, self._store, host),
-            other_clusters.keep_reading,
+            partial(poll_transfers, self._store, host),
+            GroupDocuments(self._store, host).keep_updated,
+            partial(poll_synced_folders, self._store, host),
+            other_clusters.keep_updated,
         )
         self._reader_tasks: list[asyncio.Task[None]] = []  # Empty unless a tab is open.
         self._runner: web.AppRunner | None = None
@@ -82,7 +82,7 @@ class PageServer:
         return f"http://127.0.0.1:{self._port}/#{self._access.new_code()}"
 
     async def _start(self) -> None:
-        app = local_site("index.html", self._access.is_valid)
+        app = create_app("index.html", self._access.is_valid)
         app.router.add_post("/api/enter", self._log_in)
         app.router.add_get("/api/events", self._send_events)
         app.router.add_post("/api/do/{action}", self._run_action)
@@ -90,7 +90,7 @@ class PageServer:
             "/api/files/{group:[^/]+}/{name:[^/]+}", self._save_upload
         )  # The default pattern excludes braces.
         app.router.add_get(PREVIEWS + "{secret}", self._previews.answer)
-        runner = site_runner(app, shutdown_seconds=0.1)
+        runner = create_runner(app, shutdown_seconds=0.1)
         await runner.setup()
         try:
             self._port = await _listen(runner)
@@ -99,9 +99,9 @@ class PageServer:
             raise
         self._runner = runner
 
-    def end_access(self) -> None:
+    def revoke_access(self) -> None:
         """Revoke all codes and tokens, and disconnect the tabs. Call it when the user's session ends."""
-        self._access.end_all()
+        self._access.revoke_credentials()
         for stream in self._streams:
             stream.force_close()
 
@@ -122,22 +122,22 @@ class PageServer:
         if token is None:
             hint = f"Open the web UI again: {command_line('ui')}"
             return refuse(403, "code-used", "This login link has expired or was already used.", hint)
-        return json_answer({"token": token})
+        return json_response({"token": token})
 
     # --- handlers -------------------------------------------------------------------------------
 
     async def _run_action(self, request: web.Request) -> web.Response:
         result = await self._actions.do(
-            request.match_info["action"], await json_body(request), token_of(request)
+            request.match_info["action"], await json_body(request), bearer_token(request)
         )
-        return json_answer({"result": result})
+        return json_response({"result": result})
 
     async def _save_upload(self, request: web.Request) -> web.Response:
         group, name = request.match_info["group"], request.match_info["name"]
         await check_directory(await asyncio.to_thread(group_folder, group))
         path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
         self._actions.copies.add(str(path))
-        return json_answer({"result": {"path": str(path)}})
+        return json_response({"result": {"path": str(path)}})
 
     async def _send_events(self, request: web.Request) -> web.StreamResponse:
         """Stream the documents to one tab. The first tab starts the readers, and the last one stops them."""

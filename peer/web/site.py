@@ -25,7 +25,7 @@ import orjson
 from aiohttp import web
 
 from cluster.api.network.server_log import server_log
-from peer.web.access import is_of_this_user
+from peer.web.access import is_same_user
 from trimaran.errors import ErrorDocument, Exit, TrimaranError
 from trimaran.hints import command_line
 
@@ -59,7 +59,7 @@ _HTTP_STATUS: Final = {
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def local_site(index_file: str, is_valid: Callable[[str], bool]) -> web.Application:
+def create_app(index_file: str, is_valid: Callable[[str], bool]) -> web.Application:
     """Return an application that serves the static files, with `index_file` at `/`.
 
     The caller adds its own routes. Routes below `/api/` require a bearer token that `is_valid` accepts.
@@ -72,7 +72,7 @@ def local_site(index_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
             try:
                 response = await handler(request)
             except TrimaranError as error:
-                response = json_answer(
+                response = json_response(
                     {"error": ErrorDocument.of(error)}, _HTTP_STATUS.get(error.exit_code, 500)
                 )
             except web.HTTPException as error:
@@ -98,7 +98,7 @@ def local_site(index_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
     return app
 
 
-def site_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunner:
+def create_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunner:
     """Return a runner for `app`. On shutdown, running requests get `shutdown_seconds` to finish."""
     logger = server_log("trimaran.peer.web")
     return web.AppRunner(
@@ -109,7 +109,7 @@ def site_runner(app: web.Application, *, shutdown_seconds: float) -> web.AppRunn
 async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) -> web.Response | None:
     """Return an error response if the request is not allowed, and otherwise None."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    if not (client and server and await asyncio.to_thread(is_of_this_user, client, server)):
+    if not (client and server and await asyncio.to_thread(is_same_user, client, server)):
         return refuse(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
     host = request.headers.get("Host", "")
     try:
@@ -124,14 +124,14 @@ async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) 
     if origin not in (None, f"http://{host}") or site not in ("same-origin", "none"):
         return refuse(403, "other-site", "Cross-site requests are not allowed.")
     needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
-    if needs_token and not is_valid(token_of(request)):
+    if needs_token and not is_valid(bearer_token(request)):
         return refuse(
             401, "not-entered", "This browser is not logged in.", f"Run in a terminal: {command_line('ui')}"
         )
     return None
 
 
-def token_of(request: web.Request) -> str:
+def bearer_token(request: web.Request) -> str:
     """Return the request's bearer token, or an empty string."""
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     return token if scheme == "Bearer" else ""
@@ -146,7 +146,7 @@ async def json_body(request: web.Request) -> dict[str, Any]:
     raise web.HTTPBadRequest(reason="The body is not a JSON object.")
 
 
-def json_answer(document: object, status: int = 200) -> web.Response:
+def json_response(document: object, status: int = 200) -> web.Response:
     return web.Response(
         body=orjson.dumps(document, default=msgspec.to_builtins),
         status=status,
@@ -156,4 +156,4 @@ def json_answer(document: object, status: int = 200) -> web.Response:
 
 def refuse(status: int, code: str, message: str, hint: str = "") -> web.Response:
     """Return the JSON error response for a request that had no effect."""
-    return json_answer({"error": ErrorDocument(code, message, "definite", hint)}, status)
+    return json_response({"error": ErrorDocument(code, message, "definite", hint)}, status)

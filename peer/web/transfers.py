@@ -22,7 +22,7 @@ import msgspec
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
-from peer.web.documents import Board
+from peer.web.documents import DocumentStore
 
 TRANSFERS_SECONDS: Final = 1.0
 FOLLOWED_SECONDS: Final = 2.0
@@ -30,7 +30,7 @@ OBSTACLES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 
 
-async def keep_reading_transfers(store: Board, host: Host) -> None:
+async def poll_transfers(store: DocumentStore, host: Host) -> None:
     """Update the transfer, copy, speed and limits documents until cancelled."""
     async for _ in _ticks(TRANSFERS_SECONDS):
         rows = await files.ps(host)
@@ -51,7 +51,7 @@ async def keep_reading_transfers(store: Board, host: Host) -> None:
         store.put("limits", host.settings.limits)
 
 
-async def keep_reading_followed(store: Board, host: Host) -> None:
+async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
     async for _ in _ticks(FOLLOWED_SECONDS):
         documents = {}

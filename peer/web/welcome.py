@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from peer.web.site import json_answer, json_body, local_site, site_runner
+from peer.web.site import json_response, json_body, create_app, create_runner
 
 
 async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str], Awaitable[str]]) -> None:
@@ -35,11 +35,11 @@ async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str],
                 raise web.HTTPForbidden(reason="This login link was already used.")
             address = await begin(name, link)
             is_done.set()
-        return json_answer({"address": address})
+        return json_response({"address": address})
 
-    app = local_site("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
+    app = create_app("welcome.html", lambda token: token.isascii() and secrets.compare_digest(token, code))
     app.router.add_post("/api/begin", handle_begin)
-    runner = site_runner(app, shutdown_seconds=2.0)
+    runner = create_runner(app, shutdown_seconds=2.0)
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()

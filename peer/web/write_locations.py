@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from peer.paths import canonical_name
-from peer.storage.unsafe_paths import first_obeyed
+from peer.storage.unsafe_paths import first_unsafe_path
 from trimaran.errors import DeniedError
 
 # These directories in the user's home directory hold programs or their settings, although they are not hidden.
@@ -88,7 +88,7 @@ def _why_unsafe(resolved: Path) -> str | None:
         if names[0] in _SYSTEM_DIRECTORIES:
             return "it is a system directory"
     # A mounted Windows disk has its autostart directory in AppData.
-    if any(name == "appdata" or first_obeyed(name) for name in names):
+    if any(name == "appdata" or first_unsafe_path(name) for name in names):
         return "it is hidden, or other programs read their settings from there"
     return None
 

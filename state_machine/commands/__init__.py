@@ -47,4 +47,4 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     caller: str = ""
     request_id: str = ""  # "" for the nodes' own commands and for announcements.
     request_hash: bytes = b""
-    level: int = 1  # The cluster version that the command requires.
+    cluster_version: int = 1  # The cluster version that the command requires.

@@ -19,7 +19,7 @@ from state_machine.schema.fields import (
 )
 from state_machine.schema.operations import Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
-from state_machine.schema.views import FileAnswer
+from state_machine.schema.views import FileResponse
 
 from .base import Command
 
@@ -30,7 +30,7 @@ RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed
 
 
 @Route("PUT", "/v1/groups/{group}/files/{name}", allows_keys=True)
-class PublishVersion(Command, Operation[FileAnswer], tag="version.publish"):
+class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     """Share a new file, or with `replace` publish a new version of a file.
 
     If `replaces` is set, the request is rejected unless it is the number of the current version. Versions
@@ -56,7 +56,7 @@ class PublishVersion(Command, Operation[FileAnswer], tag="version.publish"):
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
-class RevertFile(Command, Operation[FileAnswer], tag="file.revert"):
+class RevertFile(Command, Operation[FileResponse], tag="file.revert"):
     """Publish the content of an earlier version as a new version. An online peer must have that content."""
 
     group: str
@@ -80,7 +80,7 @@ class RemoveVersion(Command, Operation[Done], tag="version.remove"):
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/rename")
-class RenameFile(Command, Operation[FileAnswer], tag="file.rename"):
+class RenameFile(Command, Operation[FileResponse], tag="file.rename"):
     """Rename a file. Its id, history and swarms move with it. Its owner and admins may do this."""
 
     group: str
@@ -102,7 +102,7 @@ class RemoveFile(Command, Operation[Done], tag="file.remove"):
 
 
 @Route("POST", "/v1/groups/{group}/removed/{name}")
-class RestoreFile(Command, Operation[FileAnswer], tag="file.restore"):
+class RestoreFile(Command, Operation[FileResponse], tag="file.restore"):
     """Restore a removed file from the replicas.
 
     `file_id` selects among removed files with the same name. The default is the most recently removed file.

@@ -32,7 +32,7 @@ class GroupSettings(Struct, frozen=True, kw_only=True, gc=False):
     replication_factor: int = 2
 
 
-TokenLifetime = Annotated[int, Meta(ge=limits.OFFLINE_SECONDS_MIN, le=limits.OFFLINE_SECONDS_MAX)]
+TokenLifetime = Annotated[int, Meta(ge=limits.TOKEN_LIFETIME_SECONDS_MIN, le=limits.TOKEN_LIFETIME_SECONDS_MAX)]
 ReplicationFactor = Annotated[int, Meta(ge=1, le=limits.KEEPERS_PER_GROUP_MAX)]
 
 

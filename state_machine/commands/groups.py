@@ -9,7 +9,7 @@ from msgspec import field
 from state_machine.schema.fields import GroupName, InRequest, UserName
 from state_machine.schema.operations import Access, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
-from state_machine.schema.views import InvitesRevokedAnswer
+from state_machine.schema.views import InvitesRevokedResponse
 
 from .base import Command
 
@@ -100,7 +100,7 @@ class LeaveGroup(Command, Operation[Done], tag="group.leave"):
 
 
 @Route("DELETE", "/v1/groups/{group}/members/{user}")
-class KickMember(Command, Operation[InvitesRevokedAnswer], tag="group.kick"):
+class KickMember(Command, Operation[InvitesRevokedResponse], tag="group.kick"):
     """Remove another member, and revoke the group's invites."""
 
     group: str

@@ -8,7 +8,7 @@ from state_machine.schema.fields import InRequest, InviteGroup
 from state_machine.schema.invites import AnyGrant, InvitedNode, InviteType, Issuer, UserInviteType
 from state_machine.schema.operations import Operation, Route
 from state_machine.schema.timestamps import Milliseconds
-from state_machine.schema.views import InvitesRevokedAnswer
+from state_machine.schema.views import InvitesRevokedResponse
 
 from .base import Command
 
@@ -27,7 +27,7 @@ class CreateInvite(Command, tag="invite.create"):
 
 
 @Route("DELETE", "/v1/invites/{invite_type}/{invite_id}")
-class RevokeInvite(Command, Operation[InvitesRevokedAnswer], tag="invite.revoke"):
+class RevokeInvite(Command, Operation[InvitesRevokedResponse], tag="invite.revoke"):
     """Revoke an invite or an access key of `group`, or a device invite of the caller.
 
     The id `all` revokes every invite of the type. This does not apply to access keys, whose ids are their
@@ -114,7 +114,7 @@ class PutKeyPeer(Command, tag="access.peer"):
     at_ms: Milliseconds
 
 
-class ForgetKeyPeers(Command, tag="access.forget"):
+class RemoveKeyPeers(Command, tag="access.forget"):
     """Remove the given peers of access keys, if they have expired at `at_ms`. The leader proposes this command."""
 
     peer_ids: tuple[str, ...]

@@ -80,7 +80,7 @@ class RevokeOperator(Command, Operation[Done], tag="operator.revoke"):
     at_ms: Milliseconds = 0
 
 
-class RecordAct(Command, tag="operator.act"):
+class RecordOperatorAction(Command, tag="operator.act"):
     """Add an entry to the operator audit log before the action runs.
 
     Rejected for an unknown or revoked operator.
@@ -94,21 +94,21 @@ class RecordAct(Command, tag="operator.act"):
     at_ms: Milliseconds
 
 
-class EndAct(Command, tag="operator.act.end"):
+class FinishOperatorAction(Command, tag="operator.act.end"):
     """Record the result of an operator's action. `number` is the result of its `RecordOperatorAction`."""
 
     number: int
     is_done: bool  # False if the action was rejected.
 
 
-class NoteCa(Command, tag="ca.note"):
+class RecordCa(Command, tag="ca.note"):
     """Record that clients were told to trust a new CA. A node with a certificate from an older CA is not ready."""
 
     key: str  # The hex SHA-256 of the CA's public key.
     at_ms: Milliseconds
 
 
-class RaiseLevel(Command, tag="level.raise"):
+class RaiseClusterVersion(Command, tag="level.raise"):
     """Raise the cluster version. The leader proposes this command once every node supports the new version."""
 
-    level: int
+    cluster_version: int

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from state_machine.schema.fields import FileName, InRequest, ManifestId, Number, PeerId
-from state_machine.schema.operations import Answer, Done, Operation, Route
+from state_machine.schema.operations import ApiResponse, Done, Operation, Route
 from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
@@ -41,7 +41,7 @@ class RemovePeer(Command, tag="peer.remove"):
     session_id: str = ""  # The caller's session. The caller's own peer stays even if it is a clone.
 
 
-class NoteHeard(Command, tag="peer.heard"):
+class AcknowledgeRevocations(Command, tag="peer.heard"):
     """Record that a user's peer has acknowledged the revocations up to `epoch`."""
 
     peer_id: str
@@ -49,12 +49,12 @@ class NoteHeard(Command, tag="peer.heard"):
     epoch: int
 
 
-class RunAnswer(Answer, frozen=True, kw_only=True):
+class RunResponse(ApiResponse, frozen=True, kw_only=True):
     run: int  # The run that now owns the peer's key.
 
 
 @Route("POST", "/v1/peers/{peer_id}/runs", own_peer=True, allows_keys=True)
-class ClaimRun(Command, Operation[RunAnswer], tag="peer.run"):
+class ClaimRun(Command, Operation[RunResponse], tag="peer.run"):
     """Record which process uses the peer's key, so that a cloned home directory is detected.
 
     A run is one lifetime of the daemon. Without `run`, a new run begins. With `run`, that run takes the key
@@ -96,7 +96,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
 class AnnouncePeers(Command, tag="peers.announce"):
     """Apply a batch of announcements. The command is idempotent, so it has no request id.
 
-    The result has one `AnnounceValue` per announcement. It lists the items that were not accepted, such as
+    The result has one `AnnounceResult` per announcement. It lists the items that were not accepted, such as
     items for a group that the user is not in, or for a version that is no longer shared.
     """
 
@@ -120,7 +120,7 @@ class ExpirePeers(Command, tag="peers.expire"):
     at_ms: Milliseconds = 0
 
 
-class SweepHoldings(Command, tag="sweep.holdings"):
+class SweepSwarmEntries(Command, tag="sweep.holdings"):
     """Remove some of a peer's tombstoned swarm entries in a group. Other swarm keys are ignored."""
 
     group: str

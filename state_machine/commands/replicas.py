@@ -8,8 +8,8 @@ from msgspec import Meta
 
 from state_machine import limits
 from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Version
-from state_machine.schema.operations import Answer, Done, Operation, Route
-from state_machine.schema.sync_reports import FollowerReport
+from state_machine.schema.operations import ApiResponse, Done, Operation, Route
+from state_machine.schema.sync_reports import SyncReport
 from state_machine.schema.timestamps import Milliseconds
 
 from .base import Command
@@ -51,7 +51,7 @@ Claims = Annotated[tuple[tuple[FileName, Version], ...], _BATCH]
 Removals = Annotated[tuple[tuple[Number, bool], ...], _BATCH]
 
 
-class ClaimsAnswer(Answer, frozen=True, kw_only=True):
+class ClaimsResponse(ApiResponse, frozen=True, kw_only=True):
     """The file names whose claim or release was granted.
 
     The `deferred` names were not evaluated, because the request exceeded its work budget. Send them again.
@@ -71,7 +71,7 @@ class ClaimsAnswer(Answer, frozen=True, kw_only=True):
     counts_as_change=True,
     body_bytes_max=256 << 10,
 )
-class ChangeClaims(Command, Operation[ClaimsAnswer], tag="keeper.claims"):
+class ChangeClaims(Command, Operation[ClaimsResponse], tag="keeper.claims"):
     """Claim files for a replica, or release them.
 
     A claim is a file name and the first version to store. Repeating a claim reports progress. The replica may
@@ -84,13 +84,13 @@ class ChangeClaims(Command, Operation[ClaimsAnswer], tag="keeper.claims"):
     claims: Annotated[tuple[tuple[str, int], ...], InRequest(Claims)] = ()
     releases: Annotated[tuple[str, ...], InRequest(FileNames)] = ()
     is_full: bool = False
-    silence_ms: Milliseconds = 0  # Replicas that have been offline this long are stale, and do not count.
+    stale_after_ms: Milliseconds = 0  # Replicas that have been offline this long are stale, and do not count.
     actor: str = ""
     at_ms: Milliseconds = 0
     removed: Annotated[tuple[tuple[int, bool], ...], InRequest(Removals)] = ()
 
 
-class PutFollower(Command, tag="follower.put"):
+class PutSyncReport(Command, tag="follower.put"):
     """Store the sync status of one of the actor's peers.
 
     A `report` of None means that the peer has stopped syncing.
@@ -98,6 +98,6 @@ class PutFollower(Command, tag="follower.put"):
 
     group: str
     peer_id: str
-    report: FollowerReport | None
+    report: SyncReport | None
     after_revision: int  # The report is ignored if the stored report was written after this revision.
     actor: str

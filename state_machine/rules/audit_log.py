@@ -29,12 +29,12 @@ def log_action(
     member = state.members.get(group, actor)
     # An operator's transfer has no actor in the group.
     is_by_admin = action == "transfer" or (member is not None and member.is_admin)
-    log = state.group_logs.get(group) or GroupLog(())
+    log = state.audit_logs.get(group) or GroupLog(())
     entries = [*log.entries, LogEntry(draft.revision, at_ms, actor, action, parameters, is_by_admin)]
 
     same_class = [entry for entry in entries if entry.is_by_admin == is_by_admin]
-    if len(same_class) > limits.GROUP_LOG_ENTRIES_MAX:
+    if len(same_class) > limits.AUDIT_LOG_ENTRIES_MAX:
         counts = Counter((entry.actor, entry.action) for entry in same_class)
         # Of several equal entries, `max` returns the first, which is the oldest.
         entries.remove(max(same_class, key=lambda entry: counts[entry.actor, entry.action]))
-    state.group_logs.put(group, GroupLog(tuple(entries)))
+    state.audit_logs.put(group, GroupLog(tuple(entries)))

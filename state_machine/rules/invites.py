@@ -126,7 +126,7 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
         raise RuleError(Error.INVALID_KEY_NAME, limit=limits.ACCESS_KEY_NAME_CHARS_MAX)
     if any(other.id == name for other in state.invites_of(KeyGrant, group).values()):
         raise RuleError(Error.KEY_EXISTS, group=group, name=name)
-    if len(state.ended_keys.rows(key.made_by)) >= limits.ENDED_KEYS_PER_MAKER_MAX:
+    if len(state.revoked_keys.rows(key.made_by)) >= limits.REVOKED_KEYS_PER_CREATOR_MAX:
         # Revoking a key adds a revocation and must never fail, so the limit applies to creating one.
         raise RuleError(Error.TOO_MANY_REVOKED_KEYS)
     role: Role = "member" if key.grant.write else "reader"

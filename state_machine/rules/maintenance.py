@@ -11,15 +11,15 @@ from operator import attrgetter
 from typing import Any
 
 from state_machine import limits
-from state_machine.cluster_version import LEVEL, NewerLogError
-from state_machine.commands import ALL_PARTITIONS, NoteCa, Prune, RaiseLevel
+from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
+from state_machine.commands import ALL_PARTITIONS, RecordCa, Prune, RaiseClusterVersion
 from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.state.state import State
 from state_machine.state.tables import NestedTable, V
 
 from .invites import prune_invites
-from .swarms import forget_copies
+from .swarms import remove_from_all_swarms
 from .users import raise_session_floor
 from .validation import check_hash
 
@@ -27,7 +27,7 @@ from .validation import check_hash
 def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[Prune]:
     """Return commands that prune all partitions. The larger the state is, the fewer partitions each command has."""
     tables: tuple[Sized, ...] = (
-        state.ended_keys,
+        state.revoked_keys,
         state.invited_readers,
         state.invites,
         state.peers,
@@ -92,7 +92,7 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
     rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     pruned = len(sessions) + len(revocations) + len(rejections)
     pruned += len(drop_expired(state.invited_readers, int))
-    pruned += len(drop_expired(state.ended_keys, int, limits.ENDED_KEYS_PER_MAKER_MAX))
+    pruned += len(drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX))
     if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
         for key_id, key in state.signing_keys.items_in(partitions):
             if key.valid_until_ms is not None and key.valid_until_ms < before_ms:
@@ -119,25 +119,25 @@ def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions:
     gone = [
         peer_id
         for peer_id, peer in state.peers.items_in(partitions)
-        if 0 < peer.off_since_ms < before_ms - limits.COPIES_KEPT_MS
+        if 0 < peer.offline_since_ms < before_ms - limits.COPIES_KEPT_MS
         and peer_id in state.swarms_by_peer
         and peer_id not in state.leases
     ]
     for peer_id in sorted(gone):
-        forget_copies(state, draft, peer_id)
+        remove_from_all_swarms(state, draft, peer_id)
     return len(gone)
 
 
 @rule
-def note_ca(state: State, command: NoteCa, draft: Draft) -> None:
+def record_ca(state: State, command: RecordCa, draft: Draft) -> None:
     check_hash(command.key, "key")
     if command.key not in state.new_cas:
         state.new_cas.put(command.key, command.at_ms)
 
 
 @rule
-def raise_level(state: State, command: RaiseLevel, draft: Draft) -> None:
-    if command.level > LEVEL:
-        raise NewerLogError(command.level)
-    if command.level > state.level:
-        state.level = command.level
+def raise_cluster_version(state: State, command: RaiseClusterVersion, draft: Draft) -> None:
+    if command.cluster_version > CLUSTER_VERSION_MAX:
+        raise UnsupportedClusterVersionError(command.cluster_version)
+    if command.cluster_version > state.cluster_version:
+        state.cluster_version = command.cluster_version

@@ -21,14 +21,14 @@ from state_machine.commands import (
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import DeviceGrant, GrantT_co, GroupGrant, Invite, TrackerGrant
-from state_machine.state.rows import JoinRequest, OperatorAct
+from state_machine.state.rows import JoinRequest, OperatorAction
 from state_machine.state.state import State
 
 from .audit_log import log_action
 from .devices.peers import find_own_peer, put_peer
 from .groups.join_requests import add_request
 from .groups.members import add_member
-from .operators import add_act
+from .operators import add_operator_action
 from .permissions import drop_invites, drop_request, require_user
 from .registry import rule
 from .tracker_owners import may_invite_newcomers
@@ -131,6 +131,6 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
     parameters = {"invite": invite.id, "invited_by": invite.made_by}
     who = f"node {node.node_id}"
-    act = OperatorAct(state.next_act, command.at_ms, who, "", command.address, "join_node", parameters)
-    add_act(state, act)
-    state.acts_done.put(str(act.number), True)
+    act = OperatorAction(state.next_action_number, command.at_ms, who, "", command.address, "join_node", parameters)
+    add_operator_action(state, act)
+    state.operator_action_results.put(str(act.number), True)

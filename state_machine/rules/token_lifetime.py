@@ -6,20 +6,20 @@ revocations. A group without its own lifetime uses the nodes' `token_seconds` se
 
 from __future__ import annotations
 
-from state_machine.limits import OFFLINE_SECONDS_MAX
+from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.state.state import State
 
 
-def offline_seconds(state: State, group: str) -> int:
+def group_token_lifetime(state: State, group: str) -> int:
     """Return the group's token lifetime, or 0 if the nodes' setting applies."""
     row = state.groups.get(group)
     chosen_seconds = 0 if row is None else row.settings.token_lifetime_seconds
     return chosen_seconds or _default_seconds(state)
 
 
-def longest_offline_seconds(state: State) -> int:
+def longest_token_lifetime_seconds(state: State) -> int:
     """Return an upper bound on the current and past token lifetimes of all groups."""
-    return OFFLINE_SECONDS_MAX if len(state.earlier_token_expiries) else _default_seconds(state)
+    return TOKEN_LIFETIME_SECONDS_MAX if len(state.earlier_token_expiries) else _default_seconds(state)
 
 
 def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
@@ -29,7 +29,7 @@ def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
     because it may change between the proposal and the application of the command.
     """
     earlier_ms = state.earlier_token_expiries.get(group)
-    expiry_ms = token_expiry_ms + offline_seconds(state, group) * 1000
+    expiry_ms = token_expiry_ms + group_token_lifetime(state, group) * 1000
     return expiry_ms if earlier_ms is None else max(expiry_ms, earlier_ms)
 
 
@@ -39,4 +39,4 @@ def _default_seconds(state: State) -> int:
     Only such a cluster has a founder, whose row is never removed.
     """
     has_founder = any(owner.is_founder for _, owner in state.tracker_owners.items())
-    return OFFLINE_SECONDS_MAX if has_founder else 0
+    return TOKEN_LIFETIME_SECONDS_MAX if has_founder else 0

@@ -25,7 +25,7 @@ from .permissions import drop_invites
 def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     if command.node_id in state.tracker_owners:
         return
-    has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_acts.items())
+    has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_actions.items())
     if not len(state.tracker_owners) and not has_explicit_policy:
         state.registration = "invitation"
     user: str | None = command.user
@@ -49,7 +49,7 @@ def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
         state.tracker_owners.put(command.node_id, replace(owner, user=None))
 
 
-def nodes_with_rights(state: State) -> set[str]:
+def nodes_with_permissions(state: State) -> set[str]:
     """Return the nodes that still have invites or an owner for `ForgetNode` to revoke."""
     owned = {node for node, owner in state.tracker_owners.items() if owner.user and not owner.is_founder}
     return owned | {node_id for node_id, _ in _invites_of_nodes(state)}
@@ -65,7 +65,7 @@ def _invites_of_nodes(state: State) -> list[tuple[str, Invite[AnyGrant]]]:
     ]
 
 
-def note_invited(state: State, draft: Draft, user: str) -> None:
+def record_invited(state: State, draft: Draft, user: str) -> None:
     """Record that a new user registered with an invite, if the cluster is closed."""
     if _is_closed(state):
         state.invited_users.put(user, draft.revision)
@@ -78,9 +78,9 @@ def may_invite_newcomers(state: State, user: str) -> bool:
     return any(_was_appointed(member, owner) for member, owner in _shared_groups(state, user))
 
 
-def is_stranger(state: State, user: str) -> bool:
+def is_uninvited(state: State, user: str) -> bool:
     """Return whether the user registered before the cluster was closed, and shares no group with a tracker owner."""
-    user = state.maker_of(user)
+    user = state.creator_of(user)
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)
@@ -96,7 +96,7 @@ def may_see_group(state: State, user: str, group: str) -> bool:
 
 def sees_all_groups(state: State, user: str) -> bool:
     is_key = is_key_user(user) and user not in state.users  # This includes revoked keys.
-    return not is_key and not is_stranger(state, user)
+    return not is_key and not is_uninvited(state, user)
 
 
 def _is_closed(state: State) -> bool:

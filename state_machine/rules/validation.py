@@ -6,14 +6,14 @@ from collections.abc import Sized
 
 from state_machine import limits
 from state_machine.errors import Error, RuleError
-from state_machine.schema.names import is_peer_id, is_sha256, name_fault
+from state_machine.schema.names import is_peer_id, is_sha256, name_error
 
 
 def check_name(name: str, kind: str, field: str, chars_max: int) -> None:
     """Check a new name. `kind` is "user", "group", "device" or "file"."""
     if len(name) > chars_max:
         raise RuleError(Error.NAME_TOO_LONG, kind=kind, length=len(name), limit=chars_max, field=field)
-    if name_fault(name, kind):
+    if name_error(name, kind):
         raise RuleError(Error.INVALID_NAME, kind=kind, name=name, field=field)
 
 

@@ -25,7 +25,7 @@ NAME_SCHEMA: Final = {
     "not": {"enum": [".", ".."]},
     "description": "In Unicode normal form C. The length of a file name counts in bytes of UTF-8.",
 }
-"""The rules of `name_fault` as JSON Schema, for the OpenAPI document."""
+"""The rules of `name_error` as JSON Schema, for the OpenAPI document."""
 _VERSION: Final = re.compile(".+@[0-9]+")
 _PEER_ID: Final = re.compile(f"[a-z2-7]{{{limits.PEER_ID_CHARS}}}")
 _SHA256: Final = re.compile(f"[0-9a-f]{{{limits.MANIFEST_ID_CHARS}}}")
@@ -54,7 +54,7 @@ def quoted(name: str) -> str:
     return repr(name if len(name) <= 80 else name[:77] + "...")
 
 
-def name_fault(name: str, what: str) -> str | None:
+def name_error(name: str, what: str) -> str | None:
     """Return why `name` is invalid, or None if it is valid. The caller checks the length.
 
     `what` describes the name in the message, such as "group name".
@@ -72,7 +72,7 @@ def name_fault(name: str, what: str) -> str | None:
     return None
 
 
-def message_fault(message: str) -> str | None:
+def message_error(message: str) -> str | None:
     """Return why a version's message is invalid, or None if it is valid."""
     if len(message) > limits.MESSAGE_CHARS_MAX:
         return f"the message has {len(message)} characters, more than {limits.MESSAGE_CHARS_MAX}"

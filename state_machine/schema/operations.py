@@ -12,7 +12,7 @@
 The request format, the access checks, the client method and the OpenAPI entry all derive from this declaration:
 
 - The class name in snake case names the operation, and the first paragraph of the docstring is its summary.
-- The type argument of `Operation` is the response: an `Answer`, or `bytes` if it is not JSON.
+- The type argument of `Operation` is the response: an `ApiResponse`, or `bytes` if it is not JSON.
 - A field that the path names is a path parameter.
 - The tracker fills in the `SUPPLIED_FIELDS`. A client cannot send them.
 - The other fields are the query of a GET or DELETE, and otherwise the JSON body. If there is a field named `body`, it is
@@ -48,7 +48,7 @@ from msgspec.structs import FieldInfo
 from .fields import InRequest, Number, matching
 
 BODY_BYTES_MAX: Final = 32 << 10  # The default. A route can raise it.
-SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "silence_ms"})
+SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "stale_after_ms"})
 
 
 class Body(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -76,7 +76,7 @@ _Cursor = Annotated[
 ]
 
 
-class Answer(Struct, frozen=True, kw_only=True):
+class ApiResponse(Struct, frozen=True, kw_only=True):
     """Base of all responses. Identifies the responding node, and the revision of its state."""
 
     node: str = ""
@@ -85,7 +85,7 @@ class Answer(Struct, frozen=True, kw_only=True):
     revision: int = 0
 
 
-class Page(Answer, frozen=True, kw_only=True):
+class Page(ApiResponse, frozen=True, kw_only=True):
     """Base of the responses with a list that can grow. To continue it, send `next` as the query parameter `cursor`.
 
     `TrackerClient` returns all pages as one: it joins their lists, takes the other fields from the first page, and sets
@@ -96,7 +96,7 @@ class Page(Answer, frozen=True, kw_only=True):
     last_revision: int = 0  # 0 unless pages were joined.
 
 
-class Done(Answer, frozen=True, kw_only=True):
+class Done(ApiResponse, frozen=True, kw_only=True):
     """The request was executed."""
 
 
@@ -192,7 +192,7 @@ class Route:
     # The types below are built lazily, so that a client builds them only for the operations that it calls.
 
     @cached_property
-    def answer(self) -> type[Answer] | None:
+    def answer(self) -> type[ApiResponse] | None:
         """The type of the response, or None if the response is not JSON."""
         [answer] = get_args(vars(self.operation)["__orig_bases__"][-1])
         return None if answer is bytes else answer

@@ -10,36 +10,36 @@ from typing import Literal
 
 from msgspec import Struct
 
-Standing = Literal["done", "fetching", "failed", "unwanted"]
+SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
 
 
-class FollowerNote(Struct, frozen=True, array_like=True, gc=False):
+class SyncNote(Struct, frozen=True, array_like=True, gc=False):
     """The sync status of one file."""
 
     name: str  # The file name.
-    standing: Standing
+    sync_status: SyncStatus
     why: str  # A reason to show to users, such as an error message.
 
 
-class FollowerSpan(Struct, frozen=True, array_like=True, gc=False):
+class SyncSpan(Struct, frozen=True, array_like=True, gc=False):
     """The sync status of all files in an inclusive range of file ids. A note overrides it."""
 
     first_file_id: int
     last_file_id: int
-    standing: Standing
+    sync_status: SyncStatus
 
 
-class FollowerReport(Struct, frozen=True, array_like=True, gc=False):
+class SyncReport(Struct, frozen=True, array_like=True, gc=False):
     """A device's sync status for the files that its group had at `seen_revision`."""
 
     seen_revision: int
-    notes: tuple[FollowerNote, ...] = ()
+    notes: tuple[SyncNote, ...] = ()
     # The status of the files that no note or span covers. With "unwanted", a file that the device has still
     # counts as done.
-    others: Standing = "done"
+    others: SyncStatus = "done"
     why: str = ""  # The reason for `others`.
     has_patterns: bool = False  # The device filters by path, so it may sync only part of a folder.
-    spans: tuple[FollowerSpan, ...] = ()
+    spans: tuple[SyncSpan, ...] = ()
 
 
 def notes_bytes(notes: Iterable[tuple[str, str]]) -> int:

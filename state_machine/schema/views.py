@@ -10,7 +10,7 @@ from typing import Literal
 from msgspec import Struct
 
 from state_machine.schema.fields import KIND, ROLE
-from state_machine.schema.operations import Answer, Done
+from state_machine.schema.operations import ApiResponse, Done
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):
@@ -59,7 +59,7 @@ class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
     witnesses: list[str] = []
 
 
-class UnawarePeer(Struct, frozen=True, kw_only=True):
+class UnconfirmedPeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
     running: bool
@@ -72,7 +72,7 @@ class ComputerView(Struct, frozen=True, kw_only=True):
     user: str
     computer: str  # its name
     machine: str
-    off_since: str | None
+    offline_since: str | None
 
 
 class HolderView(ComputerView, frozen=True, kw_only=True):
@@ -91,7 +91,7 @@ class KeeperView(ComputerView, frozen=True, kw_only=True):
     files: int  # that it has claimed
 
 
-class FollowerView(ComputerView, frozen=True, kw_only=True):
+class SyncStatusView(ComputerView, frozen=True, kw_only=True):
     """`why` is the follower's own text."""
 
     standing: Literal["done", "fetching", "failed", "unwanted", "off"]
@@ -118,7 +118,7 @@ class LogView(Struct, frozen=True, kw_only=True):
     parameters: dict[str, str | int | bool]
 
 
-class InvitesRevokedAnswer(Done, frozen=True, kw_only=True):
+class InvitesRevokedResponse(Done, frozen=True, kw_only=True):
     """`invites_revoked` counts the invites that the request has revoked."""
 
     invites_revoked: int = 0
@@ -150,7 +150,7 @@ class FileView(Struct, frozen=True, kw_only=True):
     owner: str = ""
 
 
-class FileAnswer(Answer, frozen=True, kw_only=True):
+class FileResponse(ApiResponse, frozen=True, kw_only=True):
     """A file.
 
     When a file is read, `public_link_grant` is set if the caller may create public links to it. A public link
@@ -158,7 +158,7 @@ class FileAnswer(Answer, frozen=True, kw_only=True):
     """
 
     file: FileView
-    guest_grant: str | None = None
+    public_link_grant: str | None = None
 
 
 class UserView(Struct, frozen=True, kw_only=True):
@@ -186,7 +186,7 @@ class WeakVersion(Struct, frozen=True, kw_only=True):
     is_claimed: bool = False  # There is no holder, but a reader or an access key offers the version.
 
 
-class Duty(Struct, frozen=True, kw_only=True):
+class AssignmentView(Struct, frozen=True, kw_only=True):
     """What a replica should store of one file. All numbers are version numbers.
 
     - `versions`: the file's history, oldest first.
@@ -200,17 +200,17 @@ class Duty(Struct, frozen=True, kw_only=True):
     name: str
     versions: list[FileView]
     first: int | None
-    short: int | None
-    surplus: bool
+    under_replicated: int | None
+    over_replicated: bool
     covered: list[int]
-    passing: list[int] = []
+    intermediate: list[int] = []
 
 
-class RolloutAnswer(Answer, frozen=True, kw_only=True):
+class RolloutResponse(ApiResponse, frozen=True, kw_only=True):
     """The progress of a version across the group's syncing devices.
 
     The counts cover all devices. The list has up to 100 devices, beginning with those that need attention.
-    `long_off` counts the devices in `off` that have been offline for at least an hour. If `is_list_full` is
+    `long_offline` counts the devices in `off` that have been offline for at least an hour. If `is_list_full` is
     true, a limit was reached and devices may be missing.
     """
 
@@ -222,14 +222,14 @@ class RolloutAnswer(Answer, frozen=True, kw_only=True):
     fetching: int
     failed: int
     off: int
-    long_off: int
+    long_offline: int
     unwanted: int
     is_list_full: bool
-    followers: list[FollowerView]
+    followers: list[SyncStatusView]
 
 
 class RemovedView(Struct, frozen=True, kw_only=True):
-    """A removed file, which replicas retain until `kept_until` unless it is `purged`.
+    """A removed file, which replicas retain until `retained_until` unless it is `purged`.
 
     The file can be restored only while a replica has it. `removal` is the revision at which the file was
     removed.
@@ -242,7 +242,7 @@ class RemovedView(Struct, frozen=True, kw_only=True):
     version: int  # The number of the last version.
     removed_by: str
     removed_at: str
-    kept_until: str
+    retained_until: str
     expired: bool
     purged: bool
     removal: int

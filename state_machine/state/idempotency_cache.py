@@ -40,7 +40,7 @@ _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Applied | Refused)
 
 
-class AnsweredRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A cached request and its outcome, packed into two byte strings to save memory."""
 
     key: bytes  # The 16 bytes of the request id, followed by the caller in UTF-8.
@@ -48,7 +48,7 @@ class AnsweredRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     queue: int  # The index of the queue that holds the request.
 
     @classmethod
-    def of(cls, key: bytes, request_hash: bytes, outcome: Outcome, owner: str) -> AnsweredRequest:
+    def of(cls, key: bytes, request_hash: bytes, outcome: Outcome, owner: str) -> CachedOutcome:
         """Pack a request. `owner` selects its queue: the caller, or the user who created the caller's access key."""
         return cls(key, request_hash + _encoder.encode(outcome), crc32(owner.encode()) % _QUEUES)
 
@@ -57,7 +57,7 @@ class AnsweredRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.key[_ID_BYTES:].decode()
 
     @property
-    def minted_ms(self) -> int:
+    def created_ms(self) -> int:
         """The timestamp in the request id."""
         return int.from_bytes(self.key[:_ID_TIME_BYTES], "big")
 
@@ -81,24 +81,24 @@ def request_key(caller: str, request_id: str) -> bytes:
 class _Queue(msgspec.Struct):
     """A FIFO queue of requests. It is cheap to copy for a snapshot, because the chunks in `middle` never change."""
 
-    oldest: deque[AnsweredRequest]
-    middle: deque[list[AnsweredRequest]]
-    newest: list[AnsweredRequest]
+    oldest: deque[CachedOutcome]
+    middle: deque[list[CachedOutcome]]
+    newest: list[CachedOutcome]
     memory_bytes: int = 0
 
-    def __iter__(self) -> Iterator[AnsweredRequest]:
+    def __iter__(self) -> Iterator[CachedOutcome]:
         return chain(self.oldest, *self.middle, self.newest)
 
     def copy(self) -> _Queue:
         return _Queue(self.oldest.copy(), self.middle.copy(), self.newest.copy(), self.memory_bytes)
 
-    def append(self, request: AnsweredRequest) -> None:
+    def append(self, request: CachedOutcome) -> None:
         self.newest.append(request)
         self.memory_bytes += request.memory_bytes
         if len(self.newest) == _CHUNK_ROWS:
             self._end_chunk()
 
-    def pop_oldest(self) -> AnsweredRequest:
+    def pop_oldest(self) -> CachedOutcome:
         if not self.oldest:
             if not self.middle:
                 self._end_chunk()
@@ -117,11 +117,11 @@ class _FrozenQueues(msgspec.Struct):
 
     queues: list[_Queue]
 
-    def __iter__(self) -> Iterator[AnsweredRequest]:
+    def __iter__(self) -> Iterator[CachedOutcome]:
         return chain(*self.queues)
 
 
-class AnsweredRequests:
+class IdempotencyCache:
     """The cached outcomes by request key, and the eviction watermarks."""
 
     def __init__(self, undo: UndoLog) -> None:
@@ -131,31 +131,31 @@ class AnsweredRequests:
         # The global watermark, which covers the callers that `prune` has removed from `forgotten`.
         self.floor_ms = 0
         self.kept_bytes = 0
-        self._by_key: dict[bytes, AnsweredRequest] = {}
+        self._by_key: dict[bytes, CachedOutcome] = {}
         self._queues = [_Queue(deque(), deque(), []) for _ in range(_QUEUES)]
 
     def __len__(self) -> int:
         return len(self._by_key)
 
-    def __iter__(self) -> Iterator[AnsweredRequest]:
+    def __iter__(self) -> Iterator[CachedOutcome]:
         return chain(*self._queues)
 
-    def find(self, key: bytes) -> AnsweredRequest | None:
+    def find(self, key: bytes) -> CachedOutcome | None:
         return self._by_key.get(key)
 
-    def is_too_old(self, caller: str, minted_ms: int) -> bool:
+    def is_too_old(self, caller: str, created_ms: int) -> bool:
         """Return whether a request with this timestamp may have been executed and then evicted."""
         forgotten_ms = self.forgotten.get(caller)
-        return minted_ms <= (self.floor_ms if forgotten_ms is None else max(forgotten_ms, self.floor_ms))
+        return created_ms <= (self.floor_ms if forgotten_ms is None else max(forgotten_ms, self.floor_ms))
 
-    def remember(self, request: AnsweredRequest) -> None:
+    def remember(self, request: CachedOutcome) -> None:
         """Evict requests until the new one fits within the limits, and add it. This cannot be rolled back."""
         bytes_max = limits.REQUESTS_KEPT_BYTES_MAX - request.memory_bytes
         while self._by_key and (len(self) >= limits.REQUESTS_KEPT_MAX or self.kept_bytes > bytes_max):
             self._evict_oldest()
         self.append(request)
 
-    def append(self, request: AnsweredRequest) -> None:
+    def append(self, request: CachedOutcome) -> None:
         """Add a request without enforcing the limits. `SnapshotLoader` calls this directly."""
         assert request.key not in self._by_key, "a request is cached only once"
         self._by_key[request.key] = request
@@ -165,10 +165,10 @@ class AnsweredRequests:
     def prune(self, before_ms: int, partitions: Container[int]) -> int:
         """Merge the watermarks of inactive callers into the global watermark, and return their number.
 
-        The global watermark affects every caller, so it stays at least `REQUEST_MARKS_KEPT_MS` behind
+        The global watermark affects every caller, so it stays at least `REQUEST_WATERMARKS_KEPT_MS` behind
         `before_ms`.
         """
-        before_ms -= limits.REQUEST_MARKS_KEPT_MS
+        before_ms -= limits.REQUEST_WATERMARKS_KEPT_MS
         old = [
             (caller, watermark_ms)
             for caller, watermark_ms in self.forgotten.items_in(partitions)
@@ -180,7 +180,7 @@ class AnsweredRequests:
             self.floor_ms = max(self.floor_ms, watermark_ms)
         return len(old)
 
-    def freeze(self) -> tuple[Iterable[AnsweredRequest], tuple[dict[str, int], ...]]:
+    def freeze(self) -> tuple[Iterable[CachedOutcome], tuple[dict[str, int], ...]]:
         """Return a snapshot of the requests and of the shards of `forgotten`, in constant time."""
         return _FrozenQueues([queue.copy() for queue in self._queues]), self.forgotten.freeze()
 
@@ -199,5 +199,5 @@ class AnsweredRequests:
         del self._by_key[request.key]
         self.kept_bytes -= request.memory_bytes
         forgotten_ms = self.forgotten.get(request.caller)
-        if forgotten_ms is None or request.minted_ms > forgotten_ms:
-            self.forgotten.put(request.caller, request.minted_ms)
+        if forgotten_ms is None or request.created_ms > forgotten_ms:
+            self.forgotten.put(request.caller, request.created_ms)

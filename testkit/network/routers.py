@@ -57,7 +57,7 @@ def behind(router: Host, network: str) -> Iterator[Host]:
 
 
 @contextmanager
-def opening_ports(router: Host, protocol: str, folder: Path) -> Iterator[None]:
+def port_mapping_service(router: Host, protocol: str, folder: Path) -> Iterator[None]:
     """Run a port mapping service on the router. `protocol` is "natpmp" or "upnp". Raises `Unavailable`."""
     if not shutil.which("miniupnpd"):
         raise Unavailable("miniupnpd is not installed (Debian: miniupnpd-nftables)")

@@ -18,25 +18,25 @@ from contextlib import suppress
 from typing import Final, Self
 
 ADDRESSES: Final = 10
-CONNECTIONS_EACH: Final = 60  # Per address.
+CONNECTIONS_PER_ADDRESS: Final = 60  # Per address.
 PAUSE_SECONDS: Final = 0.5
 # The start of a TLS ClientHello.
 _HANDSHAKE: Final = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(200)
 _SILENT, _PARTIAL_HANDSHAKE, _SLOW_HANDSHAKE, _SLOW_REQUEST = range(4)
 
 
-class Strangers:
+class Slowloris:
     """An async context manager that runs the attack until it exits."""
 
     def __init__(
         self,
         host: str,
         port: int,
-        connections_each: int = CONNECTIONS_EACH,
+        connections_per_address: int = CONNECTIONS_PER_ADDRESS,
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self._server = host, port
-        self._connections_each = connections_each
+        self._connections_per_address = connections_per_address
         self._tls = tls
         self._tasks: list[asyncio.Task[None]] = []
         self.opened = 0
@@ -46,7 +46,7 @@ class Strangers:
         kinds = 4 if self._tls else 3
         self._tasks = [
             asyncio.create_task(self._hold(f"127.0.0.{10 + number % ADDRESSES}", number // ADDRESSES % kinds))
-            for number in range(ADDRESSES * self._connections_each)
+            for number in range(ADDRESSES * self._connections_per_address)
         ]
         return self
 
@@ -87,8 +87,8 @@ class Strangers:
                 self.closed_by_server += 1
 
 
-async def _main(host: str, port: str, connections_each: str, ca: str) -> None:
-    async with Strangers(host, int(port), int(connections_each), ssl.create_default_context(cafile=ca)):
+async def _main(host: str, port: str, connections_per_address: str, ca: str) -> None:
+    async with Slowloris(host, int(port), int(connections_per_address), ssl.create_default_context(cafile=ca)):
         await asyncio.Event().wait()
 
 

@@ -25,11 +25,11 @@ class Direction:
     held: bool = False  # Partitioned: data is buffered, and neither side is notified.
     delay_seconds: float = 0.0
     bytes_per_second: float = 0.0  # 0 is unlimited.
-    garble_chance: float = 0.0  # Flips one bit.
+    corrupt_chance: float = 0.0  # Flips one bit.
     duplicate_chance: float = 0.0  # Sends the chunk twice.
     reset_chance: float = 0.0  # Resets the connection instead of sending the chunk.
     passed_bytes: int = 0
-    bitten: int = 0  # Counts how often a fault affected traffic.
+    fault_hits: int = 0  # Counts how often a fault affected traffic.
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def set(self, **faults: float) -> None:
@@ -39,7 +39,7 @@ class Direction:
                 "held",
                 "delay_seconds",
                 "bytes_per_second",
-                "garble_chance",
+                "corrupt_chance",
                 "duplicate_chance",
                 "reset_chance",
             ):
@@ -52,14 +52,14 @@ class Direction:
             held=False,
             delay_seconds=0.0,
             bytes_per_second=0.0,
-            garble_chance=0.0,
+            corrupt_chance=0.0,
             duplicate_chance=0.0,
             reset_chance=0.0,
         )
 
     async def until_open(self) -> None:
         while self.held:
-            self.bitten += 1
+            self.fault_hits += 1
             self._changed.clear()
             await self._changed.wait()
 
@@ -162,7 +162,7 @@ class NetworkLink:
         while True:
             received_at, data = await queue.get()
             if direction.delay_seconds:
-                direction.bitten += 1
+                direction.fault_hits += 1
                 await asyncio.sleep(max(0.0, received_at + direction.delay_seconds - loop.time()))
             await direction.until_open()
             if not data:
@@ -170,15 +170,15 @@ class NetworkLink:
                     writer.write_eof()
                 return
             if direction.reset_chance and self._random.random() < direction.reset_chance:
-                direction.bitten += 1
+                direction.fault_hits += 1
                 _reset(writer)
                 return
-            if direction.garble_chance and self._random.random() < direction.garble_chance:
-                direction.bitten += 1
+            if direction.corrupt_chance and self._random.random() < direction.corrupt_chance:
+                direction.fault_hits += 1
                 data = _flip_random_bit(data, self._random)
             repeat = 1
             if direction.duplicate_chance and self._random.random() < direction.duplicate_chance:
-                direction.bitten += 1
+                direction.fault_hits += 1
                 repeat = 2
             for _ in range(repeat):
                 writer.write(data)
@@ -188,7 +188,7 @@ class NetworkLink:
             except ConnectionError:
                 return
             if direction.bytes_per_second:
-                direction.bitten += 1
+                direction.fault_hits += 1
                 await asyncio.sleep(len(data) * repeat / direction.bytes_per_second)
 
 

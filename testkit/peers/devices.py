@@ -21,17 +21,17 @@ from msgspec.structs import replace
 
 from cluster.api.computer import VARIABLE as MACHINE_VARIABLE
 from cluster.client.client import TrackerClient
-from peer.daemon.lifecycle import ServingHost
+from peer.daemon.lifecycle import Daemon
 from peer.session.engine import Engine
 from peer.session.local import LocalSession
 from peer.settings import PeerSettings, Timings
 from testkit.trackers.in_memory import PASSWORD, Trackers, running
 from testkit.waiting import eventually, until
 from trimaran.client import Client
-from trimaran.daemon.connection import Connection, connect_to_peer
+from trimaran.daemon.connection import Connection, connect_to_daemon
 from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError
-from trimaran.reports import FollowReport, PsRow, SharedFile
+from trimaran.reports import SyncFolder, Transfer, SharedFile
 from trimaran.rpc.files import Files, Links, Transfers, Trash
 from trimaran.rpc.replicas import Replicas
 from trimaran.rpc.sync import Sync
@@ -76,7 +76,7 @@ async def fails(code: str, call: Awaitable[object]) -> TrimaranError:
 class Internals:
     """The inside of a running daemon. A test that uses it must be revisited when the daemon is redesigned."""
 
-    host: ServingHost
+    host: Daemon
     session: LocalSession
 
     @property
@@ -93,7 +93,7 @@ def _home_options(settings: PeerSettings) -> HomeOptions:
 @asynccontextmanager
 async def _embedded_daemon(settings: PeerSettings, user: str, password: str) -> AsyncIterator[Internals]:
     """Run a home's daemon in this event loop. Signs in first if the home is new."""
-    async with ServingHost(_home_options(settings)) as host:
+    async with Daemon(_home_options(settings)) as host:
         host.settings = settings
         session = await host.session()
         if session.identity.sign_in is None:
@@ -110,7 +110,7 @@ class _EmbeddedConnection(Connection):
     """
 
     def _open(self, options: HomeOptions) -> socket.socket:
-        if (opened := connect_to_peer(self.options.home_folder)) is None:
+        if (opened := connect_to_daemon(self.options.home_folder)) is None:
             raise ConnectionRefusedError(f"the daemon of {self.options.home_folder} is stopped")
         return opened
 
@@ -334,20 +334,20 @@ class Device(_AsyncView[Client]):
         """Wait until the daemon has noticed that no tracker answers."""
         await until(lambda: self.internals.engine.agent.trackers_unreachable, what=f"{self.user} is offline")
 
-    async def until_transfers(self, condition: Callable[[list[PsRow]], object]) -> list[PsRow]:
+    async def until_transfers(self, condition: Callable[[list[Transfer]], object]) -> list[Transfer]:
         """Wait until the list of transfers satisfies a condition, and return it."""
         return await eventually(self.transfers.list, condition)
 
-    async def until_sync(self, condition: Callable[[FollowReport], object]) -> FollowReport:
+    async def until_sync(self, condition: Callable[[SyncFolder], object]) -> SyncFolder:
         """Wait until the status of the only synced group satisfies a condition, and return it."""
 
-        async def status() -> FollowReport:
+        async def status() -> SyncFolder:
             (report,) = (row for row in await self.sync.list() if row.mode != "send-only")
             return report
 
         return await eventually(status, condition)
 
-    async def until_held_back(self, name: str, code: str) -> FollowReport:
+    async def until_held_back(self, name: str, code: str) -> SyncFolder:
         """Wait until the sync status lists a share as skipped, with this reason code."""
         return await self.until_sync(
             lambda report: (name, code) in [(skipped.name, skipped.code) for skipped in report.held_back]

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from peer.chunks import cut
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.paths import is_own_name
+from peer.paths import is_internal_name
 
 PIECE = 256 << 10
 
@@ -61,6 +61,6 @@ def read_content(root: Path) -> dict[str, bytes | str | None]:
     return {
         f"{inner.name}/{path}".rstrip("/"): data
         for inner in root.iterdir()
-        if not is_own_name(inner.name)
+        if not is_internal_name(inner.name)
         for path, data in (read_content(inner) or {"": None}).items()
     }

@@ -22,7 +22,7 @@ from peer.storage.plan import Plan, Selector, make_plan, wanted_of
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location
-from peer.storage.update import Looker, Outcome, Updater, recover
+from peer.storage.update import DiskInspector, Outcome, Updater, recover
 from testkit.peers.manifests import Content, Shared, read_content
 
 CREW: Final = GroupKey("crew", 1)
@@ -74,7 +74,7 @@ class Receiver:
         recover(copy, self.store)
         rows = self.store.index.rows(copy)
         with Tree(copy.folder) as tree:
-            look = Looker(tree, copy, rows, self.store, _ignore, reads_all=mode is not Mode.FOLLOW)
+            look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=mode is not Mode.FOLLOW)
             return make_plan(wanted_of(manifest, copy.top, selector), rows, look, mode, selector)
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:
@@ -97,7 +97,7 @@ class Receiver:
 
     def apply(self, plan: Plan) -> Outcome:
         updater = Updater(self.copy, self.store.index.rows(self.copy), self.store, self.staging, self.now)
-        outcome = updater.carry_out(plan, lambda _: True)
+        outcome = updater.apply_plan(plan, lambda _: True)
         self.store.index.change(self.copy, outcome.rows)
         return outcome
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from testkit.files import read, write
 from testkit.peers.devices import GROUP, Device, Devices
 from testkit.waiting import eventually, until
-from trimaran.reports import KeepReport, ShareReport
+from trimaran.reports import LocalReplica, ShareResult
 
 BIG: Final = random.Random(1).randbytes(2 << 20)
 DAY_SECONDS: Final = 86_400
@@ -67,7 +67,7 @@ class Crew:
         force: bool = False,
         wait: bool = True,
         timeout_seconds: float = 60,
-    ) -> ShareReport:
+    ) -> ShareResult:
         """Publish a new version. By default, wait until the replicas have it."""
         return await self[user].share(
             path, GROUP, name=name, replace=replace, force=force, wait=wait, timeout_seconds=timeout_seconds
@@ -80,7 +80,7 @@ class Crew:
         await eve.unshare(f"{GROUP}/{name.partition('@')[0]}", force=True)
         return read(Path(report.path))
 
-    async def report(self, user: str) -> KeepReport:
+    async def report(self, user: str) -> LocalReplica:
         """Return the status of the only replica on a user's device."""
         (report,) = await self[user].replicas.local()
         return report
@@ -95,10 +95,10 @@ class Crew:
     async def until_replicated(self, name: str, *counts: int) -> None:
         await eventually(lambda: self.replica_counts(name), lambda found: found == list(counts))
 
-    async def until_reason(self, user: str, code: str) -> KeepReport:
+    async def until_reason(self, user: str, code: str) -> LocalReplica:
         """Wait until a replica reports that it does not work, for the reason with this code."""
 
-        async def report() -> KeepReport:
+        async def report() -> LocalReplica:
             await self.reconcile(user)
             return await self.report(user)
 
@@ -137,8 +137,8 @@ class Crew:
             state = node.machine.state
             for peer_id in state.peers_by_user[user]:
                 peer = state.peers.get(peer_id)
-                assert peer is not None and peer.off_since_ms
-                state.peers.put(peer_id, replace(peer, off_since_ms=peer.off_since_ms - by_ms))
+                assert peer is not None and peer.offline_since_ms
+                state.peers.put(peer_id, replace(peer, offline_since_ms=peer.offline_since_ms - by_ms))
 
     def backdate_removals(self, by_ms: int) -> None:
         """Make the trackers believe that all removed shares were removed earlier."""

@@ -17,10 +17,10 @@ from cluster.consensus import (
     MembershipError,
     NodeInfo,
     NodeStatus,
-    ProposalEnd,
+    ProposalOutcome,
     Refusal,
     Rejected,
-    Replica,
+    ReplicatedStateMachine,
     Role,
     Unknown,
 )
@@ -36,10 +36,10 @@ class MemoryCluster:
         self.leader: str | None = None
         self.disk_full = False
         self.overloaded = False
-        self._waiting: list[tuple[bytes, MemoryConsensus, asyncio.Future[ProposalEnd]]] = []
+        self._waiting: list[tuple[bytes, MemoryConsensus, asyncio.Future[ProposalOutcome]]] = []
         self._scheduled = False
 
-    def add(self, node_id: str, replica: Replica) -> MemoryConsensus:
+    def add(self, node_id: str, replica: ReplicatedStateMachine) -> MemoryConsensus:
         node = MemoryConsensus(self, node_id, replica)
         self.nodes[node_id] = node
         if self.leader is None:
@@ -53,12 +53,12 @@ class MemoryCluster:
         self.term += 1
         self.leader = node_id
         if previous is not None and previous != node_id:
-            self.nodes[previous].tell_leadership(False)
+            self.nodes[previous].notify_leadership(False)
         if node_id is not None:
             self.nodes[node_id].catch_up()
-            self.nodes[node_id].tell_leadership(True)
+            self.nodes[node_id].notify_leadership(True)
 
-    def gather(self, command: bytes, node: MemoryConsensus, future: asyncio.Future[ProposalEnd]) -> None:
+    def gather(self, command: bytes, node: MemoryConsensus, future: asyncio.Future[ProposalOutcome]) -> None:
         """Queue a proposal. All proposals from one event loop iteration are committed as one entry."""
         self._waiting.append((command, node, future))
         if not self._scheduled:
@@ -79,22 +79,22 @@ class MemoryCluster:
 class MemoryConsensus:
     """One node of a `MemoryCluster`."""
 
-    def __init__(self, cluster: MemoryCluster, node_id: str, replica: Replica) -> None:
+    def __init__(self, cluster: MemoryCluster, node_id: str, replica: ReplicatedStateMachine) -> None:
         self._cluster = cluster
         self._node_id = node_id
         self._replica = replica
         # Tests lower this to simulate a node that has not been upgraded.
-        self.log_level = replica.log_level_max
+        self.cluster_version = replica.cluster_version_max
         self.applied = 0
         self.ahead_ms = 0  # Tests set this to simulate clock skew.
         self.cut_off = False  # Partitioned: rejects proposals and applies nothing.
         self.lagging = False  # Accepts proposals, but applies nothing.
-        self.lose_answers = False  # Proposals commit, but their callers time out.
+        self.drop_results = False  # Proposals commit, but their callers time out.
         self.stopped = False
         self.membership_error: MembershipError | None = None
         self.changes: list[tuple[str, Any]] = []  # Records requested membership and leadership changes.
         self._results: dict[int, list[Any]] = {}
-        self._waiters: list[tuple[int, int, asyncio.Future[ProposalEnd], int]] = []
+        self._waiters: list[tuple[int, int, asyncio.Future[ProposalOutcome], int]] = []
         self._barriers: list[tuple[int, asyncio.Future[None]]] = []
         self._leadership: list[Callable[[bool], None]] = []
         self._fatal: list[Callable[[str], None]] = []
@@ -106,7 +106,7 @@ class MemoryConsensus:
     async def start(self) -> None:
         self.catch_up()
         if self.is_leader():
-            self.tell_leadership(True)
+            self.notify_leadership(True)
 
     async def stop(self) -> None:
         self.stopped = True
@@ -129,15 +129,15 @@ class MemoryConsensus:
                 barrier.set_result(None)
         self._barriers = [waiter for waiter in self._barriers if waiter[0] > self.applied]
 
-    def when_applied(self, index: int, position: int, future: asyncio.Future[ProposalEnd], term: int) -> None:
-        if self.lose_answers or future.done():
+    def when_applied(self, index: int, position: int, future: asyncio.Future[ProposalOutcome], term: int) -> None:
+        if self.drop_results or future.done():
             return
         if index in self._results:
             future.set_result(Applied(index, term, self._results[index][position]))
         else:
             self._waiters.append((index, position, future, term))
 
-    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalEnd:
+    async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalOutcome:
         cluster = self._cluster
         if self.stopped:
             return Rejected(Refusal.STOPPING)
@@ -147,7 +147,7 @@ class MemoryConsensus:
             return Rejected(Refusal.DISK_FULL)
         if cluster.overloaded:
             return Rejected(Refusal.OVERLOADED)
-        future: asyncio.Future[ProposalEnd] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[ProposalOutcome] = asyncio.get_running_loop().create_future()
         cluster.gather(command, self, future)
         handle = asyncio.get_running_loop().call_later(deadline_seconds, _time_out, future)
         try:
@@ -187,7 +187,7 @@ class MemoryConsensus:
                     not node.cut_off,
                     node.applied,
                     len(cluster.log),
-                    log_level=node.log_level,
+                    cluster_version=node.cluster_version,
                 )
                 for node_id, node in cluster.nodes.items()
             ],
@@ -212,7 +212,7 @@ class MemoryConsensus:
     def on_leadership(self, callback: Callable[[bool], None]) -> None:
         self._leadership.append(callback)
 
-    def tell_leadership(self, leads: bool) -> None:
+    def notify_leadership(self, leads: bool) -> None:
         for callback in self._leadership:
             callback(leads)
 
@@ -241,6 +241,6 @@ class MemoryConsensus:
         self.changes.append((kind, what))
 
 
-def _time_out(future: asyncio.Future[ProposalEnd]) -> None:
+def _time_out(future: asyncio.Future[ProposalOutcome]) -> None:
     if not future.done():
         future.set_result(Unknown("the deadline passed"))

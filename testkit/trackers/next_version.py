@@ -18,7 +18,7 @@ from msgspec.structs import astuple
 
 from state_machine import cluster_version, commands
 
-NEXT_LEVEL: Final = cluster_version.LEVEL + 1
+NEXT_LEVEL: Final = cluster_version.CLUSTER_VERSION_MAX + 1
 NEW_COMMAND_PREFIX: Final = "next-"
 
 
@@ -35,10 +35,10 @@ def _install() -> None:
     class CreateGroupNext(commands.CreateGroup, tag="group.create.next"):
         """Has the effect of `CreateGroup`, but the current release cannot decode it."""
 
-        min_level = NEXT_LEVEL
+        min_cluster_version = NEXT_LEVEL
 
     vars(commands)["AnyCommand"] |= CreateGroupNext
-    vars(levels)["LEVEL"] = NEXT_LEVEL
+    vars(cluster_version)["CLUSTER_VERSION_MAX"] = NEXT_LEVEL
 
     rules = import_module("state_machine.machine").RULES
     rules[CreateGroupNext] = rules[commands.CreateGroup]

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from cluster.api.types import StatusAnswer
+from cluster.api.types import StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, parse_config
@@ -122,7 +122,7 @@ class Trackers:
             self.nodes[node_id].start()
         await asyncio.gather(*(self.until_ready(node_id) for node_id in node_ids or self.nodes))
 
-    async def status(self, node_id: str) -> StatusAnswer | None:
+    async def status(self, node_id: str) -> StatusResponse | None:
         """Return a node's status, or None if the node does not respond within two seconds."""
         url = self.nodes[node_id].url
         async with TrackerClient([url], ca=self.ca, insecure=self.insecure) as client:

@@ -20,7 +20,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
 from peer.home.device_invites import new_computer_body
-from peer.home.saved_credentials import KeptAccount
+from peer.home.saved_credentials import SavedCredentials
 from peer.swarm.messages import ListsBody
 from state_machine.commands import PublishVersion
 from state_machine.schema.invites import AccountGrant, GroupGrant, KeyGrant
@@ -82,7 +82,7 @@ async def group_invite(world: World) -> Probe:
     created = await world.laptop.trackers.create_invite(GroupGrant(GROUP, uses=100), hash_of(secret))
     world.revokers.append(lambda: world.owner.revoke_invite("group", created.invite.id, GROUP))
     return lambda: is_accepted(
-        world.stranger.register_with_invite(GROUP, secret, f"new{next(numbers)}", PASSWORD)
+        world.anonymous.register_with_invite(GROUP, secret, f"new{next(numbers)}", PASSWORD)
     )
 
 
@@ -95,16 +95,16 @@ async def _device_with_key(world: World, name: str) -> tuple[Member, t.KeySessio
     body = t.KeySessionBody(
         secret=secret, peer_id=pod.peer_id, csr_pem=certificates.peer_request(pod.key), name="pod"
     )
-    response = await world.stranger.login_with_key(GROUP, body)
+    response = await world.anonymous.login_with_key(GROUP, body)
     (pod.folder / "peer.pem").write_text(response.certificate_pem)
-    pod.trackers = world.stranger.as_session(response.session)
+    pod.trackers = world.anonymous.as_session(response.session)
     await pod.renew(GROUP)
     return pod, body
 
 
 async def access_key(world: World) -> Probe:
     _, body = await _device_with_key(world, "key")
-    return lambda: is_accepted(world.stranger.login_with_key(GROUP, body))
+    return lambda: is_accepted(world.anonymous.login_with_key(GROUP, body))
 
 
 async def key_session(world: World) -> Probe:
@@ -136,7 +136,7 @@ async def device_invite(world: World) -> Probe:
     """The probe uses the key of Ana's peer, which causes a conflict and so leaves the invite unused."""
     body = new_computer_body(
         await _new_device_invite(world),
-        KeptAccount("ben", new_secret()),
+        SavedCredentials("ben", new_secret()),
         certificates.load_or_make_key(world.ana.home / "peer.key"),
     )
     # This must run before the laptop signs out.
@@ -144,18 +144,18 @@ async def device_invite(world: World) -> Probe:
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as rejection:
-            await world.stranger.redeem_device_invite(body)
+            await world.anonymous.redeem_device_invite(body)
         return {409: True, 403: False}[rejection.value.status]
 
     return probe
 
 
 async def device_password(world: World) -> Probe:
-    own = KeptAccount("ben", new_secret())
-    await world.stranger.redeem_device_invite(
+    own = SavedCredentials("ben", new_secret())
+    await world.anonymous.redeem_device_invite(
         new_computer_body(await _new_device_invite(world), own, certificates.new_key())
     )
-    return lambda: is_accepted(world.stranger.login(own.user, own.password))
+    return lambda: is_accepted(world.anonymous.login(own.user, own.password))
 
 
 async def tracker_invite(world: World) -> Probe:
@@ -167,7 +167,7 @@ async def tracker_invite(world: World) -> Probe:
         joins.append(t.JoinBody(id="n2", secret=secret, csr_pem=request, peer_ca_csr_pem=request, **nowhere))
     world.revokers.append(lambda: world.operator.revoke_cluster_invite("tracker", "all"))
     turns = itertools.cycle(joins)
-    return lambda: is_accepted(world.stranger.join_node(next(turns)))
+    return lambda: is_accepted(world.anonymous.join_node(next(turns)))
 
 
 async def account_invite(world: World) -> Probe:
@@ -178,7 +178,7 @@ async def account_invite(world: World) -> Probe:
 
     async def probe() -> bool:
         with pytest.raises(ApiProblem) as rejection:
-            await world.stranger.register("ana", PASSWORD, code)
+            await world.anonymous.register("ana", PASSWORD, code)
         return {409: True, 403: False}[rejection.value.status]
 
     return probe

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
 SIGN_IN = ("disable", "password change", "password reset", "peer remove", "account recovery")
-ACTS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke", "made reader")
+ACTIONS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke", "made reader")
 # These revoke whatever an admin has created.
 REVOKES_ADMIN_GRANTS = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")
 
@@ -58,8 +58,8 @@ TABLE = {
 
 
 def markdown() -> str:
-    causes = (*ACTS, *STATES[1:])
-    lines = [["", *ACTS, *(f"peer {state}" for state in STATES[1:])], ["---"] * (len(causes) + 1)]
+    causes = (*ACTIONS, *STATES[1:])
+    lines = [["", *ACTIONS, *(f"peer {state}" for state in STATES[1:])], ["---"] * (len(causes) + 1)]
     for kind, row in TABLE.items():
         cells = dict.fromkeys(row.ends, "ends") | dict.fromkeys(row.pauses, "pauses")
         lines.append([kind, *(cells.get(cause, "") for cause in causes)])

@@ -23,7 +23,7 @@ from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
-from peer.settings import GuestAddress, PeerSettings
+from peer.settings import PublicLinkAddress, PeerSettings
 from state_machine.commands import PublishVersion
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device
@@ -59,7 +59,7 @@ class ServingPeer(Device):
             trackers=(tracker,),
             ca=Path(shutil.copy(ca, home)),
             listen=f"127.0.0.1:{port}",
-            guests=GuestAddress(listen=f"127.0.0.1:{public_port}"),
+            guests=PublicLinkAddress(listen=f"127.0.0.1:{public_port}"),
         )
         super().__init__(settings, user, PASSWORD, user)
         self.password = PASSWORD
@@ -98,10 +98,10 @@ class World:
         self.tracker = await self.stack.enter_async_context(AsyncExitStack())
         await self.tracker.enter_async_context(open_node(config, pytest.fail))
         self.stack.push_async_callback(self.trackers.close)
-        self.stranger, self.operator = self.trackers.client(), self.trackers.client(operator=True)
+        self.anonymous, self.operator = self.trackers.client(), self.trackers.client(operator=True)
 
         async def is_ready() -> bool:
-            status = await self.stranger.status()
+            status = await self.anonymous.status()
             return status.ready and await is_accepted(self.operator.list_nodes())
 
         await until(is_ready, WAIT_SECONDS, "the tracker is ready")
@@ -132,10 +132,10 @@ class World:
         """Return a tracker client that borrows a peer's session, without the peer's knowledge."""
         sign_in = load_sign_in(peer.home)
         assert sign_in is not None
-        return self.stranger.as_session(sign_in.session)
+        return self.anonymous.as_session(sign_in.session)
 
     async def act(self, act: str) -> None:
-        bens_phone = self.stranger.as_session((await self.stranger.login("ben", PASSWORD)).session)
+        bens_phone = self.anonymous.as_session((await self.anonymous.login("ben", PASSWORD)).session)
         match act:
             case "kick":
                 await self.owner.kick_member(GROUP, "ben")

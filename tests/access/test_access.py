@@ -18,7 +18,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from access_kinds import KINDS, Probe, is_served
-from access_table import ACTS, STATES, TABLE, markdown
+from access_table import ACTIONS, STATES, TABLE, markdown
 from access_world import FILE, GROUP, WAIT_SECONDS, ServingPeer, World, is_accepted
 
 from peer.home.identity import load_sign_in
@@ -29,8 +29,8 @@ from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.status import status_rows
 from trimaran_cli.common_options import CommonOptions
 
-ALL = list(itertools.product(ACTS, STATES))
-SAMPLE = list(zip(ACTS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
+ALL = list(itertools.product(ACTIONS, STATES))
+SAMPLE = list(zip(ACTIONS, itertools.cycle(("off", "signed out", "off", "running", "running"))))
 # A tracker denies access at once. Peers enforce these kinds, so a running peer must first receive the event.
 ENFORCED_BY_PEERS = {"token", "key's token", "serving", "public link"}
 # These wait for an event even on a peer that has just started.
@@ -106,7 +106,7 @@ def test_the_documentation_includes_the_matrix() -> None:
     page = (Path(__file__).parents[2] / "docs/concepts/permissions.md").read_text(encoding="utf-8")
     assert f"\n\n{markdown()}\n\n" in page, "paste the output of: python tests/access/access_table.py"
     assert KINDS.keys() == TABLE.keys()
-    assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTS, *STATES[1:]}
+    assert {cause for row in TABLE.values() for cause in row.ends + row.pauses} == {*ACTIONS, *STATES[1:]}
 
 
 async def test_a_disabled_users_peer_aborts_its_running_transfers(world: World) -> None:
@@ -199,7 +199,7 @@ async def test_only_peers_listed_as_unaware_of_a_kick_serve_the_member_without_t
 
 
 async def test_removing_a_device_lists_the_peers_that_are_unaware_of_it(world: World) -> None:
-    phone = world.stranger.as_session((await world.stranger.login("cho", PASSWORD)).session)
+    phone = world.anonymous.as_session((await world.anonymous.login("cho", PASSWORD)).session)
     await world.ben.stop()
     await phone.remove_peer(world.cho.peer_id)
 

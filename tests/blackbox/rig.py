@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from testkit.forked_cli import INSTALLED, run_warm
+from testkit.forked_cli import INSTALLED, run_forked
 from testkit.network.ports import free_base_port
 
 COMMAND = str(Path(sys.executable).with_name("trimaran"))
@@ -142,7 +142,7 @@ def run(
             check=False,
         )
     else:
-        done = run_warm(whole, CLEAN | environment, stdin, timeout_seconds, Path.cwd())
+        done = run_forked(whole, CLEAN | environment, stdin, timeout_seconds, Path.cwd())
     assert "Traceback" not in done.stdout + done.stderr, done.stderr
     return Done(done.returncode, done.stdout, done.stderr)
 

@@ -78,7 +78,7 @@ def test_snapshot_file(tmp_path: Path) -> None:
         "node": "n1",
         "created_at_ms": 1,
         "revision": 1,
-        "log_level": 6,
+        "cluster_version": 6,
         "version": "0",
     }
     data = b"trimaran snapshot 1\n" + json.dumps(about).encode() + b"\nthe state"

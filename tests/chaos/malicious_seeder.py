@@ -15,10 +15,10 @@ from peer.swarm.messages import Hello, encode
 from testkit.peers.piece_requester import Member
 
 
-class Liar:
+class MaliciousSeeder:
     def __init__(self, member: Member, group: str, name: str, manifest: Manifest) -> None:
         self.member, self.group, self.name, self.manifest = member, group, name, manifest
-        self.deceived: set[str] = set()  # Ids of the peers that received a corrupt piece.
+        self.victim_ids: set[str] = set()  # Ids of the peers that received a corrupt piece.
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> None:
@@ -53,7 +53,7 @@ class Liar:
     async def _piece(self, request: web.Request) -> web.Response:
         peer_id = certificates.peer_id_of(request.get_extra_info("ssl_object"))
         assert peer_id is not None
-        self.deceived.add(peer_id)
+        self.victim_ids.add(peer_id)
         return self._corrupt_piece(int(request.match_info["index"]))
 
     async def _next(self, request: web.Request) -> web.Response:

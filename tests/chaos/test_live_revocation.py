@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from malicious_seeder import Liar
+from malicious_seeder import MaliciousSeeder
 
 from chaos_tests.revocation import GROUP, SOURCE, Setup, running_setup, trial
 from cluster.api.types import WatchMessage
@@ -40,7 +40,7 @@ async def test_a_revocation_stops_the_seeder_from_serving(setup: Setup, method: 
     seen = await trial(setup, 1, method, fault)
     assert seen.refused, seen  # Only the campaign asserts on the latency.
     if method == "kick":
-        assert seen.witness_bytes, "the other member lost its transfer"
+        assert seen.bystander_bytes, "the other member lost its transfer"
 
 
 async def collect(client: TrackerClient, since: int, upto: int) -> list[tuple[int, Any]]:
@@ -124,7 +124,7 @@ async def test_a_client_fails_over_when_its_node_dies(setup: Setup, fault: str) 
     try:
         client = client.as_session((await client.login(setup.seeder.name, PASSWORD)).session)
         await client.list_files(GROUP)
-        await setup.hurt(preferred, fault)
+        await setup.inject_fault(preferred, fault)
         for _ in range(5):
             await client.list_files(GROUP)
     finally:
@@ -144,7 +144,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
     kept = setup.seeder.home / "manifests" / manifest_id
     manifest = Manifest.decode(kept.read_bytes(), manifest_id)
     assert manifest.pieces == pieces
-    liar = Liar(liar_member, GROUP, SOURCE, manifest)
+    liar = MaliciousSeeder(liar_member, GROUP, SOURCE, manifest)
     await liar.start()
 
     async def download_as_new_member(number: int) -> None:
@@ -170,7 +170,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
         await asyncio.gather(*(download_as_new_member(number) for number in range(REPORTERS)))
         # A victim may have got every piece from other peers.
         for number in range(REPORTERS, 2 * REPORTERS):
-            if len(liar.deceived) < REPORTERS:
+            if len(liar.victim_ids) < REPORTERS:
                 await download_as_new_member(number)
 
         async def is_banned() -> bool:

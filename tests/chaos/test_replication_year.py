@@ -6,7 +6,7 @@ import pytest
 
 from chaos_tests.replication.downtime import TEAMS
 from chaos_tests.replication.year import Violation, Year
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.state.rows import File
 
 
@@ -30,22 +30,22 @@ def test_a_seed_determines_the_run() -> None:
 
 
 def test_it_detects_replicas_that_rely_on_each_other_and_all_delete(monkeypatch: pytest.MonkeyPatch) -> None:
-    needs = Census.needs
+    needs = CopyCounter.needs
 
-    def needs_a_first_copy(counts: Census, peer_id: str, name: str, version: File) -> bool:
+    def needs_a_first_copy(counts: CopyCounter, peer_id: str, name: str, version: File) -> bool:
         is_held = any(counts.has(holder, name, version) for holder in counts.keepers)
         return not is_held and needs(counts, peer_id, name, version)
 
-    monkeypatch.setattr(Census, "needs", needs_a_first_copy)
-    monkeypatch.setattr(Census, "is_covered", lambda *_: True)
+    monkeypatch.setattr(CopyCounter, "needs", needs_a_first_copy)
+    monkeypatch.setattr(CopyCounter, "is_covered", lambda *_: True)
     with pytest.raises(Violation, match="a replica deleted"):
         Year(TEAMS["servers"], seed=2, days=30).run()
 
 
 def test_it_detects_versions_that_are_never_replicated(monkeypatch: pytest.MonkeyPatch) -> None:
-    needs = Census.needs
+    needs = CopyCounter.needs
     monkeypatch.setattr(
-        Census,
+        CopyCounter,
         "needs",
         lambda counts, peer_id, name, version: version.number > 1 and needs(counts, peer_id, name, version),
     )

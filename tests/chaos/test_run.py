@@ -47,14 +47,14 @@ async def test_a_run_aborts_when_the_peer_fault_loop_crashes(monkeypatch: pytest
         raise RuntimeError("peer-4 does not start")
 
     async def harmless(*_: object) -> Any:
-        return SimpleNamespace(target="", detail="", bit=True)
+        return SimpleNamespace(target="", detail="", had_effect=True)
 
     async def nothing(*_: object) -> list[Any]:
         return []
 
-    monkeypatch.setattr(peer_faults, "hurt", breaks)
+    monkeypatch.setattr(peer_faults, "inject_faults", breaks)
     monkeypatch.setattr(fault, "run", harmless)
-    cluster = SimpleNamespace(restart_ended=nothing, peers_rest=None)
+    cluster = SimpleNamespace(restart_exited=nothing, peer_fault_lock=None)
     swarm = SimpleNamespace(has_running_download=None, peers={}, rounds=nothing)
     recorder = SimpleNamespace(now_ns=lambda: 0)
     profile = replace(SMOKE, kinds=("kill all",), fault_pause_seconds=(0.01, 0.01))

@@ -14,7 +14,7 @@ tests:
       - {series: 'trimaran_node_reachable{job="trimaran",instance="n1",node="n3"}', values: '1 1 0x20'}
     alert_rule_test:
       - {eval_time: 10m, alertname: TrimaranNodeUnreachable, exp_alerts: []}
-      - {eval_time: 10m, alertname: TrimaranNoSpareNode, exp_alerts: []}
+      - {eval_time: 10m, alertname: TrimaranNoFailureTolerance, exp_alerts: []}
       - eval_time: 20m
         alertname: TrimaranNodeUnreachable
         exp_alerts:
@@ -26,7 +26,7 @@ tests:
           - exp_labels: {severity: warning, job: trimaran, instance: n3}
             exp_annotations: {summary: Prometheus cannot scrape n3.}
       - eval_time: 20m
-        alertname: TrimaranNoSpareNode
+        alertname: TrimaranNoFailureTolerance
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
             exp_annotations: {summary: 'The cluster will lose its quorum if one more node fails.'}
@@ -37,7 +37,7 @@ tests:
           - exp_labels: {severity: critical, job: trimaran}
             exp_annotations: {summary: 'The tracker cluster has no quorum. Writes and new downloads fail.'}
 
-  - name: All nodes are off
+  - name: All nodes are offline
     interval: 5m
     input_series:
       - {series: 'up{job="trimaran",instance="n1"}', values: '0x2'}
@@ -54,7 +54,7 @@ tests:
       - {series: 'trimaran_failure_tolerance{job="trimaran",instance="n1"}', values: '0x4'}
       - {series: 'trimaran_node_reachable{job="trimaran",instance="n1",node="n1"}', values: '1x4'}
     alert_rule_test:
-      - {eval_time: 15m, alertname: TrimaranNoSpareNode, exp_alerts: []}
+      - {eval_time: 15m, alertname: TrimaranNoFailureTolerance, exp_alerts: []}
 
   - name: A node whose disk is slow and fills up
     interval: 5m
@@ -106,12 +106,12 @@ tests:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
             exp_annotations: {summary: The trackers elected a leader 6 times within 30 minutes.}
       - eval_time: 30m
-        alertname: TrimaranClockWrong
+        alertname: TrimaranClockSkew
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
             exp_annotations: {summary: The clock of n1 differs from the other nodes' clocks by 1m 30s.}
       - eval_time: 30m
-        alertname: TrimaranFewDescriptors
+        alertname: TrimaranFileDescriptorsLow
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
             exp_annotations: {summary: The node at n1 uses 90% of its file descriptors.}
@@ -133,12 +133,12 @@ tests:
       - {series: 'trimaran_build_info{job="trimaran",instance="n2",node="n2",version="0.2.0"}', values: '1x310'}
     alert_rule_test:
       - eval_time: 4h
-        alertname: TrimaranCertificateEnds
+        alertname: TrimaranCertificateExpiring
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, instance: n1, certificate: node}
             exp_annotations: {summary: The certificate "node" of n1 expires in 57d 20h 0m 0s.}
       - eval_time: 4h
-        alertname: TrimaranOperatorEnds
+        alertname: TrimaranOperatorCertificateExpiring
         exp_alerts:
           - exp_labels: {severity: warning, job: trimaran, operator: ana}
             exp_annotations: {summary: The certificate of the operator ana expires in 57d 20h 0m 0s.}
@@ -191,18 +191,18 @@ tests:
     interval: 1m
     input_series:
       - {series: 'trimaran_files_at_risk{job="trimaran",instance="n1"}', values: '1x30 0x30 3x90'}
-      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="off"}', values: '1x150'}
-      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="silent"}', values: '0x60 1x90'}
+      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="offline"}', values: '1x150'}
+      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="stale"}', values: '0x60 1x90'}
     alert_rule_test:
       - {eval_time: 70m, alertname: TrimaranFilesAtRisk, exp_alerts: []}
-      - {eval_time: 50m, alertname: TrimaranKeeperNeedsHelp, exp_alerts: []}
+      - {eval_time: 50m, alertname: TrimaranReplicaUnhealthy, exp_alerts: []}
       - eval_time: 140m
         alertname: TrimaranFilesAtRisk
         exp_alerts:
           - exp_labels: {severity: critical, job: trimaran}
             exp_annotations: {summary: "In groups with replicas, 3 files are stored on fewer than two devices."}
       - eval_time: 140m
-        alertname: TrimaranKeeperNeedsHelp
+        alertname: TrimaranReplicaUnhealthy
         exp_alerts:
-          - exp_labels: {severity: warning, job: trimaran, state: silent}
-            exp_annotations: {summary: A replica is silent.}
+          - exp_labels: {severity: warning, job: trimaran, state: stale}
+            exp_annotations: {summary: A replica is stale.}

@@ -67,5 +67,5 @@ def test_three_nodes_form_a_cluster(nodes: list[dict[str, str]], tmp_path: Path)
             stack.callback(node.kill)
             if not number:
                 operator.answer("cluster", "operator", "add", "--data-dir", "0", "-o", "operator")
-        wait_until(lambda: operator.answer("cluster", "status")["one_more_may_fail"], 30, "three nodes")
+        wait_until(lambda: operator.answer("cluster", "status")["tolerates_one_failure"], 30, "three nodes")
         assert node.stop() == 0, "SIGTERM must reach the node, not a wrapper shell"

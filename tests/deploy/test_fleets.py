@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import yaml
 
-from testkit.cli_users import Person, first_answer
+from testkit.cli_users import Person, first_json_output
 from testkit.network.ports import free_ports
 from testkit.processes import ROOT, Process, wait_until
 from testkit.trackers.processes import Trackers
@@ -159,7 +159,7 @@ def test_version_published_from_ci_reaches_every_kind_of_deployment(tmp_path: Pa
         ):
             daemons.append(host.start([*command, "--json"]))
             stack.callback(daemons[-1].kill)
-        assert all(first_answer(daemon)["mode"] == "mirror" for daemon in daemons)
+        assert all(first_json_output(daemon)["mode"] == "mirror" for daemon in daemons)
 
         def rollout() -> Any:
             return ana.answer("rollout", "crew/model")

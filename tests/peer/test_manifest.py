@@ -34,7 +34,7 @@ from peer.manifest import (
     LinkEntry,
     Manifest,
     ManifestError,
-    OtherManifestError,
+    ManifestMismatchError,
     piece_bytes_for,
 )
 from peer.swarm.pieces import PieceError, unpack
@@ -162,7 +162,7 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
     shared = Shared({f"f{number}": NOISE[:size] for number, size in enumerate(sizes)})
     manifest, found = shared.manifest, []
     for index in range(manifest.pieces):
-        for number, start, end in manifest.files_in(*manifest.stretch(index)):
+        for number, start, end in manifest.files_in(*manifest.piece_range(index)):
             assert index in manifest.pieces_of_file(number)
             found += [(number, index) for index in shared.lists[number].beginning_in(start, end)]
     assert found == [
@@ -294,7 +294,7 @@ def test_changed_bytes_raise_only_manifest_errors(at: int, noise: bytes, length:
 
 def test_bytes_with_another_id_are_the_fault_of_their_sender() -> None:
     for body in (compress(forged(files=[])), forged(), b""):
-        with pytest.raises(OtherManifestError):
+        with pytest.raises(ManifestMismatchError):
             Manifest.decode(body, hash_of(forged()).hex())
 
 
@@ -391,7 +391,7 @@ def test_hostile_frames_are_rejected_in_bounded_memory(frame: bytes, reason: str
 
 def test_a_decompression_bomb_is_rejected_as_a_manifest_and_as_a_piece() -> None:
     frame = bomb(16 * GIB)
-    with memory_below(3 * MANIFEST_BYTES_MAX), pytest.raises(OtherManifestError, match="more than"):
+    with memory_below(3 * MANIFEST_BYTES_MAX), pytest.raises(ManifestMismatchError, match="more than"):
         Manifest.decode(frame, "0" * 64)
     with memory_below(4 * MIB), pytest.raises(PieceError, match="more than"):
         unpack(memoryview(frame), decode(forged()), is_compressed=True)

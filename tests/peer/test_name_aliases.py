@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from peer.paths import PathError, check_name, check_paths
-from peer.storage.unsafe_paths import first_obeyed
+from peer.storage.unsafe_paths import first_unsafe_path
 
 # These follow Git's tests for core.protectNTFS and core.protectHFS (t1014-read-tree-confusing.sh).
 ALIASES = [
@@ -32,17 +32,17 @@ ALIASES = [
 
 @pytest.mark.parametrize("name", ALIASES)
 def test_an_alias_of_an_unsafe_name_is_unsafe(name: str) -> None:
-    assert first_obeyed(name) == name
-    assert first_obeyed("docs", [f"src/{name}/file"]) == f"src/{name}"
+    assert first_unsafe_path(name) == name
+    assert first_unsafe_path("docs", [f"src/{name}/file"]) == f"src/{name}"
 
 
 def test_a_bare_repository_is_recognized_by_its_aliases() -> None:
-    assert first_obeyed("docs", ["repo./HEAD.", "repo/refs /x"]) == "repo./HEAD."
+    assert first_unsafe_path("docs", ["repo./HEAD.", "repo/refs /x"]) == "repo./HEAD."
 
 
 @pytest.mark.parametrize("name", ["git", ".gitignore", "etc.", "a.git", "photo~1.jpg", "a\\b", "12:30"])
 def test_similar_names_are_safe(name: str) -> None:
-    assert first_obeyed("docs", [f"src/{name}"]) is None
+    assert first_unsafe_path("docs", [f"src/{name}"]) is None
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ If this test fails after a deliberate change, update the golden file and review 
 
     python tests/state_machine/test_log_format.py
 
-After a release, only two changes are compatible: a new command with a higher `min_level`, and a field that is appended
+After a release, only two changes are compatible: a new command with a higher `min_cluster_version`, and a field that is appended
 with a default. Commands are encoded as arrays, so the order of the fields is part of the format.
 """
 
@@ -29,9 +29,9 @@ def describe_log_format() -> str:
             case inspect.StructType():
                 name = str(kind.tag or kind.cls.__name__)
                 encoding = "array" if kind.array_like else "map"
-                level = f", since level {kind.cls.min_level}" if issubclass(kind.cls, Command) else ""
+                cluster_version = f", since level {kind.cls.min_cluster_version}" if issubclass(kind.cls, Command) else ""
                 fields = "".join(f"    {describe_field(field)}\n" for field in kind.fields)
-                structs[name] = f"{name} ({encoding}{level})\n{fields}"
+                structs[name] = f"{name} ({encoding}{cluster_version})\n{fields}"
                 return "command" if issubclass(kind.cls, Command) else name
             case inspect.UnionType():
                 return " | ".join(dict.fromkeys(map(describe, kind.types)))

@@ -42,8 +42,8 @@ def machine() -> StateMachine:
     return machine
 
 
-def link(maker: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c.CreateInvite:
-    return device_invite(maker, SECRET, 100, is_for_copy, keeps, "ben", 1)
+def link(creator: str = A, *, is_for_copy: bool = False, keeps: bool = False) -> c.CreateInvite:
+    return device_invite(creator, SECRET, 100, is_for_copy, keeps, "ben", 1)
 
 
 def use(peer_id: str, at_ms: int = 2) -> c.RedeemDeviceInvite:

@@ -31,7 +31,7 @@ def logged(world: World) -> list[tuple[str, str]]:
 def test_a_flood_of_one_action_evicts_only_its_own_audit_entries(
     world: World, user: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "GROUP_LOG_ENTRIES_MAX", 12)
+    monkeypatch.setattr(limits, "AUDIT_LOG_ENTRIES_MAX", 12)
     world.ok(group_invite("g", SECRET, 2, 99, False, "adm", 9))
     world.ok(c.LeaveGroup("g", "mem", 9, 99))
     world.ok(c.EnterGroup("g", SECRET, "mem", 9))
@@ -46,7 +46,7 @@ def test_a_flood_of_one_action_evicts_only_its_own_audit_entries(
 def test_many_accounts_cannot_evict_the_audit_entries_of_admins(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "GROUP_LOG_ENTRIES_MAX", 12)
+    monkeypatch.setattr(limits, "AUDIT_LOG_ENTRIES_MAX", 12)
     world.ok(group_invite("g", SECRET, 100, 99, False, "own", 9))
     world.ok(c.DemoteMember("g", "adm", "adm", 9, 99))
     world.ok(c.AssignGroup("g", "two", 9))
@@ -122,10 +122,10 @@ def test_one_member_cannot_evict_the_removed_files_of_others(monkeypatch: pytest
 def test_a_flood_of_requests_does_not_evict_the_cached_responses_of_others(
     world: World, flooder: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def request(machine: StateMachine, caller: str, minted_ms: int) -> Outcome:
+    def request(machine: StateMachine, caller: str, created_ms: int) -> Outcome:
         command = c.SetPolicy("open")
         return run(
-            machine, command, caller=caller, request_id=request_id(minted_ms), request_hash=request_hash("")
+            machine, command, caller=caller, request_id=request_id(created_ms), request_hash=request_hash("")
         )
 
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 10)
@@ -133,14 +133,14 @@ def test_a_flood_of_requests_does_not_evict_the_cached_responses_of_others(
     if flooder == "many keys":
         keys = [access_key("g", f"k{n}", f"{n:064x}", True, 0, "adm", 9) for n in range(30)]
         callers = [key_user_of(world.ok(key)) for key in keys]
-    for minted_ms in (1, 2, 3):
-        request(world.machine, "own", minted_ms)
+    for created_ms in (1, 2, 3):
+        request(world.machine, "own", created_ms)
     restored = copy_of(world.machine)
     for machine in (world.machine, restored):
-        for minted_ms, caller in enumerate(callers, 10):
-            request(machine, caller, minted_ms)
+        for created_ms, caller in enumerate(callers, 10):
+            request(machine, caller, created_ms)
         assert len(machine.state.requests) == 10
-        assert all(request(machine, "own", minted_ms).replayed for minted_ms in (1, 2, 3))
+        assert all(request(machine, "own", created_ms).replayed for created_ms in (1, 2, 3))
     assert state_digest(restored) == state_digest(world.machine)
 
 

@@ -19,7 +19,7 @@ from chaos_tests.fuzz.run import COMMANDS_PER_RUN, new_machine
 from chaos_tests.fuzz.tiny_limits import tiny_limits
 from state_machine import codec, rules
 from state_machine import commands as c
-from state_machine.cluster_version import NewerLogError
+from state_machine.cluster_version import UnsupportedClusterVersionError
 from state_machine.errors import Error
 from state_machine.events import Change
 from state_machine.machine import RULES, StateMachine
@@ -91,7 +91,7 @@ def load(snapshot: StateSnapshot) -> tuple[StateMachine, list[Change]]:
 
 def warm_caches(machine: StateMachine) -> None:
     machine.state.group_names_after("", 1)
-    for key, _ in machine.state.holdings.items():
+    for key, _ in machine.state.swarm_entries.items():
         machine.state.swarm_count(key)
 
 
@@ -153,7 +153,7 @@ def injections(injector: Injector) -> Iterator[tuple[set[type[c.Command]], set[L
                 is_effective = has_effect(machine.state, command)
                 injector.lines = None
                 is_new = type(command) not in reached_rules or not lines <= reached_lines
-                with suppress(NewerLogError):
+                with suppress(UnsupportedClusterVersionError):
                     if (
                         is_effective
                         and is_new

@@ -10,7 +10,7 @@ from test_state_permissions import M0, World
 
 from state_machine import commands as c
 from state_machine import limits, queries
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.errors import Error
 from state_machine.outcomes import Applied
 from state_machine.schema.invites import GroupGrant
@@ -37,11 +37,11 @@ class Granted(World):
         self.ok(c.AcceptKeeper("g", self.peer["mem"], "adm", 9))
         self.ok(c.AcceptKeeper("g", self.peer["two"], "own", 9))
         self.ok(c.UpdateGroupSettings("g", "own", 9, public_links=True))
-        self.public_link = queries.guest_grant(self.state, "g", "f", "adm", "s")
+        self.public_link = queries.public_link_grant(self.state, "g", "f", "adm", "s")
         self.session_epoch = queries.session_epoch(self.state, "adm") or 0
 
     def has_active_replica(self, user: str) -> bool:
-        return self.peer[user] in Census(self.state, "g", 9, 1_000).keepers
+        return self.peer[user] in CopyCounter(self.state, "g", 9, 1_000).keepers
 
     def has_request(self, user: str) -> bool:
         return user in queries.list_join_requests(self.state, "g")
@@ -49,7 +49,7 @@ class Granted(World):
     def is_public_link_valid(self) -> bool:
         return (
             queries.is_session_valid(self.state, "adm", "s", self.session_epoch, 99)
-            and queries.guest_grant(self.state, "g", "f", "adm", "s") == self.public_link
+            and queries.public_link_grant(self.state, "g", "f", "adm", "s") == self.public_link
         )
 
 

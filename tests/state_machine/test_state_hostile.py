@@ -14,7 +14,7 @@ from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash
 
 from state_machine import codec, queries
 from state_machine import commands as c
-from state_machine.cluster_version import FIRST_LEVEL, LEVEL, NewerLogError
+from state_machine.cluster_version import FIRST_CLUSTER_VERSION, CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
 from state_machine.errors import Code
 from state_machine.machine import RULES, StateMachine
 from state_machine.outcomes import Applied, Refused
@@ -48,7 +48,7 @@ def test_random_bytes_are_rejected(junk: list[bytes]) -> None:
     for data in junk:
         try:
             [outcome] = machine.apply([data])
-        except NewerLogError:  # The random bytes happen to look like an entry of a newer release.
+        except UnsupportedClusterVersionError:  # The random bytes happen to look like an entry of a newer release.
             continue
         assert isinstance(outcome, Refused)
         assert outcome.describe().code == Code.MALFORMED
@@ -105,33 +105,33 @@ def test_huge_and_deeply_nested_entries_are_rejected(data: bytes) -> None:
 @pytest.mark.parametrize(
     "entry",
     [
-        [["user.rename", "ann", "bob"], "", "", b"", LEVEL + 1, "more"],
-        [["policy.set", "open"], "", "", b"", LEVEL + 1],
-        [["level.raise", LEVEL + 1], "", "", b"", 2],
+        [["user.rename", "ann", "bob"], "", "", b"", CLUSTER_VERSION_MAX + 1, "more"],
+        [["policy.set", "open"], "", "", b"", CLUSTER_VERSION_MAX + 1],
+        [["level.raise", CLUSTER_VERSION_MAX + 1], "", "", b"", 2],
     ],
 )
 def test_an_entry_of_a_newer_version_stops_the_node(entry: list[object]) -> None:
     machine = StateMachine()
-    with pytest.raises(NewerLogError, match="Install the version that the other nodes run"):
+    with pytest.raises(UnsupportedClusterVersionError, match="Install the version that the other nodes run"):
         machine.apply([msgspec.msgpack.encode(entry)])
     assert machine.revision == 0
 
 
 def test_a_snapshot_of_a_higher_cluster_version_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = StateMachine()
-    machine.apply([codec.encode(c.RaiseLevel(LEVEL))])
+    machine.apply([codec.encode(c.RaiseClusterVersion(CLUSTER_VERSION_MAX))])
     data = b"".join(machine.freeze().slices())
-    monkeypatch.setattr(snapshot, "LEVEL", LEVEL - 1)
-    with pytest.raises(NewerLogError):
+    monkeypatch.setattr(snapshot, "CLUSTER_VERSION_MAX", CLUSTER_VERSION_MAX - 1)
+    with pytest.raises(UnsupportedClusterVersionError):
         load([data])
 
 
 def test_the_cluster_version_never_decreases(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(maintenance, "LEVEL", LEVEL + 1)
+    monkeypatch.setattr(maintenance, "CLUSTER_VERSION_MAX", CLUSTER_VERSION_MAX + 1)
     machine = StateMachine()
-    assert machine.log_level == FIRST_LEVEL
-    assert run(machine, c.RaiseLevel(LEVEL + 1)) == run(machine, c.RaiseLevel(LEVEL)) == Applied(1)
-    assert machine.log_level == LEVEL + 1
+    assert machine.cluster_version == FIRST_CLUSTER_VERSION
+    assert run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX + 1)) == run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX)) == Applied(1)
+    assert machine.cluster_version == CLUSTER_VERSION_MAX + 1
 
 
 def test_fields_appended_by_a_newer_node_are_ignored() -> None:

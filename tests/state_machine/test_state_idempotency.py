@@ -99,12 +99,12 @@ def test_an_eviction_watermark_applies_only_to_its_caller(monkeypatch: pytest.Mo
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 2)
     machine = StateMachine()
 
-    def ask(caller: str, minted_ms: int) -> object:
+    def ask(caller: str, created_ms: int) -> object:
         outcome = run(
             machine,
             c.SetPolicy("open"),
             caller=caller,
-            request_id=request_id(minted_ms),
+            request_id=request_id(created_ms),
             request_hash=request_hash("a"),
         )
         return outcome.describe().code if isinstance(outcome, Refused) else outcome.replayed
@@ -123,17 +123,17 @@ def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.Monke
     machine = StateMachine()
     run(machine, register("ann"))
 
-    def ask(minted_ms: int) -> Outcome:
+    def ask(created_ms: int) -> Outcome:
         return run(
             machine,
             c.ChangePassword("ann", "h", NOW),
             caller="ann",
-            request_id=request_id(minted_ms),
+            request_id=request_id(created_ms),
             request_hash=request_hash("a"),
         )
 
-    for minted_ms in (900, 500, 1_000, 1_001, 1_002):
-        assert isinstance(ask(minted_ms), Applied)
+    for created_ms in (900, 500, 1_000, 1_001, 1_002):
+        assert isinstance(ask(created_ms), Applied)
     again = ask(900)
     assert isinstance(again, Refused)
     assert again.describe().code == Code.REQUEST_TOO_OLD
@@ -158,12 +158,12 @@ def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.M
     monkeypatch.setattr(limits, "REQUESTS_KEPT_MAX", 1)
     machine = StateMachine()
 
-    def ask(caller: str, minted_ms: int) -> bool:
+    def ask(caller: str, created_ms: int) -> bool:
         outcome = run(
             machine,
             c.SetPolicy("open"),
             caller=caller,
-            request_id=request_id(minted_ms),
+            request_id=request_id(created_ms),
             request_hash=request_hash("a"),
         )
         return isinstance(outcome, Applied)
@@ -174,7 +174,7 @@ def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.M
     assert len(machine.state.requests.forgotten) == 2
     run(machine, c.Prune(800))
     assert len(machine.state.requests.forgotten) == 2, "a slow clock is no reason to be refused"
-    run(machine, c.Prune(800 + limits.REQUEST_MARKS_KEPT_MS))
+    run(machine, c.Prune(800 + limits.REQUEST_WATERMARKS_KEPT_MS))
     assert len(machine.state.requests.forgotten) == 1
     assert not ask("ann", 500), "still never executed again"
     assert ask("ann", 501)

@@ -36,8 +36,8 @@ def machine() -> StateMachine:
         run(machine, c.RequestJoin("g", user, 1))
         run(machine, c.AcceptRequest("g", user, "ann", 1))
     run(machine, c.PromoteMember("g", "adm", "ann", 1))
-    for secret, maker in ((SECRET, "ann"), (OTHER, "adm")):
-        assert isinstance(run(machine, group_invite("g", secret, 1, 100, False, maker, 1)), Applied)
+    for secret, creator in ((SECRET, "ann"), (OTHER, "adm")):
+        assert isinstance(run(machine, group_invite("g", secret, 1, 100, False, creator, 1)), Applied)
     return machine
 
 

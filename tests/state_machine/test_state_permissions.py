@@ -12,7 +12,7 @@ from state_machine import limits, queries
 from state_machine.errors import Code, Error
 from state_machine.events import Change
 from state_machine.machine import StateMachine
-from state_machine.outcomes import AnnounceValue, Applied, FactDropped, Outcome, Refused
+from state_machine.outcomes import AnnounceResult, Applied, FactDropped, Outcome, Refused
 from state_machine.rules.devices.announcements import plan_announcement
 from state_machine.schema.invites import InvitedNode
 from testkit.invites import account_invite, group_invite, tracker_invite
@@ -60,9 +60,9 @@ class World:
         member = queries.membership(self.state, "g", user)
         return member.role if member else None
 
-    def announce(self, user: str, *facts: c.Fact, **more: Any) -> AnnounceValue:
+    def announce(self, user: str, *facts: c.Fact, **more: Any) -> AnnounceResult:
         announcement = c.Announcement(self.peer[user], user, ("a:1",), facts, **more)
-        value: AnnounceValue = self.ok(c.AnnouncePeers((announcement,), 9))[0]
+        value: AnnounceResult = self.ok(c.AnnouncePeers((announcement,), 9))[0]
         return value
 
     def counts(self, name: str = "f") -> tuple[int, int]:
@@ -195,7 +195,7 @@ def test_the_group_is_deleted_when_the_last_member_leaves(world: World) -> None:
         world.ok(c.LeaveGroup("g", user, 7, 99))
     assert world.ok(c.LeaveGroup("g", "mem", 8, 99)) == {"owner": None}
     assert world.events()[-1] == ("group.deleted", "/groups/g")
-    assert queries.counts(world.state) | {"holdings": 0, "files": 0, "members": 0, "groups": 0} == (
+    assert queries.counts(world.state) | {"swarm_entries": 0, "files": 0, "members": 0, "groups": 0} == (
         queries.counts(world.state)
     )
     [revocation] = queries.revocations(world.state, "g")
@@ -322,7 +322,7 @@ def test_removing_a_file_revokes_all_its_versions(world: World) -> None:
         (M1, 99),
     ]
     assert world.changes[-1].events[0].value["revoked_manifest_ids"] == [M0, M1]
-    assert queries.counts(world.state)["holdings"] == 0
+    assert queries.counts(world.state)["swarm_entries"] == 0
     assert not world.state.shares_manifest("g", M1)
 
 
@@ -346,9 +346,9 @@ def test_publishing_again_lifts_the_revocation(world: World) -> None:
 def test_an_announcement_is_idempotent_and_reports_dropped_items(world: World) -> None:
     facts = (fact(), fact(M1), c.Fact("q", "f", M0, True))
     value = world.announce("mem", *facts, whole=True)
-    assert value == AnnounceValue(
+    assert value == AnnounceResult(
         known=True,
-        whole_wanted=False,
+        needs_full_announcement=False,
         dropped=(
             FactDropped("g", "f", M1, "version_not_listed"),
             FactDropped("q", "f", M0, "not_a_member"),
@@ -362,19 +362,19 @@ def test_an_announcement_is_idempotent_and_reports_dropped_items(world: World) -
 
 def test_a_peer_announces_only_for_its_own_user(world: World) -> None:
     announcement = c.Announcement(world.peer["mem"], "two", (), (fact(),))
-    assert world.ok(c.AnnouncePeers((announcement,), 9)) == (AnnounceValue(False, True),)
+    assert world.ok(c.AnnouncePeers((announcement,), 9)) == (AnnounceResult(False, True),)
     unknown = c.Announcement("z" * 52, "two", (), (fact(),))
-    assert world.ok(c.AnnouncePeers((unknown,), 9)) == (AnnounceValue(False, True),)
+    assert world.ok(c.AnnouncePeers((unknown,), 9)) == (AnnounceResult(False, True),)
     assert world.no(c.PutPeer(world.peer["mem"], "two", 9)).describe().code == Code.CONFLICT
     assert world.counts() == (0, 0)
 
 
 def test_a_full_announcement_withdraws_unlisted_entries(world: World) -> None:
     world.ok(publish("e", M1, "mem"))
-    assert world.announce("mem", fact(), fact(M1, name="e")).whole_wanted
-    assert not world.announce("mem", fact(M1, name="e"), whole=True).whole_wanted
+    assert world.announce("mem", fact(), fact(M1, name="e")).needs_full_announcement
+    assert not world.announce("mem", fact(M1, name="e"), whole=True).needs_full_announcement
     assert (world.counts("f"), world.counts("e")) == ((0, 0), (1, 0))
-    assert not world.announce("mem", fact()).whole_wanted
+    assert not world.announce("mem", fact()).needs_full_announcement
     assert (world.counts("f"), world.counts("e")) == ((1, 0), (1, 0))
 
 
@@ -391,7 +391,7 @@ def test_a_lease_expires_only_at_the_counter_that_was_seen(world: World) -> None
     assert world.counts() == (0, 0)
     assert world.events() == []
     assert dict(world.state.leases.items()) == {}
-    assert world.announce("mem").whole_wanted, "it is to say everything anew"
+    assert world.announce("mem").needs_full_announcement, "it is to say everything anew"
     again = dict(world.state.leases.items())[peer_id]
     assert again > renewed, "no counter comes twice"
 

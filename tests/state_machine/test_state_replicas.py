@@ -13,7 +13,7 @@ from test_state_permissions import World, publish
 
 from state_machine import commands as c
 from state_machine import limits, queries
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.errors import Code
 from state_machine.outcomes import Applied
 from state_machine.schema.views import CopyCount
@@ -69,7 +69,7 @@ class Fleet(World):
         self.has("mem", manifest, kept=False)
 
     def count(self, name: str = "f") -> CopyCount:
-        return Census(self.state, "g", self.now_ms, DAY).count(name, self.state.files.get("g", name))
+        return CopyCounter(self.state, "g", self.now_ms, DAY).count(name, self.state.files.get("g", name))
 
 
 @pytest.fixture
@@ -99,8 +99,8 @@ def test_a_false_device_id_exempts_no_replica(fleet: Fleet, impersonated: str) -
     fleet.has("two", M0, machine=impersonated)
     assert fleet.claims("two")
 
-    census, version = Census(fleet.state, "g", fleet.now_ms, DAY), fleet.state.files.get("g", "f")
-    assert (census.kept("f", version), census.wanted_for("f", version)) == (1, 2)
+    copy_counter, version = CopyCounter(fleet.state, "g", fleet.now_ms, DAY), fleet.state.files.get("g", "f")
+    assert (copy_counter.kept("f", version), copy_counter.wanted_for("f", version)) == (1, 2)
     fleet.has("own")
     assert fleet.claims("own")
     fleet.has("own", M0)

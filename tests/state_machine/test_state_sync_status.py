@@ -9,20 +9,20 @@ from test_state_replicas import M0, M1, Fleet
 from state_machine import commands as c
 from state_machine import limits
 from state_machine.errors import Code
-from state_machine.rollout import is_list_full, standings
-from state_machine.schema.sync_reports import FollowerNote, FollowerReport, FollowerSpan
+from state_machine.rollout import is_list_full, sync_statuses
+from state_machine.schema.sync_reports import SyncNote, SyncReport, SyncSpan
 from testkit.invites import access_key, key_user_of
 from testkit.trackers.in_memory import peer_id
 
 
 class Followers(Fleet):
-    def put(self, user: str, *notes: FollowerNote, group: str = "g") -> c.PutFollower:
+    def put(self, user: str, *notes: SyncNote, group: str = "g") -> c.PutSyncReport:
         now = self.state.revision
-        return c.PutFollower(group, self.peer[user], FollowerReport(now, notes), now, user)
+        return c.PutSyncReport(group, self.peer[user], SyncReport(now, notes), now, user)
 
     def stand(self, number: int, name: str = "f") -> list[str]:
         version = self.state.version("g", name, number)
-        return [standing for _, standing, _ in standings(self.state, "g", name, version)]
+        return [sync_status for _, sync_status, _ in sync_statuses(self.state, "g", name, version)]
 
     def code(self, command: c.AnyCommand) -> Code:
         return run(self.machine, command).describe().code
@@ -45,7 +45,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     fleet.has("two", M0, M1)
     assert (fleet.stand(1), fleet.stand(2)) == (["done"], ["fetching"])
     delayed = fleet.put("two")
-    fleet.ok(fleet.put("two", FollowerNote("f", "failed", "why")))
+    fleet.ok(fleet.put("two", SyncNote("f", "failed", "why")))
     assert fleet.ok(delayed) is False
     assert fleet.stand(2) == ["failed"]
     fleet.ok(fleet.put("two"))
@@ -63,10 +63,10 @@ def test_a_sync_status_is_removed_with_its_membership_or_group(fleet: Followers)
     for user in ("two", "adm"):
         fleet.ok(fleet.put(user))
     fleet.ok(c.KickMember("g", "two", "own", 9, 99))
-    assert list(fleet.state.followers.rows("g")) == [fleet.peer["adm"]]
+    assert list(fleet.state.sync_reports.rows("g")) == [fleet.peer["adm"]]
     assert fleet.code(fleet.put("two")) == Code.DENIED
     fleet.ok(c.DeleteGroup("g", "own", 9, 99))
-    assert len(fleet.state.followers) == 0
+    assert len(fleet.state.sync_reports) == 0
 
 
 def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers) -> None:
@@ -75,36 +75,36 @@ def test_the_syncing_devices_of_a_key_are_removed_with_the_key(fleet: Followers)
         peer_id("server"),
     )
     fleet.ok(c.PutKeyPeer(peer_id=peer, user=user, name="server", at_ms=9))
-    fleet.ok(c.PutFollower("g", peer, FollowerReport(1), 1, user))
+    fleet.ok(c.PutSyncReport("g", peer, SyncReport(1), 1, user))
     assert fleet.stand(1) == ["off"]
     fleet.ok(c.RevokeInvite("key", "ci", "g", actor="own", at_ms=9, token_expiry_ms=99))
     assert fleet.stand(1) == []
-    fleet.ok(c.ForgetKeyPeers((peer,), 9))
-    assert len(fleet.state.followers) == 0
+    fleet.ok(c.RemoveKeyPeers((peer,), 9))
+    assert len(fleet.state.sync_reports) == 0
 
 
 def test_a_device_reports_only_its_own_status_and_within_limits(
     fleet: Followers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert fleet.code(c.PutFollower("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED
-    assert fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(10**9), 1, "two")) == Code.INVALID
+    assert fleet.code(c.PutSyncReport("g", fleet.peer["two"], None, 999, "adm")) == Code.DENIED
+    assert fleet.code(c.PutSyncReport("g", fleet.peer["two"], SyncReport(10**9), 1, "two")) == Code.INVALID
     for why in ("\x1b[2J", "x" * 201):
-        assert fleet.code(fleet.put("two", FollowerNote("f", "failed", why))) == Code.INVALID
-    assert fleet.code(fleet.put("two", FollowerNote("..", "failed", ""))) == Code.INVALID
-    many = [FollowerNote("f", "failed", "")] * (limits.FOLLOWER_NOTES_MAX + 1)
+        assert fleet.code(fleet.put("two", SyncNote("f", "failed", why))) == Code.INVALID
+    assert fleet.code(fleet.put("two", SyncNote("..", "failed", ""))) == Code.INVALID
+    many = [SyncNote("f", "failed", "")] * (limits.SYNC_NOTES_MAX + 1)
     assert fleet.code(fleet.put("two", *many)) == Code.INVALID
-    spans = (FollowerSpan(1, 1, "done"),) * (limits.FOLLOWER_SPANS_MAX + 1)
+    spans = (SyncSpan(1, 1, "done"),) * (limits.SYNC_SPANS_MAX + 1)
     assert (
-        fleet.code(c.PutFollower("g", fleet.peer["two"], FollowerReport(1, spans=spans), 1, "two"))
+        fleet.code(c.PutSyncReport("g", fleet.peer["two"], SyncReport(1, spans=spans), 1, "two"))
         == Code.INVALID
     )
     for long in (
-        [FollowerNote("f", "failed", "\U0001f600" * 200)] * 6,
-        [FollowerNote("f" * (limits.FOLLOWER_NOTES_BYTES_MAX + 1), "done", "")],
+        [SyncNote("f", "failed", "\U0001f600" * 200)] * 6,
+        [SyncNote("f" * (limits.SYNC_NOTES_BYTES_MAX + 1), "done", "")],
     ):
         assert fleet.code(fleet.put("two", *long)) == Code.INVALID
-    monkeypatch.setattr(limits, "FOLLOWERS_PER_GROUP_MAX", 1)
-    monkeypatch.setattr(limits, "FOLLOWED_PER_PEER_MAX", 1)
+    monkeypatch.setattr(limits, "SYNCING_PEERS_PER_GROUP_MAX", 1)
+    monkeypatch.setattr(limits, "SYNCED_GROUPS_PER_PEER_MAX", 1)
     for _ in range(2):
         fleet.ok(fleet.put("two"))
     assert fleet.code(fleet.put("adm")) == Code.OVER_LIMIT

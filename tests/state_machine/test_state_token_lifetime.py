@@ -9,7 +9,7 @@ from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
-from state_machine.rules.token_lifetime import offline_seconds
+from state_machine.rules.token_lifetime import group_token_lifetime
 
 DAYS_MS = 3 * 86_400_000
 EXPIRY_MS = 1_000  # The expiry that a node with short-lived tokens computes.
@@ -35,8 +35,8 @@ def cluster(*, is_founder: bool = True) -> StateMachine:
 
 
 def test_only_a_self_hosted_cluster_defaults_to_three_days() -> None:
-    assert offline_seconds(cluster().state, "g") == 3 * 86_400
-    assert offline_seconds(cluster(is_founder=False).state, "g") == 0
+    assert group_token_lifetime(cluster().state, "g") == 3 * 86_400
+    assert group_token_lifetime(cluster(is_founder=False).state, "g") == 0
     machine = cluster(is_founder=False)
     ok(machine, c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
     assert [revocation.expires_ms for revocation in queries.revocations(machine.state, "g")] == [EXPIRY_MS]
@@ -79,17 +79,17 @@ def test_a_member_cannot_keep_admins_from_removing_files(monkeypatch: pytest.Mon
 
 def test_a_revocation_is_acknowledged_only_by_the_peers_user_and_not_in_advance() -> None:
     machine = cluster()
-    ok(machine, c.NoteHeard(PEERS[0], "ann", 10**9), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
+    ok(machine, c.AcknowledgeRevocations(PEERS[0], "ann", 10**9), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
     (kick,) = queries.revocations(machine.state, "g")
-    ok(machine, c.NoteHeard(PEERS[0], "bob", kick.epoch), c.PutPeer(PEERS[2], "ann", 0, "s2"))
-    assert [peer.peer_id for peer in queries.unaware_peers(machine.state, "g", kick)] == [PEERS[0]]
-    ok(machine, c.NoteHeard(PEERS[0], "ann", kick.epoch))
-    assert not queries.unaware_peers(machine.state, "g", kick)
+    ok(machine, c.AcknowledgeRevocations(PEERS[0], "bob", kick.epoch), c.PutPeer(PEERS[2], "ann", 0, "s2"))
+    assert [peer.peer_id for peer in queries.unconfirmed_peers(machine.state, "g", kick)] == [PEERS[0]]
+    ok(machine, c.AcknowledgeRevocations(PEERS[0], "ann", kick.epoch))
+    assert not queries.unconfirmed_peers(machine.state, "g", kick)
 
 
 def test_the_token_lifetime_and_the_list_of_peers_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = cluster()
-    for seconds in (limits.OFFLINE_SECONDS_MIN - 1, limits.OFFLINE_SECONDS_MAX + 1):
+    for seconds in (limits.TOKEN_LIFETIME_SECONDS_MIN - 1, limits.TOKEN_LIFETIME_SECONDS_MAX + 1):
         assert not isinstance(
             run(machine, c.UpdateGroupSettings("g", "ann", 0, EXPIRY_MS, token_lifetime_seconds=seconds)),
             Applied,
@@ -97,4 +97,4 @@ def test_the_token_lifetime_and_the_list_of_peers_have_limits(monkeypatch: pytes
     monkeypatch.setattr(limits, "UNAWARE_PEERS_MAX", 1)
     ok(machine, c.PutPeer(PEERS[2], "ann", 0, "s2"), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
     (kick,) = queries.revocations(machine.state, "g")
-    assert len(queries.unaware_peers(machine.state, "g", kick)) == 1
+    assert len(queries.unconfirmed_peers(machine.state, "g", kick)) == 1

@@ -14,7 +14,7 @@ from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied, Refused
 from state_machine.schema.invites import GroupGrant, KeyGrant
 from state_machine.state.meter import METER
-from state_machine.state.rows import Claim, Holding, Keeper, Peer, RemovedFile, keeper_key, swarm_key
+from state_machine.state.rows import ReplicaAssignment, SwarmEntry, Keeper, Peer, RemovedFile, keeper_key, swarm_key
 from testkit.invites import access_key, group_invite
 from testkit.trackers.in_memory import peer_id
 
@@ -64,12 +64,12 @@ class World:
 
     def hold(self, peers: list[str], name: str, version: int = 1) -> None:
         for peer in peers:
-            self.state.holdings.put(swarm_key("g", name, manifest(version)), peer, Holding(True, kept=True))
+            self.state.swarm_entries.put(swarm_key("g", name, manifest(version)), peer, SwarmEntry(True, kept=True))
 
     def replicate(self, peers: list[str], name: str, versions: int) -> None:
         for peer in peers:
             self.state.keepers.put("g", peer, Keeper("eve", accepted_by="eve"))
-            self.state.claims.put(keeper_key("g", peer), name, Claim(1, 0))
+            self.state.claims.put(keeper_key("g", peer), name, ReplicaAssignment(1, 0))
         for version in range(1, versions + 1):
             self.hold(peers, name, version)
 
@@ -105,7 +105,7 @@ def test_repeating_a_name_in_a_release_adds_no_work(world: World) -> None:
     first, *others = replicas = world.add_peers("eve", 16)
     world.replicate(replicas, "f", 50)
     for other in others:  # The release is denied only at the last version that is checked.
-        world.state.holdings.drop(swarm_key("g", "f", manifest(49)), other)
+        world.state.swarm_entries.drop(swarm_key("g", "f", manifest(49)), other)
     once = world.cost(release(first, ["f"]))
     assert world.cost(release(first, ["f"] * 200)) == once < 2 * 50 * 16
 
@@ -127,7 +127,7 @@ def test_claims_beyond_the_budget_are_deferred_and_the_first_always_proceeds(
 def test_an_announcement_scans_a_bounded_number_of_offline_peers(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "HOLDINGS_PER_FILE_FREE", 1_200)
+    monkeypatch.setattr(limits, "SWARM_ENTRIES_PER_FILE_FREE", 1_200)
     monkeypatch.setattr(limits, "ROWS_SCANNED_PER_COMMAND_MAX", 5_000)
     world.add_file("f")
     world.hold(world.add_peers("offline", 1_000, online=False), "f")

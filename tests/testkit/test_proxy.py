@@ -60,7 +60,7 @@ async def test_a_partition_blocks_one_direction_and_heals_without_loss(
         await asyncio.wait_for(reader.readexactly(6), 0.3)
     proxy.heal()
     assert await asyncio.wait_for(reader.readexactly(6), 5) == b"during"
-    assert getattr(proxy, direction).bitten
+    assert getattr(proxy, direction).fault_hits
     writer.close()
 
 
@@ -94,7 +94,7 @@ async def test_a_reset_ends_the_connection(link: tuple[NetworkLink, int]) -> Non
 
 async def test_corruption_and_duplication_change_the_bytes(link: tuple[NetworkLink, int]) -> None:
     proxy, port = link
-    proxy.forward.set(garble_chance=1.0)
+    proxy.forward.set(corrupt_chance=1.0)
     assert await round_trip(port, b"x" * 1000) != b"x" * 1000
     proxy.forward.heal()
     proxy.forward.set(duplicate_chance=1.0)

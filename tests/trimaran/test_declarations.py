@@ -12,16 +12,16 @@ import pytest
 
 import peer.rpc.dispatch  # noqa: F401 - loads all performers
 import trimaran
-from peer.rpc.host import PERFORMERS
+from peer.rpc.host import HANDLERS
 from trimaran.errors import Exit, TrimaranError, UsageError
-from trimaran.rpc.method import VERBS
+from trimaran.rpc.method import RPC_METHODS
 
 
 def test_each_rpc_method_has_one_handler_with_the_same_parameters() -> None:
-    assert VERBS.keys() == PERFORMERS.keys()
-    for name, verb in VERBS.items():
+    assert RPC_METHODS.keys() == HANDLERS.keys()
+    for name, verb in RPC_METHODS.items():
         _, *declared = inspect.signature(verb.method).parameters
-        _, *performed = inspect.signature(PERFORMERS[name]).parameters.values()
+        _, *performed = inspect.signature(HANDLERS[name]).parameters.values()
         assert sorted(declared) == sorted(parameter.name for parameter in performed), name
         assert all(parameter.default is parameter.empty for parameter in performed), (
             f"{name} has a second default"

@@ -30,7 +30,7 @@ from trimaran.errors import (
     UnfinishedError,
     UsageError,
 )
-from trimaran.reports import ShareReport
+from trimaran.reports import ShareResult
 from trimaran.spool import Spool
 
 pytestmark = pytest.mark.slow
@@ -215,15 +215,15 @@ def test_interrupted_wait_reports_that_the_input_is_shared(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     def share_and_wait(path: Path, group: str, name: str, **options: Any) -> None:
-        report = ShareReport(
+        report = ShareResult(
             group=group, name=name, manifest_id="m", size_bytes=1, pieces=1, files=1, saved_at=str(path)
         )
         options["on_shared"](report)
         raise error
 
     client = trimaran.connect(tmp_path / "home")
-    monkeypatch.setattr(client, "_folder_for_copy", lambda *_: str(tmp_path))
-    monkeypatch.setattr(client, "_share_copy", share_and_wait)
+    monkeypatch.setattr(client, "_prepare_stream", lambda *_: str(tmp_path))
+    monkeypatch.setattr(client, "_share_spooled", share_and_wait)
     with pytest.raises(type(error), match=r"crew/x is shared\. It is saved as [^\n]*$"):
         client.share_stream(io.BytesIO(b"x"), "x", "crew", wait=True)
 

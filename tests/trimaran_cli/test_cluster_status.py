@@ -6,7 +6,7 @@ from typing import Any, cast
 
 import pytest
 
-from cluster.api.types import NodeView, StatusAnswer
+from cluster.api.types import NodeView, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from trimaran_cli.commands.operating.cluster_status import (
@@ -29,7 +29,7 @@ class Nodes:
     def within(self, seconds: float) -> Nodes:
         return self
 
-    async def status(self, *, at: str | None = None) -> StatusAnswer:
+    async def status(self, *, at: str | None = None) -> StatusResponse:
         answering = [node_id for node_id in self.ids if self.reasons.get(node_id) != "down"]
         node_id = answering[0] if at is None else at.removeprefix("http://")
         if node_id not in answering:
@@ -47,7 +47,7 @@ class Nodes:
             )
             for other_id in self.ids
         ]
-        return StatusAnswer(
+        return StatusResponse(
             node=node_id,
             leader="n1",
             term=2,
@@ -113,7 +113,7 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
 async def test_the_status_says_whether_one_more_node_may_fail(
     count: int, reasons: dict[str, str], expected: bool
 ) -> None:
-    assert (await document(count, **reasons))["one_more_may_fail"] is expected
+    assert (await document(count, **reasons))["tolerates_one_failure"] is expected
 
 
 async def test_a_leader_without_a_quorum_is_no_leader() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_duration, format_rate, format_size, printable
-from trimaran.reports import Progress, SourceReport, State
+from trimaran.reports import Progress, DownloadSource, State
 from trimaran_cli.output import Output
 from trimaran_cli.progress import WAIT_SECONDS_MIN, ProgressDisplay
 
@@ -63,7 +63,7 @@ def test_an_empty_table_prints_a_note_on_stderr(capsys: pytest.CaptureFixture[st
 
 
 def test_each_result_is_one_json_document_on_one_line(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
-    source = SourceReport(peer_id="p", bytes=1, pieces=1)
+    source = DownloadSource(peer_id="p", bytes=1, pieces=1)
     Output(json=True).answer([source], "never")
     Output(json=True).answer({"revision": 3}, "never")
     first, second = capsysbinary.readouterr().out.splitlines()

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from peer.home import settings_file
-from peer.home.group_routes import note_group
+from peer.home.group_routes import add_group_route
 from peer.settings import peer_settings
 from testkit.cli_users import Person
 from trimaran import settings
@@ -148,7 +148,7 @@ def test_an_argument_may_begin_with_a_dash_after_two_dashes() -> None:
 def test_a_group_of_another_cluster_cannot_claim_further_names(tmp_path: Path) -> None:
     other = tmp_path / "clusters/pin"
     other.mkdir(parents=True)
-    note_group(other, "fun\nwork")
+    add_group_route(other, "fun\nwork")
     (other / "config.toml").touch()
     assert home_of_group(tmp_path, "work") == tmp_path
 

@@ -8,7 +8,7 @@ import sys
 import msgspec
 import pytest
 
-from trimaran.reports import PsRow, State
+from trimaran.reports import Transfer, State
 from trimaran.rpc.files import Transfers
 from trimaran_cli.commands.files import transfer
 from trimaran_cli.commands.files.transfer import print_rows
@@ -18,8 +18,8 @@ from trimaran_cli.output import Output
 
 def row(
     name: str, manifest: str, path: str, state: State = State.COMPLETE, reason: str = "", rate: float = 0.0
-) -> PsRow:
-    return PsRow(
+) -> Transfer:
+    return Transfer(
         group="crew",
         name=name,
         state=state,
@@ -102,7 +102,7 @@ def test_watching_prints_the_list_whenever_it_changes(
     first, second = [row("tree", "a", "/ana/tree")], [row("tree", "b", "/ana/tree")]
     answers = iter([first, first, second])
 
-    def list_transfers(_: Transfers) -> list[PsRow]:
+    def list_transfers(_: Transfers) -> list[Transfer]:
         try:
             return next(answers)
         except StopIteration:

@@ -11,7 +11,7 @@ from typing import Any
 
 import orjson
 
-from testkit.cli_users import Person, first_answer
+from testkit.cli_users import Person, first_json_output
 from testkit.network.ports import free_ports
 from testkit.processes import Process, wait_until
 
@@ -174,7 +174,7 @@ class Deployment:
 
     def _start_tracker(self) -> None:
         self._tracker = self._operator.start("tracker", "run", "--data-dir", str(self._data))
-        first_answer(self._tracker)
+        first_json_output(self._tracker)
 
     def add_member(self, user: str) -> Device:
         """Return the running device of a new member."""

@@ -32,7 +32,7 @@ WantedBy=default.target
 """
 
 
-def start_at_login(home: Path) -> Path:
+def enable_autostart(home: Path) -> Path:
     """Install and enable the service for this home's daemon, and return the path of the service file."""
     file = _service_file(home)
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -56,7 +56,7 @@ def start_at_login(home: Path) -> Path:
     return file
 
 
-def do_not_start_at_login(home: Path) -> None:
+def disable_autostart(home: Path) -> None:
     """Remove the service of this home, if it is installed."""
     file = _service_file(home)
     _enable_link(file).unlink(missing_ok=True)

@@ -33,7 +33,7 @@ from trimaran.protocol import (
     Result,
     build,
     encode_message,
-    peer_stopped,
+    daemon_stopped,
     short_path,
 )
 from trimaran.rpc.method import Verb
@@ -122,10 +122,10 @@ class Connection:
 
     def _open(self, options: HomeOptions) -> socket.socket:
         """Connect to the daemon, starting it first if necessary."""
-        if sock := connect_to_peer(options.home_folder):
+        if sock := connect_to_daemon(options.home_folder):
             return sock
         start_daemon(options)
-        if sock := connect_to_peer(options.home_folder):
+        if sock := connect_to_daemon(options.home_folder):
             return sock
         raise _not_accepted()
 
@@ -154,10 +154,10 @@ def _exchange(sock: socket.socket, verb: Verb, message: bytes, arguments: dict[s
         raise response.to_error(response.exit_code)
     # The connection closed without a result. A crashed daemon leaves its socket file behind. A stopped daemon removes
     # the file, but cannot deliver its error to a client that is not reading.
-    raise _daemon_died() if (home / CONTROL_SOCKET).exists() else peer_stopped()
+    raise _daemon_died() if (home / CONTROL_SOCKET).exists() else daemon_stopped()
 
 
-def connect_to_peer(home: Path) -> socket.socket | None:
+def connect_to_daemon(home: Path) -> socket.socket | None:
     """Connect to a home's control socket. Return None if nothing listens there, or if another user owns the socket."""
     path, sock = home / CONTROL_SOCKET, socket.socket(socket.AF_UNIX)
     sock.settimeout(None)  # The calling program may have set a default timeout.
@@ -170,16 +170,16 @@ def connect_to_peer(home: Path) -> socket.socket | None:
     return None
 
 
-def has_background_peer(home: Path) -> bool:
+def has_daemon(home: Path) -> bool:
     """Return whether a daemon accepts calls in this home, without starting one."""
-    if sock := connect_to_peer(home):
+    if sock := connect_to_daemon(home):
         sock.close()
     return sock is not None
 
 
 def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
     """Ask a daemon of any build to exit, and wait for it. Return False if it declines, as a foreground daemon does."""
-    daemon, sock = lock_holder(home), connect_to_peer(home)
+    daemon, sock = lock_holder(home), connect_to_daemon(home)
     if sock is None:
         return True
     with sock, suppress(OSError):
@@ -187,7 +187,7 @@ def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
         sock.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build())))
         if _receive(sock) == Result(False):
             return False
-    if daemon is not None and not has_background_peer(home):
+    if daemon is not None and not has_daemon(home):
         wait_for_exit(daemon.pid)
     return True
 

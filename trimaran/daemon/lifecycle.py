@@ -83,7 +83,7 @@ def _starting(home: Path) -> Iterator[BinaryIO]:
             fcntl.flock(log, fcntl.LOCK_UN)
 
 
-def restart_peer(options: HomeOptions) -> None:
+def restart_daemon(options: HomeOptions) -> None:
     """Start the daemon if `start` asked for it and it has died. For commands that need only the home's tracker."""
     if is_kept_running(options.home_folder):
         start_daemon(options)

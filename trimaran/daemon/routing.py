@@ -16,7 +16,7 @@ from trimaran.errors import NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import home_of_group, other_homes
 from trimaran.rpc.groups import Groups
-from trimaran.rpc.method import Asks, Verb
+from trimaran.rpc.method import Routing, Verb
 from trimaran.settings import options_of_home
 
 
@@ -51,10 +51,10 @@ class Clusters:
 
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
         """Send a call to the cluster or clusters that its routing selects, and return the result."""
-        if verb.asks is Asks.EACH_CLUSTER:
+        if verb.routing is Routing.EACH_CLUSTER:
             connections = (self.first, *self.others())
             return [row for connection in connections for row in connection.call(verb, arguments)]
-        if verb.asks is Asks.ANY_CLUSTER:
+        if verb.routing is Routing.ANY_CLUSTER:
             for other in self.others():
                 with suppress(NotFoundError):
                     return other.call(verb, arguments)
@@ -67,7 +67,7 @@ class Clusters:
             return self.first.call(verb, arguments)
         group = target.partition("/")[0]
         connection = self.of_group(group)
-        if connection is not self.first and verb.asks is Asks.UNAMBIGUOUS_GROUP:
+        if connection is not self.first and verb.routing is Routing.UNAMBIGUOUS_GROUP:
             self._reject_if_ambiguous(group, connection)
         return connection.call(verb, arguments)
 

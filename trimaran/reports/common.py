@@ -35,4 +35,4 @@ class Computer(Struct, frozen=True, kw_only=True):
     computer: str  # The device's name.
     machine: str  # An id that all peers on one physical machine share.
     # None while the device is online.
-    off_since: str | None
+    offline_since: str | None

@@ -11,20 +11,20 @@ from .files import (
     SharedFile,
 )
 from .groups import (
-    UnawarePeers,
+    UnconfirmedPeers,
 )
-from .replicas import Safety
-from .sync import FollowReport
+from .replicas import RedundancyStatus
+from .sync import SyncFolder
 
 
-class WhoReport(Struct, frozen=True, kw_only=True):
+class LoginResult(Struct, frozen=True, kw_only=True):
     """The result of `whoami`, `login` and `register`."""
 
     user: str
     peer_id: str
 
 
-class OwnPeer(Struct, frozen=True, kw_only=True):
+class OwnDevice(Struct, frozen=True, kw_only=True):
     """One of the user's devices."""
 
     peer_id: str
@@ -39,10 +39,10 @@ class OwnPeer(Struct, frozen=True, kw_only=True):
     added_through: str | None = None  # The name of a removed device that added this one.
 
 
-class AfterRemoval(Struct, frozen=True, kw_only=True):
+class ResidualAccess(Struct, frozen=True, kw_only=True):
     """The access that a removed device may still have."""
 
-    unaware: UnawarePeers  # The peers in all your groups that have not confirmed the removal.
+    unaware: UnconfirmedPeers  # The peers in all your groups that have not confirmed the removal.
     # The URLs of the trackers in your other homes, by node id. The removed device may have run one of them.
     trackers: dict[str, str]
 
@@ -68,7 +68,7 @@ class Trackers(Struct, frozen=True, kw_only=True):
 class SavedAccount(Struct, frozen=True, kw_only=True):
     user: str | None  # None if nobody is logged in.
     # Whether the home stores a random password from `start` or `join`, which the user does not know.
-    keeps_password: bool
+    has_stored_password: bool
 
 
 class TrackerCount(Struct, frozen=True, kw_only=True):
@@ -76,7 +76,7 @@ class TrackerCount(Struct, frozen=True, kw_only=True):
     all: int
 
 
-class WaitingRequest(Struct, frozen=True, kw_only=True):
+class PendingRequest(Struct, frozen=True, kw_only=True):
     """A request to join a group of which you are an admin."""
 
     group: str
@@ -105,16 +105,16 @@ class Status(Struct, frozen=True, kw_only=True):
     reachability: str  # A human-readable form of `reachable`.
     trackers: TrackerCount | None
     trackers_health: str  # Describes the quorum, and the effect of another failure.
-    requests: list[WaitingRequest]
+    requests: list[PendingRequest]
     # Covers your first 50 groups, except where you are a reader or use an access key.
-    safety: list[Safety] = []
+    safety: list[RedundancyStatus] = []
     key_warnings: list[str] = []  # Describes access keys that have expired or expire soon.
     tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
     own_tracker: str = ""  # Describes whether members can reach this home's tracker.
-    followed: list[FollowReport] = []  # The synced folders, with their failed hooks and skipped shares.
+    followed: list[SyncFolder] = []  # The synced folders, with their failed hooks and skipped shares.
 
 
-class StartReport(Struct, frozen=True, kw_only=True):
+class StartResult(Struct, frozen=True, kw_only=True):
     """The result of `start`."""
 
     user: str
@@ -137,7 +137,7 @@ class NewTracker(Struct, frozen=True, kw_only=True):
     health: str
 
 
-class JoinReport(Struct, frozen=True, kw_only=True):
+class JoinResult(Struct, frozen=True, kw_only=True):
     """The result of `join`.
 
     A group invite sets `group` and the fields that describe it. A device invite sets only `user`, `device` and

@@ -31,18 +31,18 @@ class Entry(Struct, frozen=True, kw_only=True):
         return f"{self.group}/{self.name}@{self.version}/{self.path}".removesuffix("/")
 
 
-class Step(Struct, frozen=True):
+class ResolvedEntry(Struct, frozen=True):
     """An entry and, for a symbolic link that resolves, its final target."""
 
     entry: Entry
     leads_to: Entry | None = None
 
 
-class Reach(Struct, frozen=True, kw_only=True):
+class ResolvedTree(Struct, frozen=True, kw_only=True):
     """A path, and one page of the `total` entries that are reachable from it. Each appears once, under its real path."""
 
-    top: Step
-    steps: list[Step]
+    top: ResolvedEntry
+    steps: list[ResolvedEntry]
     total: int
 
 
@@ -63,7 +63,7 @@ class Difference(Struct, frozen=True, kw_only=True):
     old_path: str | None = None  # Set for a renamed file.
 
 
-class Trashed(Struct, frozen=True, kw_only=True):
+class TrashEntry(Struct, frozen=True, kw_only=True):
     """An item in the trash. `path` is its original location, and `stored_at` its current one."""
 
     id: str
@@ -97,7 +97,7 @@ class Holder(Computer, frozen=True, kw_only=True):
     kept: bool  # Whether the copy is on a replica that counts towards redundancy.
 
 
-class RemovedFile(Struct, frozen=True, kw_only=True):
+class DeletedShare(Struct, frozen=True, kw_only=True):
     """A share that was deleted within the last 30 days."""
 
     name: str
@@ -106,7 +106,7 @@ class RemovedFile(Struct, frozen=True, kw_only=True):
     versions: int
     removed_by: str
     removed_at: str
-    kept_until: str
+    retained_until: str
     keepers: list[Computer]  # The replicas that hold it. Without any, it cannot be restored.
 
 

@@ -12,7 +12,7 @@ from .files import (
 )
 
 # The changes that support a dry run. "member" and "reader" are role changes, and "unkeep" removes a replica.
-Act = Literal["kick", "member", "reader", "leave", "delete", "unkeep"]
+DryRunAction = Literal["kick", "member", "reader", "leave", "delete", "unkeep"]
 
 
 class Group(Struct, frozen=True, kw_only=True):
@@ -47,19 +47,19 @@ class Removal(Done, frozen=True, kw_only=True):
 GroupSettings = dict[str, bool | int | str]
 
 
-class UnawarePeer(Struct, frozen=True, kw_only=True):
+class UnconfirmedPeer(Struct, frozen=True, kw_only=True):
     peer_id: str
     user: str
     running: bool  # Whether the trackers consider the peer online.
 
 
-class UnawarePeers(Struct, frozen=True, kw_only=True):
+class UnconfirmedPeers(Struct, frozen=True, kw_only=True):
     """Peers that have not confirmed a removal, and may serve the removed member until they reach a tracker.
 
     `until` is the latest time at which they stop.
     """
 
-    peers: list[UnawarePeer]
+    peers: list[UnconfirmedPeer]
     until: str | None
 
 
@@ -123,7 +123,7 @@ class AccessKey(Struct, frozen=True, kw_only=True):
         return [("name", self.name), ("group", self.group)]
 
 
-class Consequences(Struct, frozen=True, kw_only=True):
+class Impact(Struct, frozen=True, kw_only=True):
     """The result of a dry run: what a change would revoke or lose.
 
     For another member, `last_copies` may be incomplete, because the trackers count copies per device.

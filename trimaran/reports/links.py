@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from .common import Kind
 
 
-class GuestLinkReport(Struct, frozen=True, kw_only=True):
+class PublicLinkInfo(Struct, frozen=True, kw_only=True):
     """A public link: a URL at which anyone can download one share of a group."""
 
     link_id: str = field(name="id")
@@ -30,7 +30,7 @@ class GuestLinkReport(Struct, frozen=True, kw_only=True):
     info_hash: str | None = None  # The torrent's info hash, in hex.
 
 
-class SendReport(Struct, frozen=True, kw_only=True):
+class SendResult(Struct, frozen=True, kw_only=True):
     """A send link, and the content that it serves."""
 
     link: str
@@ -45,7 +45,7 @@ class SendReport(Struct, frozen=True, kw_only=True):
     kept: tuple[str, ...]  # The CLI options that were inherited from the previous `send` of this path.
 
 
-class TorrentReport(Struct, frozen=True, kw_only=True):
+class TorrentResult(Struct, frozen=True, kw_only=True):
     path: str
     size_bytes: int
     verified: bool
@@ -54,7 +54,7 @@ class TorrentReport(Struct, frozen=True, kw_only=True):
     info_hash: str
 
 
-class Meeting(Struct, frozen=True, kw_only=True):
+class Discovery(Struct, frozen=True, kw_only=True):
     """The peer discovery mechanisms that a send link uses in addition to its addresses."""
 
     lan: bool = False  # Search the local network. Requires the extra `lan`.
@@ -62,4 +62,4 @@ class Meeting(Struct, frozen=True, kw_only=True):
     dht_nodes: Sequence[str] = ()  # Bootstrap nodes as HOST:PORT. Empty selects the default ones.
 
 
-NO_MEETING: Final = Meeting()
+NO_DISCOVERY: Final = Discovery()

@@ -5,10 +5,10 @@ from __future__ import annotations
 from msgspec import Struct
 
 from .common import Computer
-from .sync import HeldBack
+from .sync import SkippedShare
 
 
-class KeptFile(Struct, frozen=True, kw_only=True):
+class ReplicaFile(Struct, frozen=True, kw_only=True):
     """A share on a local replica, and the path at which it is stored."""
 
     name: str
@@ -16,7 +16,7 @@ class KeptFile(Struct, frozen=True, kw_only=True):
     versions: list[int] = []  # The orphaned versions, which the trackers no longer know.
 
 
-class KeepReport(Struct, frozen=True, kw_only=True):
+class LocalReplica(Struct, frozen=True, kw_only=True):
     """The status of a replica on this device."""
 
     group: str
@@ -27,11 +27,11 @@ class KeepReport(Struct, frozen=True, kw_only=True):
     # The number of shares that are still to be downloaded.
     coming: int = 0
     is_full: bool = False
-    held_back: list[HeldBack] = []
-    elsewhere: list[KeptFile] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
+    held_back: list[SkippedShare] = []
+    elsewhere: list[ReplicaFile] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
     # Orphans: shares that the trackers no longer know, as after a restore from a snapshot. They stay until you
     # restore or purge them.
-    forgotten: list[KeptFile] = []
+    forgotten: list[ReplicaFile] = []
     reason: str = ""  # Why the replica is stopped. Empty while it works.
     # As in `SyncFolder`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
     reason_code: str = ""
@@ -46,7 +46,7 @@ class Keeper(Computer, frozen=True, kw_only=True):
     files: int  # The number of shares that are assigned to it.
 
 
-class Keepers(Struct, frozen=True, kw_only=True):
+class ReplicaList(Struct, frozen=True, kw_only=True):
     """The replicas of a group."""
 
     copies: int  # The group's replication factor.
@@ -64,11 +64,11 @@ class LastCopies(Struct, frozen=True, kw_only=True):
     removed_files: int
 
 
-class Safety(Struct, frozen=True, kw_only=True):
+class RedundancyStatus(Struct, frozen=True, kw_only=True):
     """Whether a group tolerates the loss of any one device, including that device's tracker and copies."""
 
     group: str
-    can_lose_computer: bool
+    tolerates_device_loss: bool
     files: int
     at_risk: int
     sentence: str  # A human-readable summary, with the suggested fix.

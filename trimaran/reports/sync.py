@@ -16,7 +16,7 @@ from .transfers import (
 SyncMode = Literal["receive-only", "mirror", "send-only"]
 
 
-class HeldBack(Struct, frozen=True, kw_only=True):
+class SkippedShare(Struct, frozen=True, kw_only=True):
     """A share that a synced folder or a replica skips. `code` is stable, and `why` is human-readable.
 
     Codes are those of errors (such as "no-space", "no-room" and "target-exists"), those of `Progress.reason_code`, and
@@ -27,11 +27,11 @@ class HeldBack(Struct, frozen=True, kw_only=True):
     name: str
     code: str
     why: str
-    is_chosen: bool = False  # Whether the user's own options or actions caused the skip.
-    since: str | None = None  # When the version was shared. None if `is_chosen`.
+    is_intentional: bool = False  # Whether the user's own options or actions caused the skip.
+    since: str | None = None  # When the version was shared. None if `is_intentional`.
 
 
-class FollowReport(Struct, frozen=True, kw_only=True):
+class SyncFolder(Struct, frozen=True, kw_only=True):
     """A synced folder: its options, how many shares are up to date or pending, and which are skipped."""
 
     group: str
@@ -46,7 +46,7 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     here: int = 0
     # The number of shares that are still to be downloaded.
     coming: int = 0
-    held_back: list[HeldBack] = []
+    held_back: list[SkippedShare] = []
     behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []
     old_versions: int = 0  # The number of files in the trash.
@@ -55,14 +55,14 @@ class FollowReport(Struct, frozen=True, kw_only=True):
     reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".
     command: str = ""  # The hook that runs after each version.
     command_runs_for: str | None = None  # The share for which the hook is running.
-    command_failures: list[HeldBack] = []  # The shares for which the hook failed and will be retried.
-    why_unlisted: str = ""  # Why `rollout` does not list this device.
+    command_failures: list[SkippedShare] = []  # The shares for which the hook failed and will be retried.
+    unlisted_reason: str = ""  # Why `rollout` does not list this device.
 
 
-class FollowerStanding(Computer, frozen=True, kw_only=True):
+class DeviceSyncStatus(Computer, frozen=True, kw_only=True):
     """The sync status of one device in a rollout. `why` is untrusted text from that device."""
 
-    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
     why: str
 
     @property
@@ -73,8 +73,8 @@ class FollowerStanding(Computer, frozen=True, kw_only=True):
     @property
     def words(self) -> str:
         """The status and its reason, in human-readable form."""
-        standing = "excludes it" if self.standing == "unwanted" else self.standing
-        return f"{standing}: {self.why}" if self.why else standing
+        sync_status = "excludes it" if self.sync_status == "unwanted" else self.sync_status
+        return f"{sync_status}: {self.why}" if self.why else sync_status
 
 
 class Rollout(Struct, frozen=True, kw_only=True):
@@ -91,19 +91,19 @@ class Rollout(Struct, frozen=True, kw_only=True):
     fetching: int  # Devices that are downloading, or whose hook is still running.
     failed: int  # Devices that have failed, or that skip the version because of a problem.
     off: int
-    long_off: int  # The subset of `off` that has been offline for an hour or more.
+    long_offline: int  # The subset of `off` that has been offline for an hour or more.
     unwanted: int  # Devices whose options exclude the share.
     # Whether the trackers' device limit is reached, so that the counts may be too low.
     is_list_full: bool = False
-    followers: list[FollowerStanding]
+    followers: list[DeviceSyncStatus]
     key: str = ""  # The access key whose devices were counted. Empty if all devices were.
 
     @property
-    def key_words(self) -> str:
+    def key_phrase(self) -> str:
         return f" with the key {self.key}" if self.key else ""
 
     @property
-    def how_to_follow(self) -> str:
+    def sync_hint(self) -> str:
         """A hint for when no device syncs the share."""
         check = "Check the name of the key. " if self.key else ""
         return f"{check}On each device that should have it: {command_line('sync add', self.group)}"
@@ -114,11 +114,11 @@ class Rollout(Struct, frozen=True, kw_only=True):
         counts = {"fetching": self.fetching, "failed": self.failed, "off": self.off}
         total = self.done + sum(counts.values())
         if total:
-            parts = [f"{self.done} of {total}{self.key_words} done"]
+            parts = [f"{self.done} of {total}{self.key_phrase} done"]
         elif self.unwanted:
-            parts = [f"no syncing device{self.key_words} needs it"]
+            parts = [f"no syncing device{self.key_phrase} needs it"]
         else:
-            parts = [f"no syncing device{self.key_words}"]
+            parts = [f"no syncing device{self.key_phrase}"]
         counts["excluding it"] = self.unwanted
         parts += [f"{count} {label}" for label, count in counts.items() if count]
         summary = f"{self.group}/{self.name}@{self.version}: {', '.join(parts)}."

@@ -26,7 +26,7 @@ class State(StrEnum):
     FAILED = "failed"
 
 
-class ShareReport(Struct, frozen=True, kw_only=True):
+class ShareResult(Struct, frozen=True, kw_only=True):
     """The result of `share`."""
 
     group: str
@@ -46,7 +46,7 @@ class ShareReport(Struct, frozen=True, kw_only=True):
     saved_at: str = ""  # For `share_stream`, the file in which the input was saved.
 
 
-class SourceReport(Struct, frozen=True, kw_only=True):
+class DownloadSource(Struct, frozen=True, kw_only=True):
     """What one peer has contributed to a download."""
 
     peer_id: str
@@ -64,7 +64,7 @@ class Conflict(Struct, frozen=True, kw_only=True):
     why: str
 
 
-class GetReport(Struct, frozen=True, kw_only=True):
+class DownloadResult(Struct, frozen=True, kw_only=True):
     """The result of `get`."""
 
     path: str
@@ -74,7 +74,7 @@ class GetReport(Struct, frozen=True, kw_only=True):
     seconds: float
     received_bytes: int  # Received from peers since the download was last started.
     reused_bytes: int  # Received earlier, or copied from other local files.
-    sources: list[SourceReport]
+    sources: list[DownloadSource]
     sha256: str | None = None  # Set for a single file, with `checksum`.
     kept_path: str | None = None  # The trash location of the first of `trashed_changes`.
     # Whether the content was already at `path` without having been downloaded. Such a copy is not seeded.
@@ -89,7 +89,7 @@ class GetReport(Struct, frozen=True, kw_only=True):
     obeyed: list[str] = []
 
 
-class GetChoices(Struct, frozen=True, kw_only=True):
+class DownloadOptions(Struct, frozen=True, kw_only=True):
     """The options of a download, as in `Client.get`, where `only` is called `include`."""
 
     only: Sequence[str] = ()
@@ -99,7 +99,7 @@ class GetChoices(Struct, frozen=True, kw_only=True):
     umask: int | None = None  # Applied to the downloaded files. None uses the daemon's umask.
 
 
-class PsRow(Struct, frozen=True, kw_only=True):
+class Transfer(Struct, frozen=True, kw_only=True):
     """A share or an unfinished download on this device, as listed by `transfers.list`."""
 
     group: str
@@ -144,7 +144,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     rate_bytes_per_second: float = 0.0
     seconds_left: float | None = None
     peers: int = 0
-    sources: list[SourceReport] = []
+    sources: list[DownloadSource] = []
     message: str = ""
     arriving_bytes: int = 0  # Bytes received for pieces that are still incomplete.
     # Why a download waits: "no-peers", "unreachable", "quarantined", "missing-pieces", "busy", "token-rejected",

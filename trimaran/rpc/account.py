@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import Subject, verb
+from trimaran.rpc.method import RpcNamespace, verb
 
 
-class Account(Subject):
+class Account(RpcNamespace):
     @verb()
     def register(
         self, user: str, password: str, *, invite: str = "", on_note: r.OnNote | None = None
-    ) -> r.WhoReport:
+    ) -> r.LoginResult:
         """Create an account, and log in on this device. The trackers' addresses are saved in the home."""
 
     @verb()
     def login(
         self, user: str, password: str | None = None, *, on_note: r.OnNote | None = None
-    ) -> r.WhoReport:
+    ) -> r.LoginResult:
         """Log in on this device. Without `password`, use the password that is stored in the home."""
 
     @verb()
@@ -24,7 +24,7 @@ class Account(Subject):
         """Log in with an access key and store it, unless the home already uses it. Fails in a home with a user account."""
 
     @verb()
-    def _sign_in(self, user: str, password: str) -> r.WhoReport:
+    def _sign_in(self, user: str, password: str) -> r.LoginResult:
         """Get a session. Unlike `login`, this starts no tracker and resumes nothing."""
 
     @verb()
@@ -32,7 +32,7 @@ class Account(Subject):
         """Log out. This device stops sharing."""
 
     @verb()
-    def whoami(self) -> r.WhoReport:
+    def whoami(self) -> r.LoginResult:
         """Return the logged-in user. The session is checked with the trackers if they are reachable."""
 
     @verb()

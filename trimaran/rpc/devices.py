@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import Subject, verb
+from trimaran.rpc.method import RpcNamespace, verb
 
 
-class Devices(Subject):
+class Devices(RpcNamespace):
     @verb(page=True)
     def remove(self, device: str) -> r.Done:
         """Remove one of your devices, by name or peer id, and revoke your unused invites and your access keys.
@@ -15,13 +15,13 @@ class Devices(Subject):
         """
 
     @verb(page=True)
-    def consequences(self, peer_id: str = "") -> r.Consequences:
+    def impact(self, peer_id: str = "") -> r.Impact:
         """Report the impact of removing this device or, without `peer_id`, of changing your password."""
 
     @verb(page=True)
-    def after_removal(self) -> r.AfterRemoval:
+    def residual_access(self) -> r.ResidualAccess:
         """Report the access that the last removed device may still have: peers that serve it, and a tracker."""
 
     @verb(page=True)
-    def list(self) -> list[r.OwnPeer]:
+    def list(self) -> list[r.OwnDevice]:
         """List your devices. Each home in which you have logged in counts as one."""

@@ -10,7 +10,7 @@ from typing import Final, Literal
 from trimaran import reports as r
 from trimaran.errors import UnfinishedError, usage_error
 from trimaran.hints import command_line
-from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
 from trimaran.values import Source, source_of
 
 WEEK_SECONDS = 7 * 86_400
@@ -20,7 +20,7 @@ LINKS_MAX: Final = 40  # Symbolic links that may be followed to resolve one path
 ENTRIES_MAX: Final = 10_000  # The page size of `browse`.
 
 
-class Files(Subject):
+class Files(RpcNamespace):
     @verb(page=True)
     def info(self, shared: str) -> r.FileInfo:
         """Return a share with the peers that have it."""
@@ -58,7 +58,7 @@ class Files(Subject):
         if isinstance(shared, r.Entry):
             return shared if shared.kind == "file" else self._follow(shared)
         shared = str(shared)
-        if source_of(shared) is Source.FILE_LINK:
+        if source_of(shared) is Source.SEND_LINK:
             raise usage_error(
                 "A send link cannot be opened for random access.",
                 f"Download it with `get`, or stream it: {command_line('cat', 'LINK')}",
@@ -74,7 +74,7 @@ class Files(Subject):
         """Resolve an entry to a file."""
 
     @verb()
-    def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.Reach:
+    def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
         """Resolve a path, and return one page of the entries up to `depth` levels below it, following links.
 
         For fsspec.
@@ -124,7 +124,7 @@ class Files(Subject):
             offset, total = offset + ENTRIES_MAX, found.total
 
     @verb(page=True)
-    def deleted(self, group: str) -> list[r.RemovedFile]:
+    def deleted(self, group: str) -> list[r.DeletedShare]:
         """List a group's deleted shares with the replicas that hold them, oldest first.
 
         Members who are not admins see only the shares that were deleted after they joined.
@@ -138,7 +138,7 @@ class Files(Subject):
         """
 
 
-class Transfers(Subject):
+class Transfers(RpcNamespace):
     @verb(page=True)
     def pause(self, shared: str) -> r.Done:
         """Pause a download. Complete pieces are kept and still served."""
@@ -151,32 +151,32 @@ class Transfers(Subject):
     def cancel(self, shared: str) -> r.Done:
         """Cancel a download, and delete its partial data."""
 
-    @verb(asks=Asks.EACH_CLUSTER)
-    def list(self) -> list[r.PsRow]:
+    @verb(routing=Routing.EACH_CLUSTER)
+    def list(self) -> list[r.Transfer]:
         """List the downloads and shares of this device."""
 
 
-class Trash(Subject):
+class Trash(RpcNamespace):
     """Files on this device that an update has replaced or deleted. They are retained for 30 days."""
 
-    @verb(asks=Asks.EACH_CLUSTER)
-    def list(self, below: AnyPath | None = None) -> list[r.Trashed]:
+    @verb(routing=Routing.EACH_CLUSTER)
+    def list(self, below: AnyPath | None = None) -> list[r.TrashEntry]:
         """List the trash, oldest first. `below` selects the items that were at or below that path."""
 
-    @verb(asks=Asks.ANY_CLUSTER)
-    def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.Trashed]:
+    @verb(routing=Routing.ANY_CLUSTER)
+    def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.TrashEntry]:
         """Restore the item with this id, or the newest copy of each file at or below this path.
 
         Items return to their original paths, or go into the folder `to`. Nothing is overwritten. In the result,
         `stored_at` is each item's current location.
         """
 
-    @verb(asks=Asks.EACH_CLUSTER)
-    def empty(self, below: AnyPath | None = None) -> builtins.list[r.Trashed]:
+    @verb(routing=Routing.EACH_CLUSTER)
+    def empty(self, below: AnyPath | None = None) -> builtins.list[r.TrashEntry]:
         """Permanently delete the items in the trash, and return them."""
 
 
-class Links(Subject):
+class Links(RpcNamespace):
     @verb()
     def create(
         self,
@@ -185,16 +185,16 @@ class Links(Subject):
         valid_seconds: int = WEEK_SECONDS,
         torrent: AnyPath | None = None,
         on_progress: r.OnProgress | None = None,
-    ) -> r.GuestLinkReport:
+    ) -> r.PublicLinkInfo:
         """Create a public link, at which anyone can download a share from this device. The group's owner must allow it.
 
         `torrent` is the path of a new .torrent file to write, with the link as its web seed (BEP 19).
         """
 
-    @verb(page=True, asks=Asks.ANY_CLUSTER)
-    def revoke(self, link: str) -> r.GuestLinkReport:
+    @verb(page=True, routing=Routing.ANY_CLUSTER)
+    def revoke(self, link: str) -> r.PublicLinkInfo:
         """Revoke a public link, given by its id or URL, and abort the transfers that use it."""
 
-    @verb(page=True, asks=Asks.EACH_CLUSTER)
-    def list(self) -> list[r.GuestLinkReport]:
+    @verb(page=True, routing=Routing.EACH_CLUSTER)
+    def list(self) -> list[r.PublicLinkInfo]:
         """List the public links of this device."""

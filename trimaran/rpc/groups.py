@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran import reports as r
-from trimaran.rpc.method import Asks, Subject, verb
+from trimaran.rpc.method import Routing, RpcNamespace, verb
 
 
-class Groups(Subject):
+class Groups(RpcNamespace):
     @verb(page=True)
     def create(self, group: str) -> r.Done:
         """Create a group. You become its owner."""
@@ -38,7 +38,7 @@ class Groups(Subject):
         """
 
     @verb(page=True)
-    def consequences(self, group: str, act: r.Act, whom: str = "") -> r.Consequences:
+    def impact(self, group: str, act: r.DryRunAction, whom: str = "") -> r.Impact:
         """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
         `whom` is a member or, for "unkeep", a replica. The default is you, or this device.
@@ -48,7 +48,7 @@ class Groups(Subject):
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
         """Call `on_change` for each change to your groups in the primary cluster, until Ctrl-C or until it raises."""
 
-    @verb(asks=Asks.EACH_CLUSTER)
+    @verb(routing=Routing.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
         """List all groups or, with `own`, those that you are in or have asked to join.
 
@@ -56,10 +56,10 @@ class Groups(Subject):
         """
 
 
-class Invites(Subject):
+class Invites(RpcNamespace):
     """Invites to a group (admins), or with `device=True` and no group, invites for your own next device."""
 
-    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def create(
         self,
         group: str = "",
@@ -87,8 +87,8 @@ class Invites(Subject):
         """List the invites that can still be used, oldest first."""
 
 
-class Keys(Subject):
-    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+class Keys(RpcNamespace):
+    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def create(
         self, group: str, name: str, *, write: bool = False, valid_seconds: int | None = None
     ) -> r.AccessKey:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Literal
 
 from trimaran import reports as r
-from trimaran.rpc.method import Subject, verb
+from trimaran.rpc.method import RpcNamespace, verb
 
 
-class Members(Subject):
+class Members(RpcNamespace):
     @verb()
     def list(self, group: str) -> r.MemberList:
         """List a group's members, banned devices and, for admins, join requests.
@@ -36,7 +36,7 @@ class Members(Subject):
         """Reject all join requests (admins)."""
 
     @verb(page=True)
-    def unaware_peers(self, group: str, user: str) -> r.UnawarePeers:
+    def unconfirmed_peers(self, group: str, user: str) -> r.UnconfirmedPeers:
         """List the devices that have not confirmed a member's removal (admins). Waits up to 3 seconds for online ones."""
 
     @verb()

@@ -26,7 +26,7 @@ AnyPath: TypeAlias = str | os.PathLike[str]
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 
-class Asks(Enum):
+class Routing(Enum):
     """How a call is routed when the home belongs to several clusters."""
 
     GROUP = auto()  # To the cluster of the named group, or else to the primary cluster.
@@ -43,8 +43,8 @@ class Verb:
     name: str  # For example "members.remove".
     method: Callable[..., Any]
     # Whether the web UI may call it.
-    is_for_page: bool
-    asks: Asks
+    is_for_web_ui: bool
+    routing: Routing
 
     @functools.cached_property
     def types(self) -> dict[str, Any]:
@@ -81,20 +81,20 @@ class Verb:
         return msgspec.convert(value, value_type)
 
 
-class Caller(Protocol):
+class RpcTransport(Protocol):
     """A transport that sends a call to a daemon and returns the result."""
 
     def call(self, verb: Verb, arguments: dict[str, Any]) -> Any: ...
 
 
-class Subject:
+class RpcNamespace:
     """The base class for a group of RPC methods. Its name is their prefix, as in `invites.create`."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: RpcTransport) -> None:
         self._caller = caller
 
 
-VERBS: Final[dict[str, Verb]] = {}  # All declared methods, by name.
+RPC_METHODS: Final[dict[str, Verb]] = {}  # All declared methods, by name.
 
 
 def name_of(method: Callable[..., Any]) -> str:
@@ -102,15 +102,15 @@ def name_of(method: Callable[..., Any]) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", method.__qualname__).lower().replace("._", ".")
 
 
-def verb(*, page: bool = False, asks: Asks = Asks.GROUP) -> Callable[[Method], Method]:
+def verb(*, page: bool = False, routing: Routing = Routing.GROUP) -> Callable[[Method], Method]:
     """Declare a method of an `RpcNamespace` as an RPC method. With `page`, the web UI may call it."""
 
     def declare(method: Method) -> Method:
-        declared = Verb(name_of(method), method, page, asks)
-        VERBS[declared.name] = declared
+        declared = Verb(name_of(method), method, page, routing)
+        RPC_METHODS[declared.name] = declared
 
         @functools.wraps(method)
-        def call(self: Subject, /, *positional: Any, **named: Any) -> Any:
+        def call(self: RpcNamespace, /, *positional: Any, **named: Any) -> Any:
             return self._caller.call(declared, declared.bind(*positional, **named))
 
         return cast(Method, call)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
 
 
-class Replicas(Subject):
+class Replicas(RpcNamespace):
     """A `device` is named as DEVICE, as USER/DEVICE, or by its peer id."""
 
-    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def add(
         self, group: str, folder: AnyPath | None = None, *, quota_bytes: int | None = None
-    ) -> r.KeepReport:
+    ) -> r.LocalReplica:
         """Store a replica of a group on this device, in a new or empty folder.
 
         None keeps the previous value. The defaults are `~/Trimaran/GROUP-kept` and no quota, which is 0. The replica of
@@ -27,12 +27,12 @@ class Replicas(Subject):
     def approve(self, group: str, device: str) -> r.Done:
         """Let a member's replica count (admins). Other replicas may then delete what it reports to have."""
 
-    @verb(page=True, asks=Asks.EACH_CLUSTER)
-    def local(self) -> list[r.KeepReport]:
+    @verb(page=True, routing=Routing.EACH_CLUSTER)
+    def local(self) -> list[r.LocalReplica]:
         """List the replicas on this device."""
 
     @verb(page=True)
-    def redundancy(self, group: str) -> r.Safety:
+    def redundancy(self, group: str) -> r.RedundancyStatus:
         """Report whether a group tolerates the loss of any one device (members). Raises if no tracker answers."""
 
     @verb()
@@ -40,5 +40,5 @@ class Replicas(Subject):
         """Count what only one `computer` has: "this", a device, or "all" of your devices together."""
 
     @verb(page=True)
-    def list(self, group: str) -> r.Keepers:
+    def list(self, group: str) -> r.ReplicaList:
         """List the replicas of a group, with its replication factor (members)."""

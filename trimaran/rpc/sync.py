@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from trimaran import reports as r
-from trimaran.rpc.method import AnyPath, Asks, Subject, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
 
 
-class Sync(Subject):
-    @verb(page=True, asks=Asks.UNAMBIGUOUS_GROUP)
+class Sync(RpcNamespace):
+    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def add(
         self,
         shared: str,
@@ -25,7 +25,7 @@ class Sync(Subject):
         allow_secrets: Sequence[str] = (),
         dereference: bool | None = None,
         on_progress: r.OnProgress | None = None,
-    ) -> r.FollowReport:
+    ) -> r.SyncFolder:
         """Keep a folder in sync with a group. Patterns are as in `.gitignore`, and 0 bytes means unlimited.
 
         The modes "receive-only" and "mirror" take a GROUP, and download each version of its shares into `path`. That
@@ -44,6 +44,6 @@ class Sync(Subject):
     def remove(self, shared: str) -> None:
         """Stop syncing GROUP, or the send-only share GROUP/NAME. The files stay, and are still served."""
 
-    @verb(asks=Asks.EACH_CLUSTER)
-    def list(self) -> list[r.FollowReport]:
+    @verb(routing=Routing.EACH_CLUSTER)
+    def list(self) -> list[r.SyncFolder]:
         """List the synced folders, with their conflicts and skipped shares."""

@@ -16,13 +16,13 @@ from typing import NoReturn
 
 from cyclopts import CycloptsError
 
-from trimaran.daemon.lifecycle import restart_peer
+from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import Exit, TrimaranError, interrupted, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import NO_HOME, has_tracker, is_kept_running
-from trimaran.ownership import refuse_planted
+from trimaran.ownership import reject_planted
 from trimaran.settings import KEY_VARIABLES, HomeOptions, key_in_environment
-from trimaran.spool import NOTHING_KEPT
+from trimaran.spool import INPUT_DISCARDED
 from trimaran_cli.client import CommandClient, release_daemons
 from trimaran_cli.common_options import DEFAULTS
 from trimaran_cli.output import Output
@@ -102,7 +102,7 @@ def _run(arguments: list[str]) -> int:
     if "common" in bound.signature.parameters:
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
     for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
-        refuse_planted(Path(folder))
+        reject_planted(Path(folder))
     if (
         common is not None
         and common.home_folder == NO_HOME
@@ -112,7 +112,7 @@ def _run(arguments: list[str]) -> int:
     treat_signals_as_ctrl_c()
     key = "" if common is None else key_in_environment()
     if common is not None and words[0] == "cluster":
-        restart_peer(common)  # The daemon runs the home's tracker.
+        restart_daemon(common)  # The daemon runs the home's tracker.
     if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
         _use_key(common, key)
         return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
@@ -150,7 +150,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             # Notes mean that input came from a pipe, which cannot be resumed.
             if notes := getattr(error, "__notes__", None):
                 shown.message, shown.hint = "Interrupted.", " ".join(notes)
-                shown.outcome = "definite" if NOTHING_KEPT in notes else "indefinite"
+                shown.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
         case CycloptsError():
             shown = parser_error(error, arguments)
         case _:

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 from cyclopts.completion.detect import ShellDetectionError, detect_shell
 
-from trimaran.daemon.connection import has_background_peer
+from trimaran.daemon.connection import has_daemon
 from trimaran.errors import usage_error
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -97,7 +97,7 @@ def install_completion(*, shell: Shell = None, program: Program) -> None:
 def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS) -> None:
     """Print the groups or shares that start with `typed`, for the completion scripts. Never starts a daemon."""
     signal.alarm(NAMES_SECONDS_MAX)  # The alarm kills this process.
-    if not has_background_peer(common.home_folder):
+    if not has_daemon(common.home_folder):
         return
     group, slash, _ = typed.partition("/")
     with CommandClient(common) as client:

@@ -38,6 +38,6 @@ def config(
         out.answer(entries, entries[0].value)
         return
     rows = [(entry.key, entry.value or "-", entry.source, SETTINGS[entry.key].help) for entry in entries]
-    out.answer_table(entries, ("SETTING", "VALUE", "SOURCE", "DESCRIPTION"), rows, empty="")
+    out.result_table(entries, ("SETTING", "VALUE", "SOURCE", "DESCRIPTION"), rows, empty="")
     if key in common.overrides and common.overrides[key].source == "environment":
         out.note(f"{variable_of(key)} is set, and overrides this value when the daemon starts.")

@@ -11,7 +11,7 @@ from cyclopts import Parameter
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
-from trimaran.reports import JoinReport
+from trimaran.reports import JoinResult
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.commands.common.prompts import ask_text, confirm, with_name
@@ -54,7 +54,7 @@ def join(
     text = link or os.environ.get("TRIMARAN_LINK") or ask_text("Paste the invite: ")
     with CommandClient(common) as client:
 
-        def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinReport:
+        def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinResult:
             try:
                 return client.join(
                     text,
@@ -102,7 +102,7 @@ def join(
         offer_replica(client, out, report)
 
 
-def _group_lines(report: JoinReport) -> list[str]:
+def _group_lines(report: JoinResult) -> list[str]:
     """Describe the joined group, and suggest the next commands."""
     group, files, home = report.group, report.files, report.home
     if report.asked:

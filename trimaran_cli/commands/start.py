@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from state_machine.schema.names import is_key_user
 from trimaran.hints import command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
-from trimaran.reports import StartReport
+from trimaran.reports import StartResult
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import (
     Advertise,
@@ -91,7 +91,7 @@ def start(
     return run_in_foreground(options, begin, out.note)
 
 
-def _print_report(out: Output, report: StartReport, router_log: Path | None) -> None:
+def _print_report(out: Output, report: StartResult, router_log: Path | None) -> None:
     lines = [f"The daemon is already running (process {report.pid})."]
     if report.started:
         lines = _started_lines(report, router_log)
@@ -104,7 +104,7 @@ def _print_report(out: Output, report: StartReport, router_log: Path | None) -> 
     out.answer(report, lambda: out.lines(*lines))
 
 
-def _started_lines(report: StartReport, router_log: Path | None) -> list[str]:
+def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
     lines = [f"The daemon is running as {report.user}. To stop it: {command_line('stop')}"]
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")

@@ -8,7 +8,7 @@ from state_machine.schema.names import is_key_user
 from trimaran.client import Client
 from trimaran.formatting import format_time
 from trimaran.hints import NEW_KEY, command_line
-from trimaran.reports import FollowReport, PsRow, Safety, Status, WaitingRequest
+from trimaran.reports import SyncFolder, Transfer, RedundancyStatus, Status, PendingRequest
 from trimaran_cli.client import show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
@@ -82,7 +82,7 @@ def _daemon(status: Status) -> str:
     return f"running since {format_time(status.since)} (pid {status.pid})"
 
 
-def _redundancy(safety: Safety) -> list[str]:
+def _redundancy(safety: RedundancyStatus) -> list[str]:
     lines = [safety.sentence]
     for device in safety.waiting_keepers[:PROBLEMS_SHOWN_MAX]:
         command = command_line("replica approve", safety.group, device)
@@ -91,12 +91,12 @@ def _redundancy(safety: Safety) -> list[str]:
     return lines
 
 
-def request_line(request: WaitingRequest) -> str:
+def request_line(request: PendingRequest) -> str:
     accepting = command_line("member accept", request.group, request.user, role=request.role)
     return f"{request.user} asks to join {request.group}. To accept: {accepting}"
 
 
-def _sync(folders: list[FollowReport]) -> list[str]:
+def _sync(folders: list[SyncFolder]) -> list[str]:
     lines, problems = [], []
     for folder in folders:
         behind = f"; out of date since {format_time(folder.behind_since)}" if folder.behind_since else ""
@@ -105,12 +105,12 @@ def _sync(folders: list[FollowReport]) -> list[str]:
         problems += [
             f"{folder.group}/{share.name} is skipped: {share.why}"
             for share in folder.held_back
-            if not share.is_chosen
+            if not share.is_intentional
         ]
     return lines + abridged(problems, PROBLEMS_SHOWN_MAX, f"see: {command_line('sync list')}")
 
 
-def _transfers(rows: list[PsRow]) -> list[str]:
+def _transfers(rows: list[Transfer]) -> list[str]:
     stalled = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason and not row.is_watched]
     outdated = [new_version_line(row) for row in rows if row.has_new_version]
     return abridged(stalled + outdated, PROBLEMS_SHOWN_MAX, f"see: {command_line('transfer list')}")

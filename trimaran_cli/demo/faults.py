@@ -15,7 +15,7 @@ from .network import Network
 LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.60  # These are fractions of the download.
 
 
-class Kills:
+class FaultInjector:
     """Triggers each kill once the download reaches its threshold. Use it only on the event loop's thread."""
 
     def __init__(self, network: Network, narrator: Narrator) -> None:

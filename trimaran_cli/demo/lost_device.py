@@ -16,7 +16,7 @@ GROUP = "studio"
 FILE_BYTES = 8 << 20
 
 
-async def lose_the_sharers_computer(network: Network, narrator: Narrator) -> bool:
+async def destroy_sharing_device(network: Network, narrator: Narrator) -> bool:
     """Run the step, and return whether cho's download equals the file that ana shared."""
     file = network.folder / "ana" / "work" / "film.mkv"
     file.parent.mkdir()

@@ -13,7 +13,7 @@ from trimaran_cli.output import Output
 
 from .narrator import Narrator
 from .network import Network
-from .scenario import Story
+from .scenario import Scenario
 
 
 async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: CommonOptions) -> int:
@@ -23,7 +23,7 @@ async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: C
     narrator = Narrator(out, record=bool(picture))
     network = Network(folder)
     try:
-        story = Story(network, narrator, out, kill)
+        story = Scenario(network, narrator, out, kill)
         document = await story.run(Path(file).expanduser().absolute() if file else None)
         narrator.tell("Stopping all trackers and peers.")
     finally:

@@ -16,7 +16,7 @@ from cluster.node.local_cluster import LocalCluster, prepare
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import start_daemon, stop_daemon, wait_for_exit
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.reports import GetReport, Progress, StartReport, Trackers
+from trimaran.reports import DownloadResult, Progress, StartResult, Trackers
 from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
@@ -30,7 +30,7 @@ class Network:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.nodes: list[dict[str, Any]] = []  # The id, HTTP URL and pid of each tracker.
-        self.peers: dict[str, StartReport] = {}  # The keys are user names.
+        self.peers: dict[str, StartResult] = {}  # The keys are user names.
         self._homes: set[Path] = set()  # The homes whose daemons `stop` must stop.
         self._ca = ""
         self._cluster: LocalCluster | None = None
@@ -76,7 +76,7 @@ class Network:
         on_progress: Callable[[Progress], None],
         *,
         bytes_per_second: int,
-    ) -> GetReport:
+    ) -> DownloadResult:
         """Download a file with the user's peer."""
         to, report = self.folder / f"downloads-of-{user}", _on_this_loop(on_progress)
         return await self.call(

@@ -9,13 +9,13 @@ from typing import Any
 
 from trimaran.errors import NotFoundError
 from trimaran.formatting import format_count, format_rate, format_size
-from trimaran.reports import GetReport, Progress
+from trimaran.reports import DownloadResult, Progress
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
 
-from .faults import Kills
+from .faults import FaultInjector
 from .files import make_library_archive, sha256_of
-from .lost_device import lose_the_sharers_computer
+from .lost_device import destroy_sharing_device
 from .narrator import Narrator
 from .network import Network
 from .revocation import remove_member_during_download
@@ -26,7 +26,7 @@ DOWNLOAD_SECONDS = 9.0
 
 
 @dataclass
-class Story:
+class Scenario:
     """The steps of the demo, in order. If `kill` is false, no process is killed."""
 
     network: Network
@@ -43,7 +43,7 @@ class Story:
         report, killed = await self._download(file.name, size_bytes)
         sha256_source, sha256_copy = await self._compare(file, Path(report.path))
         revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
-        is_kept = await lose_the_sharers_computer(self.network, self.narrator) if self.kill else None
+        is_kept = await destroy_sharing_device(self.network, self.narrator) if self.kill else None
         return {
             "path": str(file),
             "size_bytes": size_bytes,
@@ -95,11 +95,11 @@ class Story:
         self.narrator.tell(f"ana and ben share {file.name}, {format_size(size_bytes)}.")
         return size_bytes
 
-    async def _download(self, name: str, size_bytes: int) -> tuple[GetReport, dict[str, Any]]:
+    async def _download(self, name: str, size_bytes: int) -> tuple[DownloadResult, dict[str, Any]]:
         """Download the file as cho. Return the result, and a record of the killed processes."""
         bytes_per_second = max(1 << 16, int(size_bytes / DOWNLOAD_SECONDS))
         self.narrator.tell(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
-        kills = Kills(self.network, self.narrator)
+        kills = FaultInjector(self.network, self.narrator)
         with ProgressDisplay(self.out) as display:
 
             def on_progress(progress: Progress) -> None:

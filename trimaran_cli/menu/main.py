@@ -23,7 +23,7 @@ from trimaran_cli.signals import signal_handlers
 
 from .choices import FIRST, MORE, SIGNED_IN, SIGNED_OUT, Section
 from .questions import GoBackError, Questions, ask_choice
-from .session import BackgroundProcesses
+from .session import MenuSession
 
 Dispatch = Callable[[Sequence[str]], int]
 
@@ -37,7 +37,7 @@ def run_menu(dispatch: Dispatch) -> int:
     """Run commands with `dispatch` until the user quits. Returns the exit code."""
     console = Console(highlight=False)
     console.print(Panel.fit("[bold]Trimaran[/bold]\nShare files with groups of people", border_style="cyan"))
-    with BackgroundProcesses() as background, _orderly_exit():
+    with MenuSession() as background, _orderly_exit():
         try:
             _loop(console, background, dispatch)
         except (KeyboardInterrupt, EOFError):
@@ -45,7 +45,7 @@ def run_menu(dispatch: Dispatch) -> int:
     return 0
 
 
-def _loop(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> None:
+def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None:
     # The menu on the screen. None means that it must be printed again.
     shown: tuple[Section, ...] | None = None
     wants_more = False
@@ -136,7 +136,7 @@ def _print_menu(console: Console, sections: tuple[Section, ...], user: str | Non
     console.print(table)
 
 
-def _choose_cluster(console: Console, background: BackgroundProcesses, dispatch: Dispatch) -> bool:
+def _choose_cluster(console: Console, background: MenuSession, dispatch: Dispatch) -> bool:
     """Offer the ways to set up a home that has no cluster. Return False if the user quits."""
     console.print(
         "\nHow do you want to begin?\n\n"

@@ -14,14 +14,14 @@ from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
 
-class BackgroundProcesses:
+class MenuSession:
     """Keeps the daemon from exiting until the end of the `with` block, so that downloaded files are seeded."""
 
     def __init__(self) -> None:
         self._client: CommandClient | None = None
         self._waiting: threading.Thread | None = None
 
-    def __enter__(self) -> BackgroundProcesses:
+    def __enter__(self) -> MenuSession:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -17,7 +17,7 @@ from chaos_tests.simulation.cluster.process import CallerGoneError, Process
 from chaos_tests.simulation.corrections import Corrections
 from chaos_tests.simulation.result import Result
 from chaos_tests.simulation.state_machine import encode_command
-from cluster.consensus import Applied, ProposalEnd, Rejected
+from cluster.consensus import Applied, ProposalOutcome, Rejected
 from cluster.raft.core import RaftCore
 
 DEADLINE_SECONDS = 3.0
@@ -155,7 +155,7 @@ class Clients:
             self._world.fault_counts["read_refused"] += 1
         self._finish(call, self._rng.expovariate(1 / self._world.corrections.think_seconds))
 
-    def _on_written(self, call: Call, outcome: ProposalEnd) -> None:
+    def _on_written(self, call: Call, outcome: ProposalOutcome) -> None:
         if call.ended:
             if call.core is not None and call.process is not None and call.core is call.process.core:
                 self._world.violation("duplicate response", repr(outcome))

@@ -189,7 +189,7 @@ class Acceptor:
             self._pending.release(pending)
 
 
-class HandshakePace:
+class HandshakeRateLimiter:
     """A fixed-window rate limiter for TLS handshakes that shares the budget fairly between networks.
 
     A handshake blocks the event loop for one or two milliseconds, so a thousand per second would starve Raft.
@@ -234,7 +234,7 @@ def _is_closed_by_remote(opened: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
-async def shake_hands(
+async def accept_with_tls(
     make_protocol: Callable[[], asyncio.Protocol],
     opened: socket.socket,
     tls: ssl.SSLContext | None,

@@ -8,19 +8,19 @@ from msgspec import Meta
 
 from state_machine.schema.fields import OptionalVersion
 from state_machine.schema.operations import Operation, Page, Route
-from state_machine.schema.views import FileAnswer, FileView, RemovedView
+from state_machine.schema.views import FileResponse, FileView, RemovedView
 
 WithCopies = Annotated[bool, Meta(description="Count the copies of each version")]
 
 
-class FilesAnswer(Page, frozen=True, kw_only=True):
+class FilesResponse(Page, frozen=True, kw_only=True):
     """One page of a group's files, ordered by `file_id`, which is stable across renames."""
 
     files: list[FileView]
 
 
 @Route("GET", "/v1/groups/{group}/files", role="member", allows_keys=True)
-class ListFiles(Operation[FilesAnswer]):
+class ListFiles(Operation[FilesResponse]):
     """List the files of a group."""
 
     group: str
@@ -28,7 +28,7 @@ class ListFiles(Operation[FilesAnswer]):
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}", role="member", allows_keys=True)
-class ShowFile(Operation[FileAnswer]):
+class ShowFile(Operation[FileResponse]):
     """Show a file."""
 
     group: str
@@ -36,14 +36,14 @@ class ShowFile(Operation[FileAnswer]):
     version: OptionalVersion = None
 
 
-class VersionsAnswer(Page, frozen=True, kw_only=True):
+class VersionsResponse(Page, frozen=True, kw_only=True):
     """One page of a file's retained versions, oldest first. The last version is the current one."""
 
     versions: list[FileView]
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/versions", role="member", allows_keys=True)
-class ListVersions(Operation[VersionsAnswer]):
+class ListVersions(Operation[VersionsResponse]):
     """List the versions of a file."""
 
     group: str
@@ -51,7 +51,7 @@ class ListVersions(Operation[VersionsAnswer]):
     copies: WithCopies = False
 
 
-class RemovedAnswer(Page, frozen=True, kw_only=True):
+class RemovedFilesResponse(Page, frozen=True, kw_only=True):
     """One page of removed files. Admins see all of them, and members see the files removed since they joined.
 
     `era` changes when the cluster is restored from a snapshot.
@@ -62,7 +62,7 @@ class RemovedAnswer(Page, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/removed", role="member", allows_keys=True)
-class ListRemoved(Operation[RemovedAnswer]):
+class ListRemoved(Operation[RemovedFilesResponse]):
     """List the removed files that replicas still store."""
 
     group: str

@@ -8,16 +8,16 @@ from msgspec import Meta
 
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import ROLE
-from state_machine.schema.operations import Answer, Operation, Page, Route
+from state_machine.schema.operations import ApiResponse, Operation, Page, Route
 from state_machine.schema.views import GroupView, JoinRequestView, LogView, MemberView
 
 
-class GroupsAnswer(Page, frozen=True, kw_only=True):
+class GroupsResponse(Page, frozen=True, kw_only=True):
     groups: list[GroupView]
 
 
 @Route("GET", "/v1/groups", allows_keys=True)
-class ListGroups(Operation[GroupsAnswer]):
+class ListGroups(Operation[GroupsResponse]):
     """List the groups that the caller may see."""
 
     own: Annotated[bool, Meta(description="Only the groups that the caller is in or has asked to join")] = (
@@ -25,7 +25,7 @@ class ListGroups(Operation[GroupsAnswer]):
     )
 
 
-class GroupAnswer(Page, frozen=True, kw_only=True):
+class GroupResponse(Page, frozen=True, kw_only=True):
     """A group with one page of its members. Access keys are neither listed nor counted.
 
     For a non-member, `role` is null and `members` is empty, but `member_count` is still set.
@@ -39,47 +39,47 @@ class GroupAnswer(Page, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}", allows_keys=True)
-class ShowGroup(Operation[GroupAnswer]):
+class ShowGroup(Operation[GroupResponse]):
     """Show a group and its members."""
 
     group: str
 
 
 @Route("GET", "/v1/groups/{group}/members", role="member", allows_keys=True)
-class ListMembers(Operation[GroupAnswer]):
+class ListMembers(Operation[GroupResponse]):
     """List the members of a group."""
 
     group: str
 
 
-class GroupSettingsAnswer(Answer, frozen=True, kw_only=True):
+class GroupSettingsResponse(ApiResponse, frozen=True, kw_only=True):
     settings: GroupSettings
 
 
 @Route("GET", "/v1/groups/{group}/settings", role="member", allows_keys=True)
-class ShowGroupSettings(Operation[GroupSettingsAnswer]):
+class ShowGroupSettings(Operation[GroupSettingsResponse]):
     """Show the settings of a group."""
 
     group: str
 
 
-class JoinRequestsAnswer(Page, frozen=True, kw_only=True):
+class JoinRequestsResponse(Page, frozen=True, kw_only=True):
     requests: list[JoinRequestView]
 
 
 @Route("GET", "/v1/groups/{group}/join-requests", role="admin")
-class ListJoinRequests(Operation[JoinRequestsAnswer]):
+class ListJoinRequests(Operation[JoinRequestsResponse]):
     """List the pending requests to join a group."""
 
     group: str
 
 
-class LogAnswer(Page, frozen=True, kw_only=True):
+class AuditLogResponse(Page, frozen=True, kw_only=True):
     entries: list[LogView]
 
 
 @Route("GET", "/v1/groups/{group}/log", role="admin")
-class GroupLog(Operation[LogAnswer]):
+class GroupLog(Operation[AuditLogResponse]):
     """Show the audit log of a group."""
 
     group: str

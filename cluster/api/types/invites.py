@@ -22,11 +22,11 @@ from state_machine.schema.fields import (
     UserName,
 )
 from state_machine.schema.invites import AccountGrant, GroupGrant, InviteType, KeyGrant, UserInviteType
-from state_machine.schema.operations import Access, Answer, Body, Done, Operation, Page, Route
-from state_machine.schema.views import InvitesRevokedAnswer
+from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Page, Route
+from state_machine.schema.views import InvitesRevokedResponse
 
 from .nodes import AddNodeBody
-from .users import SessionAnswer
+from .users import SessionResponse
 
 _Lifetime = Annotated[int, Meta(ge=1)] | None
 ClusterInviteType = Literal["account", "tracker"]
@@ -77,35 +77,35 @@ class InviteView(Struct, frozen=True, kw_only=True):
     node: str = ""
 
 
-class InviteAnswer(Answer, frozen=True, kw_only=True):
+class InviteResponse(ApiResponse, frozen=True, kw_only=True):
     """A new invite. `makes_accounts` is true for a group invite that people without an account can redeem."""
 
     invite: InviteView
     makes_accounts: bool = False
 
 
-class InvitesAnswer(Page, frozen=True, kw_only=True):
+class InvitesResponse(Page, frozen=True, kw_only=True):
     """The invites that can be redeemed, oldest first. Expired access keys and used tracker invites are listed too."""
 
     invites: list[InviteView]
 
 
 @Route("POST", "/v1/invites")
-class CreateInvite(Operation[InviteAnswer]):
+class CreateInvite(Operation[InviteResponse]):
     """Create a group invite, an access key or a device invite.
 
-    For a device invite, `kept_password` is the password that the inviting device stores. If that is the
+    For a device invite, `load_saved_password` is the password that the inviting device stores. If that is the
     account's password, removing the device also revokes the password.
     """
 
     grant: GroupGrant | KeyGrant | DeviceGrantBody
     secret_hash: Sha256
     valid_seconds: _Lifetime = None
-    kept_password: Password | None = None
+    load_saved_password: Password | None = None
 
 
 @Route("GET", "/v1/invites/{invite_type}")
-class ListInvites(Operation[InvitesAnswer]):
+class ListInvites(Operation[InvitesResponse]):
     """List the invites or access keys of a group, or the caller's device invites."""
 
     invite_type: UserInviteType
@@ -113,7 +113,7 @@ class ListInvites(Operation[InvitesAnswer]):
 
 
 @Route("POST", "/v1/cluster/invites", Access.OPERATOR, allows_nodes=True)
-class CreateClusterInvite(Operation[InviteAnswer]):
+class CreateClusterInvite(Operation[InviteResponse]):
     """Create an account invite or a tracker invite."""
 
     grant: AccountGrant | TrackerGrantBody
@@ -122,14 +122,14 @@ class CreateClusterInvite(Operation[InviteAnswer]):
 
 
 @Route("GET", "/v1/cluster/invites/{invite_type}", Access.OPERATOR, allows_nodes=True)
-class ListClusterInvites(Operation[InvitesAnswer]):
+class ListClusterInvites(Operation[InvitesResponse]):
     """List the account invites or the tracker invites."""
 
     invite_type: ClusterInviteType
 
 
 @Route("DELETE", "/v1/cluster/invites/{invite_type}/{invite_id}", Access.OPERATOR, allows_nodes=True)
-class RevokeClusterInvite(Operation[InvitesRevokedAnswer]):
+class RevokeClusterInvite(Operation[InvitesRevokedResponse]):
     """Revoke an account invite or a tracker invite. The id `all` revokes every invite of the type."""
 
     invite_type: ClusterInviteType
@@ -137,7 +137,7 @@ class RevokeClusterInvite(Operation[InvitesRevokedAnswer]):
 
 
 @Route("POST", "/v1/cluster/users/{user}/recovery", Access.OPERATOR)
-class RecoverUser(Operation[InviteAnswer]):
+class RecoverUser(Operation[InviteResponse]):
     """Revoke all passwords and sessions of a user, and create a device invite in their place."""
 
     user: str
@@ -148,7 +148,7 @@ class RecoverUser(Operation[InviteAnswer]):
 # --- redeeming ----------------------------------------------------------------------------------
 
 
-class EntryAnswer(Answer, frozen=True, kw_only=True):
+class GroupEntryResponse(ApiResponse, frozen=True, kw_only=True):
     """The result of redeeming a group invite.
 
     If `asked` is true, a join request now awaits an admin's approval. Otherwise the user is a member.
@@ -160,7 +160,7 @@ class EntryAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("POST", "/v1/groups/{group}/entries")
-class EnterGroup(Operation[EntryAnswer]):
+class EnterGroup(Operation[GroupEntryResponse]):
     """Join a group with an invite."""
 
     group: str
@@ -168,7 +168,7 @@ class EnterGroup(Operation[EntryAnswer]):
 
 
 @Route("POST", "/v1/groups/{group}/accounts", Access.OPEN, counts_as_registration=True)
-class RegisterWithInvite(Operation[EntryAnswer]):
+class RegisterWithInvite(Operation[GroupEntryResponse]):
     """Create an account and join a group with an invite."""
 
     group: str
@@ -202,14 +202,14 @@ class KeySessionBody(Body, frozen=True, kw_only=True):
     name: ComputerName
 
 
-class KeySessionAnswer(SessionAnswer, frozen=True, kw_only=True):
+class KeySessionResponse(SessionResponse, frozen=True, kw_only=True):
     """A session that is valid only for this peer, which is now bound to the access key."""
 
     certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
 
 
 @Route("POST", "/v1/groups/{group}/sessions", Access.OPEN, retry="safe", needs_clock=True)
-class LoginWithKey(Operation[KeySessionAnswer]):
+class LoginWithKey(Operation[KeySessionResponse]):
     """Sign in with an access key, bind a peer to it, and issue the peer's certificate."""
 
     group: str
@@ -233,7 +233,7 @@ class JoinBody(Body, frozen=True, kw_only=True, omit_defaults=True):
     account: NewAccount | None = None  # An account to register atomically with the join.
 
 
-class JoinAnswer(Answer, frozen=True, kw_only=True):
+class JoinNodeResponse(ApiResponse, frozen=True, kw_only=True):
     """The certificates and the list of members that a new node needs to join the cluster."""
 
     cluster_id: str
@@ -245,7 +245,7 @@ class JoinAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("POST", "/v1/cluster/joins", Access.INVITE, retry="safe")
-class JoinNode(Operation[JoinAnswer]):
+class JoinNode(Operation[JoinNodeResponse]):
     """Join the cluster with an invite."""
 
     body: JoinBody

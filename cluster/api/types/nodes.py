@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from state_machine.schema.fields import Address, NodeId
-from state_machine.schema.operations import Access, Answer, Body, Done, Operation, Route
+from state_machine.schema.operations import Access, ApiResponse, Body, Done, Operation, Route
 
 
 class NodeView(Struct, frozen=True, kw_only=True):
@@ -23,17 +23,17 @@ class NodeView(Struct, frozen=True, kw_only=True):
     key_fingerprint: str = ""  # Lets peers recognize the node after its address has changed.
 
 
-class StatusAnswer(Answer, frozen=True, kw_only=True):
+class StatusResponse(ApiResponse, frozen=True, kw_only=True):
     """The state of the responding node, and its view of the cluster."""
 
     cluster_id: str
     quorum: bool
     ready: bool
     reason: str = ""  # Why the node is not ready.
-    runs_twice: bool = False  # Another process is running with this node's data, or with a copy of the data.
+    has_clone: bool = False  # Another process is running with this node's data, or with a copy of the data.
     nodes: list[NodeView]
     version: str
-    log_level: int = 1  # The cluster version. It increases once every node supports a higher version.
+    cluster_version: int = 1  # The cluster version. It increases once every node supports a higher version.
     # Equal on all nodes that report the same `state_digest_at_ms`. 0 until the first digest.
     state_digest: int = 0
     state_digest_at_ms: int = 0
@@ -45,12 +45,12 @@ class StatusAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/status", Access.OPEN)
-class Status(Operation[StatusAnswer]):
+class Status(Operation[StatusResponse]):
     """Show the cluster as this node sees it."""
 
 
 @Route("GET", "/v1/cluster/nodes", Access.OPERATOR, needs_quorum=False)
-class ListNodes(Operation[StatusAnswer]):
+class ListNodes(Operation[StatusResponse]):
     """List the nodes."""
 
 
@@ -61,14 +61,14 @@ class AddNodeBody(Body, frozen=True, kw_only=True):
     key_fingerprint: str
 
 
-class RemoveNodeAnswer(Done, frozen=True, kw_only=True):
+class RemoveNodeResponse(Done, frozen=True, kw_only=True):
     """`revoked_operators` names the operators whose keys were stored in the removed node's data directory."""
 
     revoked_operators: list[str] = []
 
 
 @Route("DELETE", "/v1/cluster/nodes/{id}", Access.OPERATOR, retry="never")
-class RemoveNode(Operation[RemoveNodeAnswer]):
+class RemoveNode(Operation[RemoveNodeResponse]):
     """Remove a node."""
 
     id: str
@@ -96,12 +96,12 @@ class ShowCa(Operation[bytes]):
     """Show the certificate of the cluster's CA, in PEM."""
 
 
-class CaKeyAnswer(Answer, frozen=True, kw_only=True):
+class CaKeyResponse(ApiResponse, frozen=True, kw_only=True):
     key_pem: str  # The CA's private key, followed by its certificates.
 
 
 @Route("POST", "/v1/cluster/ca", Access.OPERATOR, retry="safe")
-class NextCa(Operation[CaKeyAnswer]):
+class NextCa(Operation[CaKeyResponse]):
     """Start a CA rotation: generate a new CA, and switch this node to it."""
 
 

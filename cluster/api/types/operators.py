@@ -8,20 +8,20 @@ from msgspec import Meta, Struct
 
 from state_machine.commands.users import Registration
 from state_machine.schema.fields import Number, Password
-from state_machine.schema.operations import Access, Answer, Done, Operation, Page, Route
+from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Page, Route
 from state_machine.schema.views import FileView, LogView, OwnPeerView, UserView
 
-from .groups import GroupsAnswer
+from .groups import GroupsResponse
 
 
-class OperatorAnswer(Answer, frozen=True, kw_only=True):
+class OperatorResponse(ApiResponse, frozen=True, kw_only=True):
     certificate_pem: str
     key: str  # The hex SHA-256 of the operator's public key.
     expires_at_ms: int
 
 
 @Route("POST", "/v1/cluster/operators", Access.OPERATOR, allows_nodes=True, retry="safe")
-class CreateOperator(Operation[OperatorAnswer]):
+class CreateOperator(Operation[OperatorResponse]):
     """Issue an operator certificate and register its key, or renew the certificate of a registered key."""
 
     name: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -39,16 +39,16 @@ class OperatorView(Struct, frozen=True, kw_only=True):
     revoked_at_ms: int | None
 
 
-class OperatorsAnswer(Answer, frozen=True, kw_only=True):
+class OperatorsResponse(ApiResponse, frozen=True, kw_only=True):
     operators: list[OperatorView]
 
 
 @Route("GET", "/v1/cluster/operators", Access.OPERATOR, allows_nodes=True)
-class ListOperators(Operation[OperatorsAnswer]):
+class ListOperators(Operation[OperatorsResponse]):
     """List the operators."""
 
 
-class OperatorActView(Struct, frozen=True, kw_only=True):
+class OperatorActionView(Struct, frozen=True, kw_only=True):
     """An entry in the operator audit log.
 
     `outcome` is null while the action runs, or if its result is unknown.
@@ -63,24 +63,24 @@ class OperatorActView(Struct, frozen=True, kw_only=True):
     outcome: Literal["done", "refused"] | None = None
 
 
-class OperatorsLogAnswer(Page, frozen=True, kw_only=True):
-    acts: list[OperatorActView]  # Newest first.
+class OperatorsLogResponse(Page, frozen=True, kw_only=True):
+    acts: list[OperatorActionView]  # Newest first.
 
 
 @Route("GET", "/v1/cluster/log", Access.OPERATOR, allows_nodes=True)
-class OperatorsLog(Operation[OperatorsLogAnswer]):
+class OperatorsLog(Operation[OperatorsLogResponse]):
     """Show the operator audit log, which retains up to 10,000 entries."""
 
     limit: Annotated[Number | None, Meta(description="The maximum number of entries, newest first")] = None
 
 
-class QuotasAnswer(Answer, frozen=True, kw_only=True):
+class QuotasResponse(ApiResponse, frozen=True, kw_only=True):
     quotas: dict[str, int]
     registration: Registration
 
 
 @Route("GET", "/v1/cluster/quotas", Access.OPERATOR)
-class ShowQuotas(Operation[QuotasAnswer]):
+class ShowQuotas(Operation[QuotasResponse]):
     """Show the quotas and the registration policy."""
 
 
@@ -92,12 +92,12 @@ class ResetPassword(Operation[Done]):
     new_password: Password
 
 
-class UsersAnswer(Page, frozen=True, kw_only=True):
+class UsersResponse(Page, frozen=True, kw_only=True):
     users: list[UserView]  # Sorted by name.
 
 
 @Route("GET", "/v1/cluster/users", Access.OPERATOR)
-class ListUsers(Operation[UsersAnswer]):
+class ListUsers(Operation[UsersResponse]):
     """List the users."""
 
 
@@ -105,7 +105,7 @@ class GroupLogView(LogView, frozen=True, kw_only=True):
     group: str
 
 
-class UserExportAnswer(Page, frozen=True, kw_only=True):
+class UserExportResponse(Page, frozen=True, kw_only=True):
     """One page of the data that the cluster stores about a user.
 
     `files` and `logs` cover the user's current groups: the versions that the user shared, and the audit log
@@ -120,12 +120,12 @@ class UserExportAnswer(Page, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/cluster/users/{user}/export", Access.OPERATOR, is_audited=True)
-class ExportUser(Operation[UserExportAnswer]):
+class ExportUser(Operation[UserExportResponse]):
     """Show what the cluster stores about a user."""
 
     user: str
 
 
 @Route("GET", "/v1/cluster/groups", Access.OPERATOR)
-class ListAllGroups(Operation[GroupsAnswer]):
+class ListAllGroups(Operation[GroupsResponse]):
     """List all groups, as an operator."""

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct, field
 
 from state_machine import limits
-from state_machine.commands import RunAnswer as RunAnswer
+from state_machine.commands import RunResponse as RunResponse
 from state_machine.schema.fields import (
     Address,
     CertificateRequest,
@@ -17,11 +17,11 @@ from state_machine.schema.fields import (
     ManifestId,
     PeerId,
 )
-from state_machine.schema.operations import Answer, Body, Done, Operation, Page, Route
+from state_machine.schema.operations import ApiResponse, Body, Done, Operation, Page, Route
 from state_machine.schema.views import OwnPeerView, QuarantinedPeer, SwarmPeer
 
 
-class PeerAnswer(Answer, frozen=True, kw_only=True):
+class PeerResponse(ApiResponse, frozen=True, kw_only=True):
     peer_id: str
     certificate_pem: str  # The peer's certificate, followed by its issuer's. Empty in an insecure cluster.
     expires_at: str
@@ -30,7 +30,7 @@ class PeerAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("PUT", "/v1/peers/{peer_id}", allows_keys=True, retry="safe", counts_as_change=True)
-class PutPeer(Operation[PeerAnswer]):
+class PutPeer(Operation[PeerResponse]):
     """Bind a peer to the user, and issue its certificate."""
 
     peer_id: PeerId
@@ -38,7 +38,7 @@ class PutPeer(Operation[PeerAnswer]):
     name: Annotated[str, Meta(max_length=255)] = ""  # The device name. Ignored if the peer has one.
 
 
-class OwnPeersAnswer(Page, frozen=True, kw_only=True):
+class OwnPeersResponse(Page, frozen=True, kw_only=True):
     peers: list[OwnPeerView]
     trackers: dict[str, str] = {}  # The URLs of the nodes that run in the user's homes, by node id.
     key_made_at: str | None = None  # Both times are set only if the caller is an access key with an expiry.
@@ -46,7 +46,7 @@ class OwnPeersAnswer(Page, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/peers", allows_keys=True)
-class ListPeers(Operation[OwnPeersAnswer]):
+class ListPeers(Operation[OwnPeersResponse]):
     """List the caller's peers."""
 
 
@@ -100,10 +100,10 @@ class DroppedFact(Struct, frozen=True, kw_only=True):
     reason: str
 
 
-class AnnounceAnswer(Answer, frozen=True, kw_only=True):
+class AnnounceResponse(ApiResponse, frozen=True, kw_only=True):
     lease_seconds: float
     announce_seconds: float  # The peer must announce again within this time, even if nothing has changed.
-    whole_wanted: bool  # The next announcement must be a complete list (`whole`).
+    needs_full_announcement: bool  # The next announcement must be a complete list (`whole`).
     dropped: list[DroppedFact]
     run: int = 0  # The number of the run that currently owns the peer's key. See `ClaimRun`.
     copy_run: int = 0  # The runs after `run`, up to and including this number, belong to cloned homes.
@@ -121,7 +121,7 @@ _FACT_BYTES_MAX = 1024  # The JSON size of a `FactBody` with names of maximum le
     counts_as_change=True,
     body_bytes_max=limits.FACTS_PER_ANNOUNCE_MAX * _FACT_BYTES_MAX,
 )
-class Announce(Operation[AnnounceAnswer]):
+class Announce(Operation[AnnounceResponse]):
     """Announce a peer's addresses and files."""
 
     peer_id: PeerId
@@ -138,13 +138,13 @@ class AddressCheck(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
-class PeerCheckAnswer(Answer, frozen=True, kw_only=True):
+class PeerCheckResponse(ApiResponse, frozen=True, kw_only=True):
     addresses: list[AddressCheck]
     now_ms: int  # The node's clock when it sent this response, in Unix epoch ms.
 
 
 @Route("POST", "/v1/peers/{peer_id}/check", allows_keys=True, retry="never", changes_nothing=True)
-class CheckPeer(Operation[PeerCheckAnswer]):
+class CheckPeer(Operation[PeerCheckResponse]):
     """Check whether the calling peer is reachable at its addresses. A failed check takes a few seconds."""
 
     peer_id: PeerId
@@ -183,7 +183,7 @@ class RelayPeer(Operation[bytes]):
 SWARM_SAMPLE_PEERS = 30
 
 
-class SwarmAnswer(Answer, frozen=True, kw_only=True):
+class SwarmResponse(ApiResponse, frozen=True, kw_only=True):
     """The peers that have a version of a file. A swarm of more than 30 peers is sampled at random."""
 
     group: str
@@ -193,7 +193,7 @@ class SwarmAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/swarm", role="member", allows_keys=True)
-class ShowSwarm(Operation[SwarmAnswer]):
+class ShowSwarm(Operation[SwarmResponse]):
     """Show up to 30 peers that have pieces of a file."""
 
     group: str
@@ -206,12 +206,12 @@ class ShowSwarm(Operation[SwarmAnswer]):
     )
 
 
-class QuarantineAnswer(Page, frozen=True, kw_only=True):
+class BansResponse(Page, frozen=True, kw_only=True):
     peers: list[QuarantinedPeer]
 
 
 @Route("GET", "/v1/groups/{group}/quarantine", role="member", allows_keys=True)
-class ListQuarantine(Operation[QuarantineAnswer]):
+class ListQuarantine(Operation[BansResponse]):
     """List the banned peers."""
 
     group: str

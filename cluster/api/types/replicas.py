@@ -7,19 +7,19 @@ from typing import Annotated, Literal
 from msgspec import Meta, field
 
 from state_machine import limits
-from state_machine.commands import ClaimsAnswer as ClaimsAnswer
+from state_machine.commands import ClaimsResponse as ClaimsResponse
 from state_machine.schema.fields import FileName, Message, OptionalVersion, PeerId, Revision
-from state_machine.schema.operations import Answer, Body, Operation, Page, Route
-from state_machine.schema.views import CopyCount, Duty, HolderView, KeeperView, RolloutAnswer, WeakVersion
+from state_machine.schema.operations import ApiResponse, Body, Operation, Page, Route
+from state_machine.schema.views import CopyCount, AssignmentView, HolderView, KeeperView, RolloutResponse, WeakVersion
 
 
-class CopiesAnswer(Page, frozen=True, kw_only=True):
+class CopiesResponse(Page, frozen=True, kw_only=True):
     copies: CopyCount
     holders: list[HolderView]
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/copies", role="member", allows_keys=True)
-class ListCopies(Operation[CopiesAnswer]):
+class ListCopies(Operation[CopiesResponse]):
     """List the devices that have a version of a file."""
 
     group: str
@@ -27,7 +27,7 @@ class ListCopies(Operation[CopiesAnswer]):
     version: OptionalVersion = None
 
 
-class KeepersAnswer(Answer, frozen=True, kw_only=True):
+class ReplicasResponse(ApiResponse, frozen=True, kw_only=True):
     """The replicas of a group.
 
     `copies` is the configured replication factor. `wanted` is the effective target, which is lower while the
@@ -40,13 +40,13 @@ class KeepersAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/keepers", role="member", allows_keys=True)
-class ListKeepers(Operation[KeepersAnswer]):
+class ListKeepers(Operation[ReplicasResponse]):
     """List the replicas of a group."""
 
     group: str
 
 
-class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
+class RiskResponse(ReplicasResponse, frozen=True, kw_only=True):
     """The redundancy of a group's files.
 
     `files` counts all files. `at_risk` counts the files whose current version the loss of one device could
@@ -66,13 +66,13 @@ class RiskAnswer(KeepersAnswer, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/copies", role="member", allows_keys=True)
-class ShowRisk(Operation[RiskAnswer]):
+class ShowRisk(Operation[RiskResponse]):
     """Count the files that the loss of one device could destroy."""
 
     group: str
 
 
-class LastCopiesAnswer(Answer, frozen=True, kw_only=True):
+class LastCopiesResponse(ApiResponse, frozen=True, kw_only=True):
     """The data that exists only on the peer given by `on`, or by default only on the caller's peers.
 
     `files` counts current versions, and `names` lists the first of them.
@@ -85,14 +85,14 @@ class LastCopiesAnswer(Answer, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/last-copies", role="member", allows_keys=True)
-class CountLastCopies(Operation[LastCopiesAnswer]):
+class CountLastCopies(Operation[LastCopiesResponse]):
     """Count the versions that exist only on one device, or only on the caller's devices."""
 
     group: str
     on: Annotated[str | None, Meta(description="The id of a peer; default: all peers of the caller")] = None
 
 
-class DutiesAnswer(Answer, frozen=True, kw_only=True):
+class AssignmentsResponse(ApiResponse, frozen=True, kw_only=True):
     """A replica's assignments for the first `answered` requested names. Unknown names have no assignment.
 
     `era` changes when the cluster is restored from a snapshot. A replica's claim on a version expires after
@@ -100,7 +100,7 @@ class DutiesAnswer(Answer, frozen=True, kw_only=True):
     `silence_seconds`.
     """
 
-    duties: list[Duty]
+    assignments: list[AssignmentView]
     answered: int
     era: int
     patience_seconds: float
@@ -115,7 +115,7 @@ class DutiesAnswer(Answer, frozen=True, kw_only=True):
     retry="safe",
     body_bytes_max=128 << 10,
 )
-class ListDuties(Operation[DutiesAnswer]):
+class ListAssignments(Operation[AssignmentsResponse]):
     """Show which versions of the given files a replica should store."""
 
     group: str
@@ -125,26 +125,26 @@ class ListDuties(Operation[DutiesAnswer]):
 
 # --- sync status --------------------------------------------------------------------------------
 
-STANDING = Literal["done", "fetching", "failed", "unwanted"]
+SYNC_STATUS = Literal["done", "fetching", "failed", "unwanted"]
 
 
-class FollowerNote(Body, frozen=True, kw_only=True):
+class SyncNote(Body, frozen=True, kw_only=True):
     """The sync status of one file. `why` gives the reason for that status."""
 
     name: FileName
-    standing: STANDING
+    sync_status: SYNC_STATUS
     why: Message = ""
 
 
-class FollowerSpan(Body, frozen=True, kw_only=True):
+class SyncSpan(Body, frozen=True, kw_only=True):
     """The sync status of all files in a range of `file_id`, except the files that have a note."""
 
     first_file_id: Revision
     last_file_id: Revision
-    standing: STANDING
+    sync_status: SYNC_STATUS
 
 
-class FollowerReport(Body, frozen=True, kw_only=True):
+class SyncReport(Body, frozen=True, kw_only=True):
     """A device's sync status for the files that its group had at `seen_revision`.
 
     The status of a file comes from its entry in `notes`, or else from `spans`, or else from `others` and
@@ -153,14 +153,14 @@ class FollowerReport(Body, frozen=True, kw_only=True):
     """
 
     seen_revision: Revision
-    notes: Annotated[list[FollowerNote], Meta(max_length=limits.FOLLOWER_NOTES_MAX)] = []
-    others: STANDING = "done"
+    notes: Annotated[list[SyncNote], Meta(max_length=limits.SYNC_NOTES_MAX)] = []
+    others: SYNC_STATUS = "done"
     why: Message = ""
     has_patterns: bool = False
-    spans: Annotated[list[FollowerSpan], Meta(max_length=limits.FOLLOWER_SPANS_MAX)] = []
+    spans: Annotated[list[SyncSpan], Meta(max_length=limits.SYNC_SPANS_MAX)] = []
 
 
-class FollowerAnswer(Answer, frozen=True, kw_only=True):
+class SyncReportResponse(ApiResponse, frozen=True, kw_only=True):
     """If `accepted` is false, send the report again with this response's `revision` as `after_revision`."""
 
     accepted: bool
@@ -176,7 +176,7 @@ class FollowerAnswer(Answer, frozen=True, kw_only=True):
     counts_as_change=True,
     body_bytes_max=64 << 10,
 )
-class PutFollower(Operation[FollowerAnswer]):
+class PutSyncReport(Operation[SyncReportResponse]):
     """Report a device's sync status for a group.
 
     A null `report` means that the device no longer syncs the group. A report is not accepted if another
@@ -186,13 +186,13 @@ class PutFollower(Operation[FollowerAnswer]):
 
     group: str
     peer_id: PeerId
-    report: FollowerReport | None
+    report: SyncReport | None
     after_revision: Revision
     is_repeated: bool = False
 
 
 @Route("GET", "/v1/groups/{group}/files/{name}/rollout", role="member", allows_keys=True)
-class ShowRollout(Operation[RolloutAnswer]):
+class ShowRollout(Operation[RolloutResponse]):
     """Show the rollout of a file's version to the devices that sync its group."""
 
     group: str

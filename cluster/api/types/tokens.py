@@ -6,11 +6,11 @@ from msgspec import Struct
 
 from state_machine.commands import GroupSettings
 from state_machine.schema.fields import PeerId, Version
-from state_machine.schema.operations import Answer, Done, Operation, Page, Route
-from state_machine.schema.views import UnawarePeer
+from state_machine.schema.operations import ApiResponse, Done, Operation, Page, Route
+from state_machine.schema.views import UnconfirmedPeer
 
 
-class TokenAnswer(Answer, frozen=True, kw_only=True):
+class TokenResponse(ApiResponse, frozen=True, kw_only=True):
     token: str
     epoch: int  # A revocation with a higher epoch invalidates the token.
     issued_at_ms: int
@@ -21,7 +21,7 @@ class TokenAnswer(Answer, frozen=True, kw_only=True):
 @Route(
     "POST", "/v1/groups/{group}/tokens", role="member", allows_keys=True, retry="safe", changes_nothing=True
 )
-class IssueToken(Operation[TokenAnswer]):
+class IssueToken(Operation[TokenResponse]):
     """Issue a token for fetching pieces of the group's files."""
 
     group: str
@@ -36,12 +36,12 @@ class SigningKeyView(Struct, frozen=True, kw_only=True):
     valid_until_ms: int | None
 
 
-class KeysAnswer(Answer, frozen=True, kw_only=True):
+class SigningKeysResponse(ApiResponse, frozen=True, kw_only=True):
     keys: list[SigningKeyView]
 
 
 @Route("GET", "/v1/keys", allows_keys=True)
-class ListSigningKeys(Operation[KeysAnswer]):
+class ListSigningKeys(Operation[SigningKeysResponse]):
     """List the public keys that verify sessions and tokens."""
 
 
@@ -58,7 +58,7 @@ class RevocationView(Struct, frozen=True, kw_only=True):
     epoch: int
 
 
-class RevocationsAnswer(Page, frozen=True, kw_only=True):
+class RevocationsResponse(Page, frozen=True, kw_only=True):
     """One page of revocations.
 
     Includes the group's `settings`, because disabling `public_links` revokes links.
@@ -69,7 +69,7 @@ class RevocationsAnswer(Page, frozen=True, kw_only=True):
 
 
 @Route("GET", "/v1/groups/{group}/revocations", role="member", allows_keys=True)
-class ListRevocations(Operation[RevocationsAnswer]):
+class ListRevocations(Operation[RevocationsResponse]):
     """List the revocations of the group's tokens."""
 
     group: str
@@ -78,26 +78,26 @@ class ListRevocations(Operation[RevocationsAnswer]):
 @Route(
     "PUT", "/v1/peers/{peer_id}/heard", own_peer=True, allows_keys=True, retry="safe", counts_as_change=True
 )
-class NoteHeard(Operation[Done]):
+class AcknowledgeRevocations(Operation[Done]):
     """Confirm that a peer has saved the revocations up to `epoch`."""
 
     peer_id: PeerId
     epoch: Version
 
 
-class UnawareAnswer(Answer, frozen=True, kw_only=True):
+class UnawarePeersResponse(ApiResponse, frozen=True, kw_only=True):
     """The peers that may still accept the user's revoked tokens, because they have not confirmed the
     revocation.
 
     All of those tokens expire by `until`.
     """
 
-    peers: list[UnawarePeer]
+    peers: list[UnconfirmedPeer]
     until: str | None = None
 
 
 @Route("GET", "/v1/groups/{group}/members/{user}/unaware-peers", role="member")
-class ListUnawarePeers(Operation[UnawareAnswer]):
+class ListUnawarePeers(Operation[UnawarePeersResponse]):
     """List the peers that have not confirmed the revocation of a user's tokens. Only admins may ask about others."""
 
     group: str

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from state_machine.schema.fields import AnyPassword, Password, UserName
-from state_machine.schema.operations import Access, Answer, Done, Operation, Route
+from state_machine.schema.operations import Access, ApiResponse, Done, Operation, Route
 
 
-class RegisterAnswer(Answer, frozen=True, kw_only=True):
+class RegisterResponse(ApiResponse, frozen=True, kw_only=True):
     user: str
 
 
 @Route("POST", "/v1/users", Access.OPEN, counts_as_registration=True, needs_clock=True)
-class Register(Operation[RegisterAnswer]):
+class Register(Operation[RegisterResponse]):
     """Create an account."""
 
     user: UserName
@@ -19,14 +19,14 @@ class Register(Operation[RegisterAnswer]):
     invite: str = ""  # The secret of an account invite.
 
 
-class SessionAnswer(Answer, frozen=True, kw_only=True):
+class SessionResponse(ApiResponse, frozen=True, kw_only=True):
     user: str
     session: str  # The bearer token for the Authorization header.
     expires_at: str
 
 
 @Route("POST", "/v1/sessions", Access.OPEN, retry="safe", changes_nothing=True, needs_clock=True)
-class Login(Operation[SessionAnswer]):
+class Login(Operation[SessionResponse]):
     """Sign in."""
 
     user: UserName
@@ -39,12 +39,12 @@ class Logout(Operation[Done]):
     """Sign out."""
 
 
-class WhoAnswer(Answer, frozen=True, kw_only=True):
+class WhoamiResponse(ApiResponse, frozen=True, kw_only=True):
     user: str
 
 
 @Route("GET", "/v1/sessions/current", allows_keys=True)
-class Whoami(Operation[WhoAnswer]):
+class Whoami(Operation[WhoamiResponse]):
     """Show the user of the session."""
 
 

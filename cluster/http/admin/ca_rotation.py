@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
-from cluster.http.endpoints.peers import problem_of_authority
+from cluster.http.endpoints.peers import problem_from_authority_error
 from cluster.http.handlers import handler
 from cluster.service.authority import AuthorityError, CaRotation
 from cluster.service.problems import ProblemError
@@ -22,12 +22,12 @@ from state_machine.schema.invites import ALL, TrackerGrant
 
 
 @handler
-async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyAnswer:
+async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyResponse:
     """Revoke all tracker invites, then generate the new CA and return its private key."""
     with _rotation(service) as rotation:
         if service.machine.state.invites_of(TrackerGrant):
             await service.write_idempotent(RevokeInvite("tracker", ALL))
-        return t.CaKeyAnswer(key_pem=await rotation.next_ca())
+        return t.CaKeyResponse(key_pem=await rotation.next_ca())
 
 
 @handler
@@ -48,6 +48,6 @@ def _rotation(service: Service) -> Iterator[CaRotation]:
     try:
         yield service.ca_rotation
     except AuthorityError as error:
-        raise problem_of_authority(error) from None
+        raise problem_from_authority_error(error) from None
     except OSError as error:
         raise ProblemError(kinds.UNAVAILABLE, f"This node cannot write its certificates: {error}.") from None

@@ -32,12 +32,12 @@ def _device_id_in_cluster(service: Service) -> str:
 
 
 @handler
-async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusAnswer:
+async def status(service: Service, request: Request, _: t.Status | t.ListNodes) -> t.StatusResponse:
     """Show the cluster as this node sees it. Uses only local information, so it works without a quorum."""
     consensus = service.consensus.status()
     reason = service.unready_reason() or ""
     digest = service.machine.comparison.latest
-    return t.StatusAnswer(
+    return t.StatusResponse(
         cluster_id=service.settings.cluster_id,
         quorum=consensus.quorum,
         ready=not reason,
@@ -56,8 +56,8 @@ async def status(service: Service, request: Request, _: t.Status | t.ListNodes) 
             for node in consensus.nodes
         ],
         version=service.settings.version,
-        log_level=service.machine.log_level,
-        runs_twice=consensus.runs_twice,
+        cluster_version=service.machine.cluster_version,
+        has_clone=consensus.has_clone,
         state_digest=digest.value if digest else 0,
         state_digest_at_ms=digest.at_ms if digest else 0,
         clock_ahead_ms=service.consensus.clock_ahead_ms(),
@@ -93,7 +93,7 @@ async def _change_membership(change: Awaitable[_Result]) -> _Result:
 
 
 @handler
-async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeAnswer:
+async def remove_node(service: Service, request: Request, args: t.RemoveNode) -> t.RemoveNodeResponse:
     """Remove a node from the cluster, retire its signing keys, and revoke the operators whose keys it stored.
 
     Sessions that the node signed become invalid soon afterwards. If an attempt is interrupted after the
@@ -112,7 +112,7 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
         )
     for retirement in service.retirements(node_id):
         await service.write_idempotent(retirement)
-    return t.RemoveNodeAnswer(revoked_operators=await revoke_operators_of(service, node_id, request.operator))
+    return t.RemoveNodeResponse(revoked_operators=await revoke_operators_of(service, node_id, request.operator))
 
 
 @handler
@@ -135,7 +135,7 @@ async def download_snapshot(service: Service, request: Request, _: t.DownloadSna
         node=service.consensus.node_id,
         created_at_ms=service.wall_ms(),
         revision=machine.revision,
-        log_level=machine.log_level,
+        cluster_version=machine.cluster_version,
         version=service.settings.version,
     )
     state = machine.freeze()

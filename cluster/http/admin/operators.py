@@ -22,7 +22,7 @@ from aiohttp import web
 from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.network.acceptor import plain_address
-from cluster.http.endpoints.peers import problem_of_authority
+from cluster.http.endpoints.peers import problem_from_authority_error
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
 from cluster.service.authority import AuthorityError, Operator
@@ -30,7 +30,7 @@ from cluster.service.problems import ProblemError
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import EndAct, PutOperator, RecordAct, RevokeOperator
+from state_machine.commands import FinishOperatorAction, PutOperator, RecordOperatorAction, RevokeOperator
 from state_machine.rules.operators import is_listed
 from state_machine.schema.invites import invite_id
 from trimaran.hints import command_line
@@ -92,7 +92,7 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
 
 
-async def logged_act(handle: Callable[[], Awaitable[_Result]], service: Service, request: Request) -> _Result:
+async def run_audited(handle: Callable[[], Awaitable[_Result]], service: Service, request: Request) -> _Result:
     """Run an operator's handler with write-ahead audit logging.
 
     The request is recorded before the handler runs, so that no action goes unrecorded, and the outcome is
@@ -121,7 +121,7 @@ async def _record_outcome(service: Service, request: Request, entry_number: int,
     log.info(
         "operator %s: %s was %s", request.operator.name, request.route.name, "done" if is_done else "refused"
     )
-    await service.try_write(EndAct(entry_number, is_done))
+    await service.try_write(FinishOperatorAction(entry_number, is_done))
 
 
 async def _record_request(service: Service, request: Request) -> int:
@@ -142,7 +142,7 @@ async def _record_request(service: Service, request: Request) -> int:
             parameters["id"] = grant["only_for"][0]
     operator, address = request.operator, plain_address(request.http_request.remote or "")
     log.info("operator %s at %s: %s %s", operator.name, address, name, " ".join(parameters.values()))
-    command = RecordAct(operator.key, operator.name, address, name, parameters, service.wall_ms())
+    command = RecordOperatorAction(operator.key, operator.name, address, name, parameters, service.wall_ms())
     try:
         return int((await service.write_idempotent(command)).value)
     except ProblemError as problem:
@@ -156,7 +156,7 @@ async def _record_request(service: Service, request: Request) -> int:
 
 
 @handler
-async def create_operator(service: Service, request: Request, args: t.CreateOperator) -> t.OperatorAnswer:
+async def create_operator(service: Service, request: Request, args: t.CreateOperator) -> t.OperatorResponse:
     """Issue an operator certificate and register its key. For a registered key, renew the certificate."""
     if service.authority is None:
         raise ProblemError(
@@ -166,14 +166,14 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
     try:
         pem, key, expires_ms = await service.authority.certify_operator(args.csr_pem, args.name)
     except AuthorityError as error:
-        raise problem_of_authority(error) from None
+        raise problem_from_authority_error(error) from None
     await service.write_idempotent(PutOperator(key, args.name, args.node_id, service.wall_ms(), expires_ms))
-    return t.OperatorAnswer(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
+    return t.OperatorResponse(certificate_pem=pem, key=key, expires_at_ms=expires_ms)
 
 
 @handler
-async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsAnswer:
-    return t.OperatorsAnswer(
+async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsResponse:
+    return t.OperatorsResponse(
         operators=[
             t.OperatorView(
                 key=key,
@@ -189,24 +189,24 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 
 
 @handler
-async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogAnswer:
+async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
     state = service.machine.state
     entries, cursor = paginate(
         service,
         request,
-        queries.operator_acts(state)[: args.limit],
+        queries.operator_actions(state)[: args.limit],
         key=lambda entry: (-entry.number, ""),
-        view=lambda entry: t.OperatorActView(
+        view=lambda entry: t.OperatorActionView(
             at_ms=entry.at_ms,
             who=entry.who,
             key=entry.key,
             address=entry.address,
             action=entry.action,
             parameters=entry.parameters,
-            outcome=queries.act_outcome(state, entry),
+            outcome=queries.operator_action_result(state, entry),
         ),
     )
-    return t.OperatorsLogAnswer(acts=entries, next=cursor)
+    return t.OperatorsLogResponse(acts=entries, next=cursor)
 
 
 async def revoke_operators_of(service: Service, node_id: str, caller: Operator) -> list[str]:

@@ -16,7 +16,7 @@ from state_machine import queries
 from state_machine.commands import ChangePassword
 from state_machine.errors import Error, RuleError
 from state_machine.limits import Quota
-from state_machine.rules.content.files import file_info
+from state_machine.rules.content.files import file_view
 
 
 @handler
@@ -35,15 +35,15 @@ async def reset_password(service: Service, request: Request, args: t.ResetPasswo
 
 
 @handler
-async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersAnswer:
+async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersResponse:
     after, count_max = name_range(request)
     found = queries.list_users(service.machine.state, after=after, count_max=count_max)
     users, cursor = paginate(service, request, found, key=lambda user: (0, user.user), view=lambda user: user)
-    return t.UsersAnswer(users=users, next=cursor)
+    return t.UsersResponse(users=users, next=cursor)
 
 
 @handler
-async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportAnswer:
+async def export_user(service: Service, request: Request, args: t.ExportUser) -> t.UserExportResponse:
     """Return one page of the data that the cluster stores about a user.
 
     File versions and audit log entries share one cursor. The peers and join requests are only on the first
@@ -56,7 +56,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
         for file_name in state.files.rows(group):
             for version in state.history(group, file_name):
                 if version.shared_by == name:
-                    rows.append(((version.revision, ""), file_info(state, group, file_name, version)))
+                    rows.append(((version.revision, ""), file_view(state, group, file_name, version)))
         for (revision, ordinal), entry in keyed_log(queries.group_log(state, group)):
             if name in (entry.actor, entry.parameters.get("user"), entry.parameters.get("invited_by")):
                 view = t.GroupLogView(group=group, **asdict(log_view(entry)))
@@ -64,7 +64,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
     is_first_page = cursor_key(request) is None
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
-    return t.UserExportAnswer(
+    return t.UserExportResponse(
         user=user,
         peers=[view for _, view in queries.own_peers(state, name, "")] if is_first_page else [],
         asked_to_join=asked_to_join if is_first_page else [],
@@ -82,7 +82,7 @@ def _user(service: Service, name: str) -> t.UserView:
 
 
 @handler
-async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasAnswer:
+async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasResponse:
     state = service.machine.state
     quotas = {name: state.quota(name) for name in get_args(Quota)}
-    return t.QuotasAnswer(quotas=quotas, registration=state.registration)
+    return t.QuotasResponse(quotas=quotas, registration=state.registration)

@@ -12,20 +12,20 @@ from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import queries
-from state_machine.rules.content.files import file_info, find_file, find_version, new_file
+from state_machine.rules.content.files import file_view, find_file, find_version, new_file
 
 
 @handler
-async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesAnswer:
+async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
     state, group, revision = service.machine.state, args.group, service.machine.revision
     files, cursor = paginate(
         service,
         request,
         state.files.rows(group).items(),
         key=lambda item: (item[1].first_revision, ""),
-        view=lambda item: file_info(state, group, *item),
+        view=lambda item: file_view(state, group, *item),
     )
-    return t.FilesAnswer(files=await _with_copies(service, request, files), next=cursor, revision=revision)
+    return t.FilesResponse(files=await _with_copies(service, request, files), next=cursor, revision=revision)
 
 
 async def _with_copies(service: Service, request: Request, views: list[t.FileView]) -> list[t.FileView]:
@@ -45,15 +45,15 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
 
 
 @handler
-async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileAnswer:
+async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileResponse:
     state, group, name = service.machine.state, args.group, args.name
-    file = file_info(state, group, name, find_version(state, group, name, args.version))
-    grant = queries.guest_grant(state, group, name, request.user, request.session.session_id)
-    return t.FileAnswer(file=file, guest_grant=grant)
+    file = file_view(state, group, name, find_version(state, group, name, args.version))
+    grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)
+    return t.FileResponse(file=file, public_link_grant=grant)
 
 
 @handler
-async def publish_version(service: Service, request: Request, args: c.PublishVersion) -> t.FileAnswer:
+async def publish_version(service: Service, request: Request, args: c.PublishVersion) -> t.FileResponse:
     """Publish a new version of a file.
 
     The response is built from the state after the write, so that the idempotency cache does not have to store
@@ -67,17 +67,17 @@ async def publish_version(service: Service, request: Request, args: c.PublishVer
         # published. The write's revision substitutes for the file id: it is at least that id, and below the
         # id of any later file.
         row = replace(new_file(args, outcome.revision), number=outcome.value["version"])
-    return t.FileAnswer(file=file_info(state, args.group, args.name, row), revision=outcome.revision)
+    return t.FileResponse(file=file_view(state, args.group, args.name, row), revision=outcome.revision)
 
 
 @handler
-async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsAnswer:
+async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsResponse:
     find_file(service.machine.state, args.group, args.name)
     all_versions = queries.list_versions(service.machine.state, args.group, args.name)
     revision = service.machine.revision
     versions, cursor = paginate(
         service, request, all_versions, key=lambda info: (info.version, ""), view=lambda info: info
     )
-    return t.VersionsAnswer(
+    return t.VersionsResponse(
         versions=await _with_copies(service, request, versions), next=cursor, revision=revision
     )

@@ -24,7 +24,7 @@ from state_machine.state.rows import LogEntry
 @handler
 async def list_groups(
     service: Service, request: Request, args: t.ListGroups | t.ListAllGroups
-) -> t.GroupsAnswer:
+) -> t.GroupsResponse:
     state, user = service.machine.state, request.user
     # A user who may not see all groups sees only the groups that the user is in or has asked to join.
     if isinstance(args, t.ListGroups) and (args.own or not sees_all_groups(state, user)):
@@ -35,18 +35,18 @@ async def list_groups(
     groups, cursor = paginate(
         service, request, found, key=lambda group: (0, group.name), view=lambda group: group
     )
-    return t.GroupsAnswer(groups=groups, next=cursor)
+    return t.GroupsResponse(groups=groups, next=cursor)
 
 
 @handler
-async def show_group(service: Service, request: Request, args: t.ShowGroup | t.ListMembers) -> t.GroupAnswer:
+async def show_group(service: Service, request: Request, args: t.ShowGroup | t.ListMembers) -> t.GroupResponse:
     """Show a group. A non-member sees only its name, its owner and the number of members."""
     state = service.machine.state
     group = queries.show_group(state, args.group, request.user)
     if group is None or not may_see_group(state, request.user, args.group):
         raise RuleError(Error.GROUP_NOT_FOUND, group=args.group)
     members, cursor = ([], "") if group.role is None else _members_page(service, request)
-    return t.GroupAnswer(
+    return t.GroupResponse(
         name=group.name,
         owner=group.owner,
         role=group.role,
@@ -59,8 +59,8 @@ async def show_group(service: Service, request: Request, args: t.ShowGroup | t.L
 @handler
 async def show_group_settings(
     service: Service, request: Request, args: t.ShowGroupSettings
-) -> t.GroupSettingsAnswer:
-    return t.GroupSettingsAnswer(settings=service.group_settings(args.group))
+) -> t.GroupSettingsResponse:
+    return t.GroupSettingsResponse(settings=service.group_settings(args.group))
 
 
 def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView], str]:
@@ -82,7 +82,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
 @handler
 async def list_join_requests(
     service: Service, request: Request, args: t.ListJoinRequests
-) -> t.JoinRequestsAnswer:
+) -> t.JoinRequestsResponse:
     requests, cursor = paginate(
         service,
         request,
@@ -94,16 +94,16 @@ async def list_join_requests(
             role="reader" if item[1].is_read_only else "member",
         ),
     )
-    return t.JoinRequestsAnswer(requests=requests, next=cursor)
+    return t.JoinRequestsResponse(requests=requests, next=cursor)
 
 
 @handler
-async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.LogAnswer:
+async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.AuditLogResponse:
     rows = keyed_log(queries.group_log(service.machine.state, args.group))
     entries, cursor = paginate(
         service, request, rows, key=lambda row: row[0], view=lambda row: log_view(row[1])
     )
-    return t.LogAnswer(entries=entries, next=cursor)
+    return t.AuditLogResponse(entries=entries, next=cursor)
 
 
 def keyed_log(entries: Iterable[LogEntry]) -> list[tuple[Key, LogEntry]]:

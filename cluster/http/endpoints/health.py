@@ -17,7 +17,7 @@ from cluster.api.openapi import document
 from cluster.consensus import ConsensusStatus, Role
 from cluster.http.handlers import handler
 from cluster.service.metrics import gauge, gauge_by
-from cluster.service.replica_counts import copy_metrics
+from cluster.service.replica_counts import replication_metrics
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
@@ -36,7 +36,7 @@ async def ready(service: Service, request: Request, _: t.Ready) -> web.Response:
 
 @handler
 async def metrics(service: Service, request: Request, _: t.Metrics) -> web.Response:
-    collector = _ServiceMetrics(service, await copy_metrics(service))
+    collector = _ServiceMetrics(service, await replication_metrics(service))
     return web.Response(
         body=await asyncio.to_thread(service.metrics.text) + generate_latest(collector),
         headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"},
@@ -109,7 +109,7 @@ class _ServiceMetrics(Collector):
             "trimaran_watch_floor", "Oldest revision from which a watch can resume", service.hub.floor
         )
         closed_watches = CounterMetricFamily(
-            "trimaran_watch_cuts", "Event streams closed by this node", labels=["reason"]
+            "trimaran_watch_closures", "Event streams closed by this node", labels=["reason"]
         )
         for reason, count in service.hub.cuts.items():
             closed_watches.add_metric([reason], count)
@@ -137,7 +137,7 @@ def _operating_metrics(service: Service) -> Iterable[Metric]:
             expiries[operator.name] = max(expiries.get(operator.name, 0), operator.expires_ms / 1000)
     description = "Expiry time of each operator's latest certificate"
     yield gauge_by("operator", "trimaran_operator_expiry_timestamp_seconds", description, expiries)
-    saved_ms = queries.last_act_ms(state, "confirm_snapshot")
+    saved_ms = queries.last_operator_action_ms(state, "confirm_snapshot")
     yield gauge(
         "trimaran_snapshot_saved_timestamp_seconds",
         "When an operator last saved a snapshot from any node; 0 if never",

@@ -41,7 +41,7 @@ from state_machine.schema.timestamps import rfc3339
 
 
 @handler
-async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteAnswer:
+async def create_invite(service: Service, request: Request, args: t.CreateInvite) -> t.InviteResponse:
     """Create a group invite, an access key or a device invite for the calling user."""
     user, keeps_account_password = request.user, False
     grant: AnyGrant
@@ -49,7 +49,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         peer_id = args.grant.peer_id
         await service.barrier()
         await require_own_peer(service, request, peer_id)
-        keeps_account_password = await _is_account_password(service, request, args.kept_password)
+        keeps_account_password = await _is_account_password(service, request, args.load_saved_password)
         grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
     else:
         grant = args.grant
@@ -57,7 +57,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
     command = c.CreateInvite(grant, args.secret_hash, expires_ms, user, now_ms, None, keeps_account_password)
     # The request hash is written to the Raft log, so it must not depend on the password.
-    outcome = await service.write(request, command, request_hash=request.request_hash({"kept_password": ""}))
+    outcome = await service.write(request, command, request_hash=request.request_hash({"load_saved_password": ""}))
     return _created(service, outcome)
 
 
@@ -75,7 +75,7 @@ async def _is_account_password(service: Service, request: Request, password: str
 @handler
 async def create_cluster_invite(
     service: Service, request: Request, args: t.CreateClusterInvite
-) -> t.InviteAnswer:
+) -> t.InviteResponse:
     """Create an account invite or a tracker invite for the calling operator."""
     grant: AnyGrant
     if isinstance(args.grant, t.TrackerGrantBody):
@@ -94,7 +94,7 @@ async def create_cluster_invite(
 
 
 @handler
-async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteAnswer:
+async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteResponse:
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(DeviceGrant(args.user), now_ms, args.valid_seconds)
     command = c.RecoverUser(args.user, args.secret_hash, expires_ms, now_ms, service.token_expiry_ms())
@@ -104,7 +104,7 @@ async def recover_user(service: Service, request: Request, args: t.RecoverUser) 
 @handler
 async def list_invites(
     service: Service, request: Request, args: t.ListInvites | t.ListClusterInvites
-) -> t.InvitesAnswer:
+) -> t.InvitesResponse:
     group = args.group if isinstance(args, t.ListInvites) else ""
     if group and request.query.consistency == "stale":
         await service.barrier()  # The caller's role must be up to date.
@@ -122,25 +122,25 @@ async def list_invites(
 
     invites = state.invites_of(grant_type, subject).values()
     views, cursor = paginate(service, request, invites, key=lambda invite: (invite.revision, ""), view=view)
-    return t.InvitesAnswer(invites=views, next=cursor)
+    return t.InvitesResponse(invites=views, next=cursor)
 
 
 @handler
 async def revoke_cluster_invite(
     service: Service, request: Request, args: t.RevokeClusterInvite
-) -> t.InvitesRevokedAnswer:
+) -> t.InvitesRevokedResponse:
     command = c.RevokeInvite(args.invite_type, args.invite_id, at_ms=service.wall_ms())
-    response: t.InvitesRevokedAnswer = await execute_command(service, request, command)
+    response: t.InvitesRevokedResponse = await execute_command(service, request, command)
     return response
 
 
-def _created(service: Service, outcome: Applied) -> t.InviteAnswer:
+def _created(service: Service, outcome: Applied) -> t.InviteResponse:
     """Build the response from the result of a command that created an invite."""
     invite = msgspec.json.decode(outcome.value, type=Invite[AnyGrant])
     makes_accounts = invite.grant.type == "group" and may_invite_newcomers(
         service.machine.state, invite.made_by
     )
-    return t.InviteAnswer(
+    return t.InviteResponse(
         invite=_view(service, invite), makes_accounts=makes_accounts, revision=outcome.revision
     )
 

@@ -17,7 +17,7 @@ from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
 from cluster.service.access import (
     may_use_relay,
-    not_your_peer,
+    peer_not_bound_error,
     require_member,
     require_own_peer,
     require_relay_access,
@@ -44,7 +44,7 @@ _SWARMS_PER_ROW = 100  # Comparing this many swarm keys is charged as one row.
 
 
 @handler
-async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t.SwarmAnswer:
+async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t.SwarmResponse:
     group, name, state = args.group, args.name, service.machine.state
     manifest_id = args.manifest_id or find_file(state, group, name).manifest_id
     if state.version_with(group, name, manifest_id) is None:
@@ -59,7 +59,7 @@ async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t
         lambda rows: service.row_rate.take(request, rows // COPIES_PER_ROW),
         is_stuck=args.is_stuck,
     )
-    return t.SwarmAnswer(group=group, name=name, manifest_id=manifest_id, peers=peers)
+    return t.SwarmResponse(group=group, name=name, manifest_id=manifest_id, peers=peers)
 
 
 async def certify(service: Service, peer_id: str, csr_pem: str) -> tuple[str, int]:
@@ -73,11 +73,11 @@ async def certify(service: Service, peer_id: str, csr_pem: str) -> tuple[str, in
     try:
         return await service.authority.certify_peer(peer_id, csr_pem)
     except AuthorityError as error:
-        raise problem_of_authority(error) from None
+        raise problem_from_authority_error(error) from None
 
 
 @handler
-async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.PeerAnswer:
+async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.PeerResponse:
     """Bind a peer to the caller's session, issue its certificate, and renew the session."""
     peer_id = args.peer_id
     if peer_of_session(request.session.session_id) not in (None, peer_id):
@@ -94,7 +94,7 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
     revision = 0
     session_id = request.session.session_id
     is_bound = existing is not None and (existing.user, existing.session_id) == (request.user, session_id)
-    if request.is_of_key:
+    if request.is_access_key:
         await service.key_peers.bind(request.user, session_id)
     elif not is_bound or (args.name and existing and not existing.name):
         expiries_ms = last_session_expiry_ms(service, request.user), service.token_expiry_ms()
@@ -105,7 +105,7 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
         revision = outcome.revision
     # The renewed session keeps its id, so that signing out revokes all renewals together.
     renewed = signed_session(service, request.user, session_id, request.session.epoch)
-    return t.PeerAnswer(
+    return t.PeerResponse(
         peer_id=peer_id,
         certificate_pem=certificate_pem,
         expires_at=rfc3339(expires_at_ms),
@@ -116,7 +116,7 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
 
 
 @handler
-async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.OwnPeersAnswer:
+async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.OwnPeersResponse:
     state, made_at, expires_at = service.machine.state, None, None
     owners = state.tracker_owners
     if (key := state.key_of(request.user)) and key.expires_ms != NEVER_MS:
@@ -128,7 +128,7 @@ async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.Ow
         key=lambda item: (-item[0], item[1].peer_id),
         view=lambda item: item[1],
     )
-    return t.OwnPeersAnswer(
+    return t.OwnPeersResponse(
         key_made_at=made_at,
         key_expires_at=expires_at,
         peers=peers,
@@ -166,18 +166,18 @@ async def remove_peer(service: Service, request: Request, args: t.RemovePeer) ->
 
 
 @handler
-async def claim_run(service: Service, request: Request, args: c.ClaimRun) -> t.RunAnswer:
+async def claim_run(service: Service, request: Request, args: c.ClaimRun) -> t.RunResponse:
     outcome = await service.write(request, args)
-    return t.RunAnswer(run=outcome.value, revision=outcome.revision)
+    return t.RunResponse(run=outcome.value, revision=outcome.revision)
 
 
-def problem_of_authority(error: AuthorityError) -> ProblemError:
+def problem_from_authority_error(error: AuthorityError) -> ProblemError:
     """Convert an error of the certificate authority to a `ProblemError`."""
     kind = kinds.DENIED if error.denied else kinds.INVALID
     return ProblemError(kind, error.message, field=error.field, hint=error.hint)
 
 
-def checked_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]:
+def validate_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]:
     """Validate the addresses that a peer announces. Raises `ProblemError`.
 
     Trackers pass these strings on to all members of the peer's groups, so they must be plain peer URLs.
@@ -191,11 +191,11 @@ def checked_addresses(service: Service, addresses: list[str]) -> tuple[str, ...]
 
 
 @handler
-async def announce(service: Service, request: Request, args: t.Announce) -> t.AnnounceAnswer:
+async def announce(service: Service, request: Request, args: t.Announce) -> t.AnnounceResponse:
     peer_id = args.peer_id
     service.check_session(request)  # The session may have been revoked while the body was in transit.
     body = args.body
-    addresses = checked_addresses(service, body.addresses)
+    addresses = validate_addresses(service, body.addresses)
     facts = msgspec.convert(body.facts, tuple[Fact, ...], from_attributes=True)
     announcement = Announcement(
         peer_id, request.user, addresses, facts, body.whole, body.leaving, body.machine
@@ -206,26 +206,26 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
     value = await service.announcer.announce(announcement, span if any(span) else None)
     peer = service.machine.state.peers.get(peer_id)
     if not value.known or peer is None:
-        raise not_your_peer(peer_id)
-    return t.AnnounceAnswer(
+        raise peer_not_bound_error(peer_id)
+    return t.AnnounceResponse(
         run=peer.run,
         copy_run=peer.copy_run,
         lease_seconds=service.settings.lease_seconds,
         announce_seconds=service.settings.announce_seconds,
-        whole_wanted=value.whole_wanted,
+        needs_full_announcement=value.needs_full_announcement,
         dropped=msgspec.convert(value.dropped, list[t.DroppedFact], from_attributes=True),
     )
 
 
 @handler
-async def check_peer(service: Service, request: Request, args: t.CheckPeer) -> t.PeerCheckAnswer:
+async def check_peer(service: Service, request: Request, args: t.CheckPeer) -> t.PeerCheckResponse:
     await service.barrier()
     await require_own_peer(service, request, args.peer_id)
     peer_id = args.peer_id
     checks = await service.dial_back.check(
         peer_id, args.addresses, request.http_request.remote or "", request.owner
     )
-    return t.PeerCheckAnswer(addresses=checks, now_ms=service.wall_ms())
+    return t.PeerCheckResponse(addresses=checks, now_ms=service.wall_ms())
 
 
 @handler
@@ -256,7 +256,7 @@ async def relay_peer(service: Service, request: Request, args: t.RelayPeer) -> w
 @handler
 async def report_peer(service: Service, request: Request, args: c.ReportPeer) -> t.Done:
     # Reports from access keys are ignored, so keep a fleet's reports out of the Raft log.
-    if request.is_of_key:
+    if request.is_access_key:
         await service.wait_until_fresh(request)
         require_member(service, request)
         return t.Done()
@@ -264,7 +264,7 @@ async def report_peer(service: Service, request: Request, args: c.ReportPeer) ->
 
 
 @handler
-async def list_quarantine(service: Service, request: Request, args: t.ListQuarantine) -> t.QuarantineAnswer:
+async def list_quarantine(service: Service, request: Request, args: t.ListQuarantine) -> t.BansResponse:
     membership = require_member(service, request)
     peers, cursor = paginate(
         service,
@@ -274,4 +274,4 @@ async def list_quarantine(service: Service, request: Request, args: t.ListQuaran
         view=lambda peer: peer,
         is_urgent=True,
     )
-    return t.QuarantineAnswer(peers=peers, next=cursor)
+    return t.BansResponse(peers=peers, next=cursor)

@@ -17,10 +17,10 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.invite_links import hash_of, pin_of
 from cluster.api.network.acceptor import plain_address
-from cluster.http.endpoints.peers import certify, problem_of_authority
+from cluster.http.endpoints.peers import certify, problem_from_authority_error
 from cluster.http.endpoints.users import last_session_expiry_ms, registration_caller, signed_session
 from cluster.http.handlers import handler
-from cluster.service.auth.sessions import key_ended
+from cluster.service.auth.sessions import key_inactive_error
 from cluster.service.authority import Authority, AuthorityError
 from cluster.service.peers.key_peers import session_id_of
 from cluster.service.problems import ProblemError, command_refused
@@ -39,7 +39,7 @@ from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, Tra
 
 
 @handler
-async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.EntryAnswer:
+async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
     secret_hash = hash_of(args.secret)
     command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(
@@ -50,7 +50,7 @@ async def enter_group(service: Service, request: Request, args: t.EnterGroup) ->
 @handler
 async def register_with_invite(
     service: Service, request: Request, args: t.RegisterWithInvite
-) -> t.EntryAnswer:
+) -> t.GroupEntryResponse:
     password_hash = await service.passwords.hash(
         args.password,
         owner=request.owner,
@@ -69,7 +69,7 @@ async def register_with_invite(
 
 async def _redeem_group_invite(
     service: Service, request: Request, command: AnyCommand, caller: str, request_hash: bytes
-) -> t.EntryAnswer:
+) -> t.GroupEntryResponse:
     """Propose a command that redeems a group invite. Raises `ProblemError`.
 
     Wrong secrets are throttled like failed sign-ins.
@@ -84,13 +84,13 @@ async def _redeem_group_invite(
         raise
     service.attempts.succeed(account, request.network)
     is_invite_void = outcome.value.get("is_invite_void", False)
-    return t.EntryAnswer(
+    return t.GroupEntryResponse(
         asked=outcome.value["asked"], is_invite_void=is_invite_void, revision=outcome.revision
     )
 
 
 @handler
-async def login_with_key(service: Service, request: Request, args: t.LoginWithKey) -> t.KeySessionAnswer:
+async def login_with_key(service: Service, request: Request, args: t.LoginWithKey) -> t.KeySessionResponse:
     """Sign in with an access key, bind the peer to the key, and issue the peer's certificate.
 
     Wrong secrets are not throttled as failed sign-ins. Secrets are too long to guess, and devices with a
@@ -100,14 +100,14 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
     await service.barrier()
     key = service.machine.state.valid_invite(KeyGrant, args.group, hash_of(body.secret), service.wall_ms())
     if key is None:
-        raise key_ended()
+        raise key_inactive_error()
     user = key.key_user
     service.key_peers.count_change(user)
     certificate_pem, _ = await certify(service, body.peer_id, body.csr_pem)
     session_id = session_id_of(body.peer_id, body.name)
     await service.key_peers.bind(user, session_id)
     session = signed_session(service, user, session_id, 0)
-    return t.KeySessionAnswer(**asdict(session), certificate_pem=certificate_pem)
+    return t.KeySessionResponse(**asdict(session), certificate_pem=certificate_pem)
 
 
 @handler
@@ -130,7 +130,7 @@ async def redeem_device_invite(service: Service, request: Request, args: t.Redee
 
 
 @handler
-async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.JoinAnswer:
+async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.JoinNodeResponse:
     """Admit a new node with a tracker invite, and return its certificates.
 
     The invite is redeemed last, after the response is ready, so that a failed request does not consume it.
@@ -173,8 +173,8 @@ def cluster_authority(service: Service) -> Iterator[Authority]:
             "This cluster runs without certificates (--insecure), so no node can join it with an invite.",
             hint="Set the cluster up without --insecure.",
         )
-    service.require_right_clock()
+    service.require_correct_clock()
     try:
         yield service.authority
     except AuthorityError as error:
-        raise problem_of_authority(error) from None
+        raise problem_from_authority_error(error) from None

@@ -10,7 +10,7 @@ from cluster.api import types as t
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
 from cluster.service.access import require_replica
-from cluster.service.replica_counts import ACCESSES_PER_ROW, histories
+from cluster.service.replica_counts import ACCESSES_PER_ROW, file_histories
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import commands as c
@@ -23,17 +23,17 @@ from state_machine.state.meter import METER
 from state_machine.state.rows import RemovedFile, swarm_key
 
 # The work limit per response. The file that crosses the limit is the last one included.
-DUTY_ROWS_MAX: Final = 2_000
+ASSIGNMENT_ROWS_MAX: Final = 2_000
 
 
 # --- copies -------------------------------------------------------------------------------------
 
 
 @handler
-async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesAnswer:
-    copy_counter, state, name = service.census(args.group), service.machine.state, args.name
+async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
+    copy_counter, state, name = service.copy_counter(args.group), service.machine.state, args.name
     version = find_version(state, args.group, name, args.version)
-    swarm = state.holdings.rows(swarm_key(args.group, name, version.manifest_id))
+    swarm = state.swarm_entries.rows(swarm_key(args.group, name, version.manifest_id))
     service.row_rate.take(request, len(swarm))
     holders, cursor = paginate(
         service,
@@ -42,17 +42,17 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
         key=lambda peer_id: (copy_counter.peer(peer_id).bound_revision, peer_id),
         view=lambda peer_id: copy_counter.holder_view(peer_id, name, version),
     )
-    return t.CopiesAnswer(copies=copy_counter.count(name, version), holders=holders, next=cursor)
+    return t.CopiesResponse(copies=copy_counter.count(name, version), holders=holders, next=cursor)
 
 
 @handler
-async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskAnswer:
+async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
     """Assess the group's redundancy by scanning the versions of all its files."""
     replicas = await list_keepers(service, request, t.ListKeepers(args.group))
     risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).kept_since_ms)
-    async for copy_counter, name, history in histories(service, args.group, request):
+    async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
-    return t.RiskAnswer(
+    return t.RiskResponse(
         **asdict(replicas),
         files=risk.files,
         at_risk=len(risk.names_at_risk),
@@ -66,18 +66,18 @@ async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.R
 @handler
 async def count_last_copies(
     service: Service, request: Request, args: t.CountLastCopies
-) -> t.LastCopiesAnswer:
+) -> t.LastCopiesResponse:
     """Count the data that would be lost with one peer, or with all of the caller's peers."""
-    copy_counter, state, group = service.census(args.group), service.machine.state, args.group
+    copy_counter, state, group = service.copy_counter(args.group), service.machine.state, args.group
     peers = {args.on} if args.on else set(state.peers_by_user.get(request.user, ()))
     service.row_rate.take(request, len(state.removed_files.rows(group)))
     removed = redundancy.count_removed_only_on(state, copy_counter, group, request.user, peers)
     names, earlier_versions = [], 0
-    async for copy_counter, name, history in histories(service, group, request):
+    async for copy_counter, name, history in file_histories(service, group, request):
         earlier_versions += sum(copy_counter.is_only_on(peers, name, version) for version in history[:-1])
         if copy_counter.is_only_on(peers, name, history[-1]):
             names.append(name)
-    return t.LastCopiesAnswer(
+    return t.LastCopiesResponse(
         files=len(names),
         names=names[:NAMES_SHOWN_MAX],
         earlier_versions=earlier_versions,
@@ -89,14 +89,14 @@ async def count_last_copies(
 
 
 @handler
-async def list_keepers(service: Service, request: Request, args: t.ListKeepers) -> t.KeepersAnswer:
-    copy_counter = service.census(args.group)
+async def list_keepers(service: Service, request: Request, args: t.ListKeepers) -> t.ReplicasResponse:
+    copy_counter = service.copy_counter(args.group)
     replicas = redundancy.replica_views(service.machine.state, copy_counter, args.group)
-    return t.KeepersAnswer(copies=copy_counter.setting, wanted=copy_counter.wanted, keepers=replicas)
+    return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, keepers=replicas)
 
 
 @handler
-async def list_duties(service: Service, request: Request, args: t.ListDuties) -> t.DutiesAnswer:
+async def list_assignments(service: Service, request: Request, args: t.ListAssignments) -> t.AssignmentsResponse:
     """Return a replica's assignments for the requested files, stopping early at the work limit."""
     copy_counter, state, group = require_replica(service, request), service.machine.state, args.group
     service.row_rate.admit(request)
@@ -105,27 +105,27 @@ async def list_duties(service: Service, request: Request, args: t.ListDuties) ->
     accesses_before = METER.accesses
     for name in args.names:
         answered += 1
-        assignment = queries.duty(state, copy_counter, group, args.peer_id, name)
+        assignment = queries.assignment(state, copy_counter, group, args.peer_id, name)
         if assignment is not None:
             assignments.append(assignment)
             versions += len(assignment.versions)
             rows = versions + (METER.accesses - accesses_before) // ACCESSES_PER_ROW
-            if rows >= DUTY_ROWS_MAX:
+            if rows >= ASSIGNMENT_ROWS_MAX:
                 break
     service.row_rate.owe(request, rows)
-    return t.DutiesAnswer(
-        duties=assignments,
+    return t.AssignmentsResponse(
+        assignments=assignments,
         answered=answered,
         era=group_row(state, group).restored_floor,
-        patience_seconds=copy_counter.patience_ms / 1000,
+        patience_seconds=copy_counter.claim_timeout_ms / 1000,
         silence_seconds=service.settings.silence_seconds,
     )
 
 
 @handler
-async def change_claims(service: Service, request: Request, args: c.ChangeClaims) -> t.ClaimsAnswer:
+async def change_claims(service: Service, request: Request, args: c.ChangeClaims) -> t.ClaimsResponse:
     require_replica(service, request)  # Reject other peers before they cause a Raft log entry.
-    response: t.ClaimsAnswer = await execute_command(service, request, args)
+    response: t.ClaimsResponse = await execute_command(service, request, args)
     return response
 
 
@@ -133,8 +133,8 @@ async def change_claims(service: Service, request: Request, args: c.ChangeClaims
 
 
 @handler
-async def list_removed(service: Service, request: Request, args: t.ListRemoved) -> t.RemovedAnswer:
-    state, group, copy_counter = service.machine.state, args.group, service.census(args.group)
+async def list_removed(service: Service, request: Request, args: t.ListRemoved) -> t.RemovedFilesResponse:
+    state, group, copy_counter = service.machine.state, args.group, service.copy_counter(args.group)
 
     def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:
         key, row = item
@@ -144,4 +144,4 @@ async def list_removed(service: Service, request: Request, args: t.ListRemoved) 
 
     rows = state.removed_files.rows(group).items()
     files, cursor = paginate(service, request, rows, key=lambda item: (int(item[0]), ""), view=view)
-    return t.RemovedAnswer(files=files, era=group_row(state, group).restored_floor, next=cursor)
+    return t.RemovedFilesResponse(files=files, era=group_row(state, group).restored_floor, next=cursor)

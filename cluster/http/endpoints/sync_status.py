@@ -12,35 +12,35 @@ from cluster.service.service import Service
 from state_machine import commands as c
 from state_machine import rollout
 from state_machine.rules.content.files import find_version
-from state_machine.schema.sync_reports import FollowerReport
+from state_machine.schema.sync_reports import SyncReport
 
 
 @handler
-async def put_follower(service: Service, request: Request, args: t.PutFollower) -> t.FollowerAnswer:
+async def put_sync_report(service: Service, request: Request, args: t.PutSyncReport) -> t.SyncReportResponse:
     """Store a device's sync status for a group.
 
     A repeated, unchanged report is not written to the Raft log.
     """
     peer_id = args.peer_id
-    report = msgspec.convert(args.report, FollowerReport | None, from_attributes=True)
-    stored = service.machine.state.followers.get(args.group, peer_id)
+    report = msgspec.convert(args.report, SyncReport | None, from_attributes=True)
+    stored = service.machine.state.sync_reports.get(args.group, peer_id)
     stored_report = stored.report if stored else None
     if args.is_repeated and report == stored_report:
-        return t.FollowerAnswer(accepted=True)
-    command = c.PutFollower(args.group, peer_id, report, args.after_revision, request.user)
+        return t.SyncReportResponse(accepted=True)
+    command = c.PutSyncReport(args.group, peer_id, report, args.after_revision, request.user)
     outcome = await service.write_for(request, command)
-    return t.FollowerAnswer(accepted=outcome.value, revision=outcome.revision)
+    return t.SyncReportResponse(accepted=outcome.value, revision=outcome.revision)
 
 
 @handler
-async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutAnswer:
+async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutResponse:
     """Summarize which of the syncing devices have a version of a file."""
     state, group, name = service.machine.state, args.group, args.name
     version = find_version(state, group, name, args.version or None)
-    service.row_rate.take(request, len(state.followers.rows(group)) // COPIES_PER_ROW)
+    service.row_rate.take(request, len(state.sync_reports.rows(group)) // COPIES_PER_ROW)
     return rollout.summarize(
         state,
-        service.census(group),
+        service.copy_counter(group),
         group,
         name,
         version,

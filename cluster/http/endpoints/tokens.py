@@ -10,30 +10,30 @@ from base64 import urlsafe_b64encode
 
 from cluster.api import types as t
 from cluster.api.tokens import Claims
-from cluster.http.endpoints.users import require_signing, within_key
+from cluster.http.endpoints.users import require_signing, cap_at_key_expiry
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
-from cluster.service.access import not_your_peer
+from cluster.service.access import peer_not_bound_error
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
-from state_machine.commands import NoteHeard
+from state_machine.commands import AcknowledgeRevocations
 from state_machine.rules.permissions import require_admin
 from state_machine.schema.timestamps import rfc3339
 from state_machine.state.rows import peer_of_session, revocation_key
 
 
 @handler
-async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenAnswer:
+async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenResponse:
     peer = service.machine.state.peers.get(args.peer_id)
     if peer is None or peer.user != request.user:
-        raise not_your_peer(args.peer_id)
-    if request.is_of_key and peer_of_session(request.session.session_id) != args.peer_id:
-        raise not_your_peer(args.peer_id)
+        raise peer_not_bound_error(args.peer_id)
+    if request.is_access_key and peer_of_session(request.session.session_id) != args.peer_id:
+        raise peer_not_bound_error(args.peer_id)
     require_signing(service)
     # Tokens have a resolution of whole seconds.
     issued_at_ms = service.wall_ms() // 1000 * 1000
-    expires_at_ms = within_key(
+    expires_at_ms = cap_at_key_expiry(
         service, request.user, issued_at_ms + service.group_settings(args.group).token_lifetime_seconds * 1000
     )
     epoch = queries.token_epoch(service.machine.state, args.group, request.user)
@@ -47,7 +47,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
         expires_at_ms=expires_at_ms,
         group_id=group_id,
     )
-    return t.TokenAnswer(
+    return t.TokenResponse(
         token=service.keys.sign_token(claims),
         epoch=epoch,
         issued_at_ms=issued_at_ms,
@@ -59,7 +59,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
 @handler
 async def list_revocations(
     service: Service, request: Request, args: t.ListRevocations
-) -> t.RevocationsAnswer:
+) -> t.RevocationsResponse:
     # A renewed revocation gets a higher epoch, so it moves to a later page and is never missed.
     revocations, cursor = paginate(
         service,
@@ -73,36 +73,36 @@ async def list_revocations(
         # quota.
         is_urgent=True,
     )
-    return t.RevocationsAnswer(
+    return t.RevocationsResponse(
         revocations=revocations, next=cursor, settings=service.group_settings(args.group)
     )
 
 
 @handler
-async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawareAnswer:
+async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawarePeersResponse:
     """List the peers that have not confirmed the revocation of a user's tokens."""
     state = service.machine.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
         require_admin(state, args.group, request.user)
     revocation = state.revocations.get(args.group, revocation_key(args.user, ""))
     if revocation is None:
-        return t.UnawareAnswer(peers=[])
+        return t.UnawarePeersResponse(peers=[])
     service.row_rate.take(request, len(state.members.rows(args.group)))
-    peers = queries.unaware_peers(state, args.group, revocation)
-    return t.UnawareAnswer(peers=peers, until=rfc3339(revocation.expires_ms))
+    peers = queries.unconfirmed_peers(state, args.group, revocation)
+    return t.UnawarePeersResponse(peers=peers, until=rfc3339(revocation.expires_ms))
 
 
 @handler
-async def note_heard(service: Service, request: Request, args: t.NoteHeard) -> t.Done:
+async def acknowledge_revocations(service: Service, request: Request, args: t.AcknowledgeRevocations) -> t.Done:
     """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
-    if epoch > (service.machine.state.heard_epochs.get(peer_id) or 0):
-        await service.write_for(request, NoteHeard(peer_id, request.user, epoch))
+    if epoch > (service.machine.state.acknowledged_epochs.get(peer_id) or 0):
+        await service.write_for(request, AcknowledgeRevocations(peer_id, request.user, epoch))
     return t.Done()
 
 
 @handler
-async def list_signing_keys(service: Service, request: Request, _: t.ListSigningKeys) -> t.KeysAnswer:
+async def list_signing_keys(service: Service, request: Request, _: t.ListSigningKeys) -> t.SigningKeysResponse:
     keys = [
         t.SigningKeyView(
             key_id=key_id,
@@ -112,4 +112,4 @@ async def list_signing_keys(service: Service, request: Request, _: t.ListSigning
         )
         for key_id, key in queries.signing_keys(service.machine.state).items()
     ]
-    return t.KeysAnswer(keys=keys)
+    return t.SigningKeysResponse(keys=keys)

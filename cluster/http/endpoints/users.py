@@ -28,7 +28,7 @@ from state_machine.state.rows import computer_session_id
 
 
 @handler
-async def register(service: Service, request: Request, args: t.Register) -> t.RegisterAnswer:
+async def register(service: Service, request: Request, args: t.Register) -> t.RegisterResponse:
     await service.claim_tracker()
     password_hash = await service.passwords.hash(
         args.password,
@@ -52,7 +52,7 @@ async def register(service: Service, request: Request, args: t.Register) -> t.Re
         caller=registration_caller(args.user, command.invite_hash),
         request_hash=request_hash,
     )
-    return t.RegisterAnswer(user=args.user, revision=outcome.revision)
+    return t.RegisterResponse(user=args.user, revision=outcome.revision)
 
 
 def registration_caller(user: str, secret_hash: str) -> str:
@@ -66,7 +66,7 @@ def registration_caller(user: str, secret_hash: str) -> str:
 
 
 @handler
-async def login(service: Service, request: Request, args: t.Login) -> t.SessionAnswer:
+async def login(service: Service, request: Request, args: t.Login) -> t.SessionResponse:
     """Check the password and sign a new session.
 
     Nothing is written, because the state records only revocations.
@@ -88,7 +88,7 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionA
     return signed_session(service, args.user, session_id, epoch)
 
 
-def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionAnswer:
+def signed_session(service: Service, user: str, session_id: str, epoch: int) -> t.SessionResponse:
     """Sign a session that is valid for `session_seconds`.
 
     Raises `ProblemError` if this node cannot sign now.
@@ -99,16 +99,16 @@ def signed_session(service: Service, user: str, session_id: str, epoch: int) -> 
         session_id=session_id,
         epoch=epoch,
         issued_at_ms=service.wall_ms(),
-        expires_at_ms=within_key(service, user, session_expiry_ms(service, user)),
+        expires_at_ms=cap_at_key_expiry(service, user, session_expiry_ms(service, user)),
     )
-    return t.SessionAnswer(
+    return t.SessionResponse(
         user=user,
         session=service.keys.sign_session(claims),
         expires_at=rfc3339(claims.expires_at_ms),
     )
 
 
-def within_key(service: Service, user: str, expires_ms: int) -> int:
+def cap_at_key_expiry(service: Service, user: str, expires_ms: int) -> int:
     """Cap the expiry of a session or token at the expiry of the access key, if `user` is one."""
     key = service.machine.state.key_of(user)
     return min(expires_ms, key.expires_ms) if key else expires_ms
@@ -153,7 +153,7 @@ def require_signing(service: Service) -> None:
     """Raise `ProblemError` unless other nodes would accept what this node signs now."""
     # Check again, because a node that has just started may have learned its clock skew while the request
     # waited.
-    service.require_right_clock()
+    service.require_correct_clock()
     if not service.keys.ready:
         raise ProblemError(
             kinds.UNAVAILABLE,
@@ -183,8 +183,8 @@ async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
 
 
 @handler
-async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoAnswer:
-    return t.WhoAnswer(user=request.user)
+async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoamiResponse:
+    return t.WhoamiResponse(user=request.user)
 
 
 @handler

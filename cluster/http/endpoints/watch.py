@@ -22,7 +22,7 @@ from cluster.service.rate_limits import SLICE_BYTES
 from cluster.service.request import Request
 from cluster.service.service import Service
 from cluster.service.watch.history import HistoryGoneError
-from cluster.service.watch.hub import normal_prefix
+from cluster.service.watch.hub import normalize_prefix
 
 PREFIXES_MAX: Final = 256
 _HEARTBEAT_SECONDS_MAX: Final = 10.0  # Only a write detects that a client has disappeared.
@@ -138,7 +138,7 @@ def _prefixes(request: Request) -> tuple[str, ...]:
         raise ProblemError(kinds.INVALID, f"At most {PREFIXES_MAX} prefixes can be watched.", field="prefix")
     prefixes = []
     for prefix in requested:
-        normalized = normal_prefix(prefix)
+        normalized = normalize_prefix(prefix)
         if normalized is None:
             raise ProblemError(
                 kinds.INVALID,

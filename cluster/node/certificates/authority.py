@@ -178,7 +178,7 @@ def renewal_due(certificate: x509.Certificate, now: datetime) -> bool:
     return now >= renew_at or now < certificate.not_valid_before_utc
 
 
-def names_hosts(certificate: x509.Certificate, hosts: Sequence[str]) -> bool:
+def covers_hosts(certificate: x509.Certificate, hosts: Sequence[str]) -> bool:
     """Return whether the certificate's subject alternative names include all of `hosts`."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return all(_host_name(host) in names for host in hosts)

@@ -34,7 +34,7 @@ def renew_if_due(config: NodeConfig, now: datetime) -> bool:
     """
     folder = config.folder
     certificate = certificates.load_certificate(folder.certificate)
-    node_due = tls.renewal_due(certificate, now) or not tls.names_hosts(certificate, config.http_hosts)
+    node_due = tls.renewal_due(certificate, now) or not tls.covers_hosts(certificate, config.http_hosts)
     peers_due = tls.renewal_due(certificates.load_certificate(folder.peer_authority), now)
     if not node_due and not peers_due:
         return False

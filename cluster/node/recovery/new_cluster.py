@@ -33,7 +33,7 @@ from cluster.node.recovery.saved_state import SavedState, interrupted_recovery, 
 from cluster.node.recovery.sealed_key import unseal
 from cluster.raft.recovery.stopped_folder import write_folder
 from cluster.raft.storage.journal_format import Identity
-from state_machine.limits import OFFLINE_SECONDS_MAX
+from state_machine.limits import TOKEN_LIFETIME_SECONDS_MAX
 from state_machine.recovery import begin_new_cluster, replace_operators_of_nodes
 from state_machine.state.rows import Operator
 from trimaran.hints import command_line
@@ -145,7 +145,7 @@ async def _bootstrap(
     settings = service_settings(config, cluster_id)
     # Assume the longest possible token lifetime, because a group may have raised its own after the state was
     # saved.
-    token_seconds = max(settings.token_seconds, OFFLINE_SECONDS_MAX)
+    token_seconds = max(settings.token_seconds, TOKEN_LIFETIME_SECONDS_MAX)
     tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
     try:

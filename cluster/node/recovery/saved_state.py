@@ -78,7 +78,7 @@ class SavedState:
         return {
             "cluster_id": self.cluster_id,
             "revision": self.machine.revision,
-            "log_level": self.machine.log_level,
+            "cluster_version": self.machine.cluster_version,
             "users": rows["users"],
             "groups": rows["groups"],
             "files": rows["files"],

@@ -109,17 +109,17 @@ class Membership:
     # -- nodes that may connect
 
     def introduction(
-        self, log_level: int, wall_ms: int, incarnation: int, *, runs_twice: bool
+        self, cluster_version: int, wall_ms: int, incarnation: int, *, has_clone: bool
     ) -> Introduction:
         """Build the `Introduction` that announces this node and its configuration to a connected node."""
         return Introduction(
             self.current_index,
             encode_configuration(self.current),
-            log_level,
+            cluster_version,
             wall_ms,
             self._state.last_index,
             incarnation,
-            runs_twice,
+            has_clone,
         )
 
     def on_introduction(self, node_id: str, m: Introduction) -> None:

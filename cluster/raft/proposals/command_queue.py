@@ -9,9 +9,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from cluster.consensus import ProposalEnd
+from cluster.consensus import ProposalOutcome
 
-OnOutcome: TypeAlias = Callable[[ProposalEnd], None]
+OnOutcome: TypeAlias = Callable[[ProposalOutcome], None]
 
 
 class QueuedCommand(NamedTuple):

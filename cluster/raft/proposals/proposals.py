@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from cluster.consensus import Applied, ProposalEnd, Refusal, Rejected
+from cluster.consensus import Applied, ProposalOutcome, Refusal, Rejected
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import DiskFullError
 from cluster.raft.entries import encode_batches
@@ -77,7 +77,7 @@ class Proposals:
         self._last_position = 0  # The journal position of the latest entry that contains proposals.
         self._applied_term = 0
         self._is_scheduled = False
-        self._results: list[tuple[OnOutcome, ProposalEnd]] = []  # Applied, but not yet reported.
+        self._results: list[tuple[OnOutcome, ProposalOutcome]] = []  # Applied, but not yet reported.
         self._refusal: Rejected | None = None  # If set, the outcome of every new proposal.
 
     # -- submitting
@@ -321,10 +321,10 @@ class Proposals:
         if batch.forwarded_to is not None:
             self._in_flight_to_leader -= 1
 
-    def _end_batch(self, batch: _Batch, outcome: ProposalEnd) -> None:
+    def _end_batch(self, batch: _Batch, outcome: ProposalOutcome) -> None:
         self._remove(batch)
         for item in batch.waiting():
             self._end(item, outcome)
 
-    def _end(self, item: QueuedCommand, outcome: ProposalEnd) -> None:
+    def _end(self, item: QueuedCommand, outcome: ProposalOutcome) -> None:
         self._runtime.call_soon(lambda: item.on_outcome(outcome))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from cluster.consensus import ConsensusStartError, Replica
+from cluster.consensus import ConsensusStartError, ReplicatedStateMachine
 from cluster.raft.disk import Disk
 from cluster.raft.entries import Configuration, decode_snapshot_configuration, encode_configuration
 from cluster.raft.runtime import Runtime
@@ -33,7 +33,7 @@ def recover(
     settings: RaftSettings,
     disk: Disk,
     runtime: Runtime,
-    state_machine: Replica,
+    state_machine: ReplicatedStateMachine,
     *,
     open_journal: Callable[..., Journal],
     on_fatal: Callable[[str], None],
@@ -95,7 +95,7 @@ def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:
 
 
 def load_snapshot(
-    read: Callable[[int, int], bytes], meta: SnapshotMeta, state_machine: Replica, chunk_bytes: int
+    read: Callable[[int, int], bytes], meta: SnapshotMeta, state_machine: ReplicatedStateMachine, chunk_bytes: int
 ) -> None:
     """Restore `state_machine` from a snapshot whose payload `read(offset, length)` returns.
 

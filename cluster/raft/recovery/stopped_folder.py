@@ -11,7 +11,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from cluster.consensus import ConsensusStartError, NodeInfo, Replica
+from cluster.consensus import ConsensusStartError, NodeInfo, ReplicatedStateMachine
 from cluster.raft.disk import FolderDisk, FolderFile, ThreadSyncer
 from cluster.raft.entries import (
     COMMANDS,
@@ -42,7 +42,7 @@ class FolderContent:
     damage: str = ""  # Describes what could not be read; "" for an intact folder.
 
 
-def read_folder(folder: Path, identity: Identity, state_machine: Replica) -> FolderContent:
+def read_folder(folder: Path, identity: Identity, state_machine: ReplicatedStateMachine) -> FolderContent:
     """Replay a stopped node's snapshot and log into `state_machine`, without modifying any file.
 
     It is unknown which of the last entries were committed, so all of them are applied. A corrupt folder is
@@ -84,7 +84,7 @@ def read_folder(folder: Path, identity: Identity, state_machine: Replica) -> Fol
 
 
 async def write_folder(
-    folder: Path, identity: Identity, state_machine: Replica, member: NodeInfo, index: int, term: int
+    folder: Path, identity: Identity, state_machine: ReplicatedStateMachine, member: NodeInfo, index: int, term: int
 ) -> None:
     """Create the data folder of a new single-node cluster, with a snapshot of `state_machine` at (index, term).
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from cluster.consensus import Replica
+from cluster.consensus import ReplicatedStateMachine
 from cluster.raft.algorithm.state import RaftState
 from cluster.raft.disk import DiskFullError
 from cluster.raft.entries import Configuration, encode_snapshot_configuration
@@ -35,7 +35,7 @@ class SnapshotCreation:
         self,
         state: RaftState,
         store: SnapshotStore,
-        state_machine: Replica,
+        state_machine: ReplicatedStateMachine,
         sending: SnapshotSending,
         configuration_at: Callable[[int], Configuration],
     ) -> None:

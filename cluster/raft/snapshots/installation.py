@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.consensus import Replica, StateLoader
+from cluster.consensus import ReplicatedStateMachine, StateLoader
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import DiskFullError
 from cluster.raft.entries import Configuration, decode_snapshot_configuration
@@ -25,7 +25,7 @@ class SnapshotInstallation:
         self,
         raft: Raft,
         store: SnapshotStore,
-        state_machine: Replica,
+        state_machine: ReplicatedStateMachine,
         creation: SnapshotCreation,
         on_installed: Callable[[int, int, Configuration | None], None],
     ) -> None:

@@ -2,7 +2,7 @@
 
 A session is a signed bearer token that any node can verify, so the replicated state only has to record
 revocations. The dispatcher validates the session of each request with `Sessions`. The sign-in handlers use
-`Passwords` and `Attempts`.
+`Passwords` and `SignInThrottle`.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Passwords:
         self._executor.shutdown(wait=False, cancel_futures=True)
 
 
-class Attempts:
+class SignInThrottle:
     """Throttles password guessing with fixed-window counters, per account and address, and per address.
 
     A school or an office shares one address. When an address reaches its limit, existing accounts with few
@@ -240,10 +240,10 @@ _REVOKED_DETAIL: Final = "The session was revoked by a sign-out, a password chan
 
 def session_ended(user: str) -> ProblemError:
     """Return the error for a revoked session of a user or an access key."""
-    return key_ended() if is_key_user(user) else _unauthenticated(_REVOKED_DETAIL)
+    return key_inactive_error() if is_key_user(user) else _unauthenticated(_REVOKED_DETAIL)
 
 
-def key_ended() -> ProblemError:
+def key_inactive_error() -> ProblemError:
     return ProblemError(
         kinds.UNAUTHENTICATED,
         "This access key was revoked or has expired.",

@@ -29,7 +29,7 @@ RUNNING_MAX: Final = 64
 RUNNING_PER_NETWORK_MAX: Final = 8
 _RESPONSE_BYTES_MAX: Final = 8 << 10
 
-NO_ANSWER: Final = "this peer does not answer there; a firewall or a router may block the port"
+NO_RESPONSE: Final = "this peer does not answer there; a firewall or a router may block the port"
 OTHER_PEER: Final = "another peer answers there"
 WRONG_DATES: Final = "the peer's certificate has expired, or is not valid yet"
 
@@ -70,7 +70,7 @@ class DialBack:
         except ValueError as error:
             return t.AddressCheck(address=address, result="untried", reason=str(error))
         deadline = asyncio.get_running_loop().time() + SECONDS
-        reason = NO_ANSWER
+        reason = NO_RESPONSE
         try:
             async with asyncio.timeout_at(deadline):
                 if await _is_served_by_peer(peer_id, target, port, context):

@@ -15,13 +15,13 @@ from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
-from cluster.service.rate_limits import CHANGES_SAVED_SECONDS, KeyRate, RateLimit
+from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, RateLimit
 from cluster.service.settings import ServiceSettings
-from state_machine.commands import AnyCommand, ExpirePeers, ForgetKeyPeers, PutKeyPeer
+from state_machine.commands import AnyCommand, ExpirePeers, RemoveKeyPeers, PutKeyPeer
 from state_machine.machine import StateMachine
-from state_machine.rules.devices.access_keys import is_due, rivals_of
+from state_machine.rules.devices.access_keys import is_due, eviction_candidates
 
-FORGET_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
+PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256
 # How long a rejected announcement proves that a peer is alive. Peers retry sooner.
 _LOCKOUT_MS: Final = 300_000
@@ -52,14 +52,14 @@ class KeyPeers:
         self._write_for = write_for
         self._wall_ms = wall_ms
         rate = settings.key_changes_per_second
-        self._changes = KeyRate("changes", CHANGES_SAVED_SECONDS * rate, rate, self._maker_of, monotonic)
+        self._changes = KeyRateLimit("changes", CHANGES_BURST_SECONDS * rate, rate, self._maker_of, monotonic)
         self._evictions = RateLimit(
             "new devices with this access key", _EVICTIONS_PER_SECOND, _EVICTIONS_PER_SECOND, monotonic
         )
         self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
 
     def _maker_of(self, user: str) -> str:
-        return self._machine.state.maker_of(user)
+        return self._machine.state.creator_of(user)
 
     def count_change(self, user: str) -> None:
         """Count one write by an access key. Raises `ProblemError` (`overloaded`, which clients retry)."""
@@ -92,14 +92,14 @@ class KeyPeers:
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.count_change(user)
-            if rivals_of(self._machine.state, user, peer_id) is not None:
+            if eviction_candidates(self._machine.state, user, peer_id) is not None:
                 self._evictions.take(self._maker_of(user), kind=kinds.OVERLOADED)
             await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
 
-    async def end_leases(self) -> None:
+    async def expire_leases(self) -> None:
         """Expire the leases of all peers whose key was revoked or has expired. Raises `ProblemError`."""
         state, now_ms = self._machine.state, self._wall_ms()
-        inactive_keys = [user for _, users in state.ended_keys.items() for user in users]
+        inactive_keys = [user for _, users in state.revoked_keys.items() for user in users]
         inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
         leases = [
             (peer_id, counter)
@@ -110,7 +110,7 @@ class KeyPeers:
         for start in range(0, len(leases), EXPIRED_PER_COMMAND_MAX):
             await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
 
-    async def forget_round(self) -> None:
+    async def delete_offline_peers(self) -> None:
         """Delete the peers that have been offline for too long.
 
         After a `ProblemError`, the next round continues.
@@ -125,4 +125,4 @@ class KeyPeers:
             ]
             await asyncio.sleep(0)
         for start in range(0, len(due), _DELETIONS_PER_COMMAND_MAX):
-            await self._write(ForgetKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))
+            await self._write(RemoveKeyPeers(tuple(due[start : start + _DELETIONS_PER_COMMAND_MAX]), now_ms))

@@ -35,7 +35,7 @@ from cluster.service.problems import ProblemError
 from cluster.service.settings import ServiceSettings
 
 GREETING_SECONDS: Final = 3.0  # The timeout for the ClientHello or ticket on a new connection.
-ANSWER_SECONDS: Final = 10.0  # The timeout for the target peer to connect back.
+CONNECT_BACK_SECONDS: Final = 10.0  # The timeout for the target peer to connect back.
 IDLE_SECONDS: Final = 120.0  # Peers close their idle connections sooner than this.
 DAY_SECONDS: Final = 86_400
 _CHUNK_BYTES: Final = 128 << 10
@@ -120,7 +120,7 @@ class Relay:
         """Return whether the peer may still use the relay, and its user has quota left."""
         return peer.is_allowed() and self._users[peer.user].has_quota(asyncio.get_running_loop().time())
 
-    def tidy(self) -> None:
+    def close_unserved(self) -> None:
         """Disconnect the peers that have lost their permission or quota.
 
         Call this several times per second.
@@ -234,7 +234,7 @@ class Relay:
         target_connection = self._pending_tickets[ticket] = asyncio.get_running_loop().create_future()
         peer.messages.put_nowait(t.RelayMessage(ticket=ticket.decode(), caller=address))
         try:
-            async with asyncio.timeout(ANSWER_SECONDS):
+            async with asyncio.timeout(CONNECT_BACK_SECONDS):
                 target = await target_connection
             await _copy_both_ways(caller, target, user.count)
         except TimeoutError:

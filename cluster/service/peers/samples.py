@@ -106,7 +106,7 @@ class SwarmSamples:
         ):
             cached.uses_left -= 1
             return cached.draw(is_stuck=is_stuck)
-        charge(len(state.holdings.rows(swarm)))
+        charge(len(state.swarm_entries.rows(swarm)))
         self._cache.pop(key, None)
         peers = queries.swarm_peers(state, group, name, manifest_id) or []
         if len(peers) <= SWARM_SAMPLE_PEERS:
@@ -124,7 +124,7 @@ class SwarmSamples:
         if version:
             for peer in by_user.get(version.shared_by, []):
                 row = state.peers.get(peer.peer_id)
-                if row and version.shared_on in ("", row.machine):
+                if row and version.publisher_device_id in ("", row.machine):
                     sharers.append(peer)
         cached = self._cache[key] = _CachedSwarm(
             seeders,

@@ -37,13 +37,13 @@ from typing import Final, Literal, NamedTuple, Protocol
 import orjson
 
 from cluster.api.tokens import SessionClaims
-from cluster.service.rate_limits import owner_of
+from cluster.service.rate_limits import quota_owner_of
 from cluster.service.settings import ServiceSettings
 from cluster.service.watch.fair_queue import FairQueue
 from cluster.service.watch.frames import Batch, frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
-from cluster.service.watch.swarm_rate import SwarmRate
-from cluster.service.watch.views import Scope, prefixes_of, rights_path
+from cluster.service.watch.swarm_rate import SwarmEventLimiter
+from cluster.service.watch.views import Scope, prefixes_of, audience_path
 from state_machine import queries
 from state_machine.events import Change
 from state_machine.machine import StateMachine
@@ -51,9 +51,9 @@ from state_machine.machine import StateMachine
 log = logging.getLogger("cluster.service")
 
 # The reasons for which the hub closes a stream.
-Cut = Literal["slow", "session-ended", "history-lost", "diverged", "stopping"]
+CloseReason = Literal["slow", "session-ended", "history-lost", "diverged", "stopping"]
 
-_HINTS: Final[dict[Cut, str]] = {
+_HINTS: Final[dict[CloseReason, str]] = {
     "slow": "This stream was read too slowly. Watch again from the last revision. If the response is 410, list "
     "the resources again first.",
     "session-ended": "The session has expired or was revoked. Sign in again.",
@@ -95,7 +95,7 @@ class Watcher:
     """One open watch stream, and its position in the sequence of revisions."""
 
     session: SessionClaims
-    owner: str  # The quota owner. See `owner_of`.
+    owner: str  # The quota owner. See `quota_owner_of`.
     prefixes: frozenset[str]
     sink: Sink
     revision: int  # All events up to this revision have been written.
@@ -115,11 +115,11 @@ class _Topic(NamedTuple):
     """A key that groups the events of one change that have the same audience."""
 
     prefix: str
-    rights_path: str
+    audience_path: str
     former_members: frozenset[str]
 
 
-def normal_prefix(prefix: str) -> str | None:
+def normalize_prefix(prefix: str) -> str | None:
     """Strip the trailing slash from a watch prefix, so that "/" becomes "". Returns None if it is invalid."""
     if not prefix.startswith("/") or "//" in prefix or len(prefix) > 1024:
         return None
@@ -143,7 +143,7 @@ class WatchHub:
         self._due_events = FairQueue[Watcher]()
         self._due_revocations = FairQueue[Watcher]()
         self._immediate_budget = _IMMEDIATE_DELIVERIES_MAX
-        self.swarm_rate = SwarmRate(monotonic)
+        self.swarm_rate = SwarmEventLimiter(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
         self._by_user: dict[str, set[Watcher]] = {}
         self._closing: set[Sink] = set()  # The sinks of ended streams that may still have unsent data.
@@ -221,7 +221,7 @@ class WatchHub:
         if since < self._history.floor:
             raise HistoryGoneError
         watcher = Watcher(
-            session, owner_of(self._machine.state, session.user), frozenset(prefixes), sink, since, since
+            session, quota_owner_of(self._machine.state, session.user), frozenset(prefixes), sink, since, since
         )
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)
@@ -244,7 +244,7 @@ class WatchHub:
         for prefix in watcher.prefixes:
             _discard(self._by_prefix, prefix, watcher)
 
-    def cut(self, watcher: Watcher, reason: Cut) -> None:
+    def cut(self, watcher: Watcher, reason: CloseReason) -> None:
         """Close a stream with a final `end` event that gives the reason and a hint."""
         if watcher.has_ended:
             return
@@ -317,7 +317,7 @@ class WatchHub:
             if self._unsent_bytes <= self._settings.watch_unsent_bytes_max // 2:
                 return
 
-    async def end_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
+    async def close_inactive_sessions(self, now_ms: int, is_valid: Callable[[SessionClaims], bool]) -> None:
         """Close the streams whose session has expired or was revoked."""
         async for watcher in self._open_watchers():
             if now_ms >= watcher.session.expires_at_ms or not is_valid(watcher.session):
@@ -448,7 +448,7 @@ class WatchHub:
         for index, event in enumerate(change.events):
             for prefix in prefixes_of(event.path):
                 if prefix in self._by_prefix:
-                    topic = _Topic(prefix, rights_path(event.path), event.former_members)
+                    topic = _Topic(prefix, audience_path(event.path), event.former_members)
                     indexes_by_topic[topic].append(index)
 
         # All events of a topic have the same audience, so the first event stands for the rest.

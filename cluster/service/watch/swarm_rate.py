@@ -25,7 +25,7 @@ _GROUP_USER_SECONDS: Final = 5.0
 _COUNTER_SLOTS: Final = 4_096  # The size of the hash table of event counters.
 
 
-class SwarmRate:
+class SwarmEventLimiter:
     """Token buckets for swarm events, and approximate counts of the events that were admitted."""
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
@@ -36,7 +36,7 @@ class SwarmRate:
             0
         ] * _COUNTER_SLOTS  # Admitted events by the hash of their path. Collisions are harmless.
 
-    def news(self, group: str, name: str) -> int:
+    def event_count(self, group: str, name: str) -> int:
         """Return a counter that increases whenever members are notified of a new source for the file.
 
         It also increases for events that cover the whole group, and on hash collisions.

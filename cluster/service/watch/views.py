@@ -119,7 +119,7 @@ class Scope:
         )
 
 
-def rights_path(path: str) -> str:
+def audience_path(path: str) -> str:
     """Return a canonical path with the same audience as `path`. All files and swarms of a group share one."""
     match path.split("/", 4):
         case ["", "groups", group, "files", _]:

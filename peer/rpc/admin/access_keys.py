@@ -22,22 +22,22 @@ from cluster.api.invite_links import (
     parse_access_key,
 )
 from cluster.client.errors import TrackerError, Unavailable
-from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
+from cluster.client.pinned_ca import WrongClusterError, first_reachable_url, fetch_ca
 from peer.home.account import tracker_client
 from peer.home.home import check_kind_of_home, has_signed_in
 from peer.home.identity import load_sign_in
-from peer.home.saved_credentials import kept_account
+from peer.home.saved_credentials import saved_credentials
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.admin import invites
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
-from peer.rpc.admin.redemption import has_ca_of
+from peer.rpc.admin.redemption import matches_ca_pin
 from peer.rpc.host import Host, performs
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import KeyGrant
 from state_machine.schema.names import ANY_KEY
 from trimaran import reports as r
 from trimaran.errors import ConflictError, DeniedError, UnavailableError, usage_error
-from trimaran.home import kept_ca
+from trimaran.home import saved_ca_path
 from trimaran.rpc.account import Account
 from trimaran.rpc.groups import Keys
 from trimaran.settings import HomeOptions
@@ -81,11 +81,11 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
     options = replace(
         options, trackers=",".join(dict.fromkeys([*options.tracker_urls, link.tracker, *link.others]))
     )
-    if not await asyncio.to_thread(has_ca_of, options, link):
+    if not await asyncio.to_thread(matches_ca_pin, options, link):
         with suppress(TrackerError):
             async with tracker_client(options) as client:
                 await client.within(TRACKER_SECONDS_MAX).status()  # This fetches the new CA after a rotation.
-    if not await asyncio.to_thread(has_ca_of, options, link):
+    if not await asyncio.to_thread(matches_ca_pin, options, link):
         raise ConflictError(
             "The access key belongs to a different cluster than this home, or predates a CA rotation. Nothing was sent.",
             code="other-cluster",
@@ -98,7 +98,7 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
 
 
 def _is_signed_in_with(home: Path, key: InviteLink) -> bool:
-    account, sign_in = kept_account(home), load_sign_in(home)
+    account, sign_in = saved_credentials(home), load_sign_in(home)
     if account is None or sign_in is None or (account.user, account.password) != (sign_in.user, str(key)):
         return False
     return not sign_in.is_refused and datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC)
@@ -113,7 +113,7 @@ async def _sign_in_first(host: Host, key: InviteLink) -> None:
     urls = host.options.tracker_urls or (key.tracker, *key.others)
     link = key._replace(tracker=urls[0], others=urls[1:])
     options: HomeOptions = replace(host.options, trackers=",".join(urls), ca="")
-    await asyncio.to_thread(write_durably, kept_ca(home), await _ca_of(link))
+    await asyncio.to_thread(write_durably, saved_ca_path(home), await _ca_of(link))
     await host.reconfigure(options)
     await (await host.session()).login(ANY_KEY, str(key))
     await asyncio.to_thread(save_trackers, options)
@@ -122,7 +122,7 @@ async def _sign_in_first(host: Host, key: InviteLink) -> None:
 async def _ca_of(link: InviteLink) -> bytes:
     """Fetch the cluster's CA certificate, and verify it against the pin in the key."""
     try:
-        return await fetch_ca(link._replace(tracker=await answering_address(link)))
+        return await fetch_ca(link._replace(tracker=await first_reachable_url(link)))
     except Unavailable:
         raise UnavailableError(
             f"No tracker of this access key is reachable: {', '.join([link.tracker, *link.others])}. Nothing was sent.",

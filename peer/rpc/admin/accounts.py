@@ -14,11 +14,11 @@ from cluster.node.errors import NodeError
 from peer.errors import not_signed_in
 from peer.home.account import signed_in, stored_sign_in
 from peer.home.identity import load_sign_in
-from peer.home.saved_credentials import forget_account, kept_account
+from peer.home.saved_credentials import delete_credentials, saved_credentials
 from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.host import Host, performs
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.reports import Done, OnNote, SavedAccount, WhoReport
+from trimaran.reports import Done, OnNote, SavedAccount, LoginResult
 from trimaran.rpc.account import Account
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
@@ -26,7 +26,7 @@ log = logging.getLogger("trimaran.peer")
 
 
 @performs(Account.register)
-async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> WhoReport:
+async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> LoginResult:
     session = await host.session()
     await session.register(user, password, invite)
     try:
@@ -39,14 +39,14 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
 
 
 @performs(Account.login)
-async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> WhoReport:
+async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> LoginResult:
     home = host.settings.home
-    saved_password = kept_password(host.options, user)
+    saved_password = load_saved_password(host.options, user)
     password = _given_or_saved(password, saved_password)
     await run_tracker_for_sign_in(host)
     report = await (await host.session()).login(user, password)
     if saved_password not in (None, password):
-        forget_account(home)
+        delete_credentials(home)
     _save_cluster(host.options, on_note)
     await host.resume()  # Resuming may have failed earlier because there was no session.
     return report
@@ -61,7 +61,7 @@ async def run_tracker_for_sign_in(host: Host) -> None:
 
 
 @performs(Account._sign_in)
-async def sign_in(host: Host, user: str, password: str) -> WhoReport:
+async def sign_in(host: Host, user: str, password: str) -> LoginResult:
     return await (await host.session()).login(user, password)
 
 
@@ -71,7 +71,7 @@ async def logout(host: Host) -> Done:
 
 
 @performs(Account.whoami)
-async def whoami(host: Host) -> WhoReport:
+async def whoami(host: Host) -> LoginResult:
     return await (await host.session()).whoami()
 
 
@@ -79,29 +79,29 @@ async def whoami(host: Host) -> WhoReport:
 async def saved(host: Host) -> SavedAccount:
     sign_in = load_sign_in(host.options.home_folder)
     if sign_in is None:
-        return SavedAccount(user=None, keeps_password=False)
+        return SavedAccount(user=None, has_stored_password=False)
     return SavedAccount(
-        user=sign_in.user, keeps_password=kept_password(host.options, sign_in.user) is not None
+        user=sign_in.user, has_stored_password=load_saved_password(host.options, sign_in.user) is not None
     )
 
 
 @performs(Account.change_password)
 async def change_password(host: Host, new_password: str, password: str | None) -> Done:
-    saved_password = kept_password(host.options, stored_sign_in(host.options).user)
+    saved_password = load_saved_password(host.options, stored_sign_in(host.options).user)
     revision = await (await host.session()).change_password(
         _given_or_saved(password, saved_password), new_password
     )
     if saved_password is not None:
-        forget_account(host.options.home_folder)  # From now on, only the user knows the password.
+        delete_credentials(host.options.home_folder)  # From now on, only the user knows the password.
     return Done(revision=revision)
 
 
-def kept_password(options: HomeOptions, user: str) -> str | None:
+def load_saved_password(options: HomeOptions, user: str) -> str | None:
     """Return the password that the home has saved for `user`, or None.
 
     The result is also None if `options` point to a different cluster, which must never receive the password.
     """
-    account = kept_account(options.home_folder)
+    account = saved_credentials(options.home_folder)
     if account is None or account.user != user or not is_cluster_of_home(options):
         return None
     return account.password
@@ -132,7 +132,7 @@ async def add_device_grant(options: HomeOptions, secret: str) -> str:
         peers = (await account.trackers.list_peers()).peers
         if (own := next((peer for peer in peers if peer.current), None)) is None:
             raise not_signed_in()
-        grant, password = t.DeviceGrantBody(peer_id=own.peer_id), kept_password(options, account.user)
+        grant, password = t.DeviceGrantBody(peer_id=own.peer_id), load_saved_password(options, account.user)
         # The trackers replace this lifetime of one second with that of the tracker invite.
         await account.trackers.create_invite(grant, hash_of(secret), 1, password)
     return account.user

@@ -16,19 +16,19 @@ from typing import Final
 
 from cluster.api import types as t
 from cluster.api.network.ports import free_port
-from cluster.api.tracker_health import health_in_words
+from cluster.api.tracker_health import describe_tracker_health
 from peer.embedded_tracker.clones import set_aside_folder
 from peer.embedded_tracker.node import create_tracker, outside_url, reached_at, tracker_report
 from peer.errors import not_signed_in, translated_errors
 from peer.home.home import load_cluster
 from peer.home.identity import load_sign_in
-from peer.home.saved_credentials import keep_new_account, kept_account
+from peer.home.saved_credentials import generate_credentials, saved_credentials
 from peer.home.settings_file import save_trackers
 from peer.rpc.admin import config, groups, replication
 from peer.rpc.admin.key_expiry import admin_warnings, own_key_warnings
-from peer.rpc.host import Host, Port, call_peer, performs
+from peer.rpc.host import Host, Port, call_daemon, performs
 from state_machine.limits import USER_NAME_CHARS_MAX
-from state_machine.schema.names import is_key_user, name_fault
+from state_machine.schema.names import is_key_user, name_error
 from trimaran.client import Client
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.hints import command_line
@@ -41,7 +41,7 @@ from trimaran.home import (
     lock_holder,
     other_homes,
 )
-from trimaran.reports import OnNote, StartReport, Status, TrackerCount
+from trimaran.reports import OnNote, StartResult, Status, TrackerCount
 from trimaran.settings import (
     CLUSTER_KEYS,
     ConfigEntry,
@@ -66,13 +66,13 @@ async def start(
     name: str | None,
     tracker_port: Port | None,
     on_note: OnNote,
-) -> StartReport:
+) -> StartResult:
     """Start serving until `stop`, and save the given flags so that a restarted daemon uses them too."""
     options, home = replace(host.options, overrides=host.options.overrides | overrides), host.home.folder
-    note_unused_name(options, name, on_note)
+    warn_unused_name(options, name, on_note)
     if host.is_on_demand and uses_cluster_of_home(options):
         await _start_other_clusters(home, on_note)
-    if load_sign_in(home) is None and kept_account(home) is None:
+    if load_sign_in(home) is None and saved_credentials(home) is None:
         options = _prepare_account(options, name, tracker_port)
     if host.is_on_demand and host.running_engine is None and not options.entries()["listen"].value:
         options = options.with_flags(listen=_choose_address(home))
@@ -88,7 +88,7 @@ async def start(
         on_note(
             f"{usual} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
         )
-    return StartReport(
+    return StartResult(
         user=engine.signed_in_as,
         peer_id=engine.peer_id,
         pid=os.getpid(),
@@ -102,7 +102,7 @@ async def start(
 async def _start_other_clusters(home: Path, on_note: OnNote) -> None:
     for other in other_homes(home):
         try:
-            await call_peer(options_of_home(other), Client.start)
+            await call_daemon(options_of_home(other), Client.start)
         except TrimaranError as error:
             on_note(f"The daemon of another cluster, in {other}, did not start: {error.message}")
 
@@ -132,14 +132,14 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
         raise name_needed(
             f"To use an invite, run `{command_line('join')}`. Otherwise: {command_line('start', name='NAME')}"
         )
-    if fault := name_fault(name, "name"):  # Validate the name before a tracker is created for it.
+    if fault := name_error(name, "name"):  # Validate the name before a tracker is created for it.
         raise usage_error(f"{fault[0].upper()}{fault[1:]}.", "Choose another name.")
     if len(name) > USER_NAME_CHARS_MAX:
         raise usage_error(f"A name has at most {USER_NAME_CHARS_MAX} characters.", "Choose a shorter name.")
     if not has_tracker(home):
         options = create_tracker(options, tracker_port)
         save_trackers(options)
-    keep_new_account(home, name)
+    generate_credentials(home, name)
     return options
 
 
@@ -149,7 +149,7 @@ def name_needed(hint: str) -> TrimaranError:
     )
 
 
-def note_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
+def warn_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
     sign_in = load_sign_in(options.home_folder)
     if name and sign_in is not None and sign_in.user != name:
         on_note(f"Ignoring --name: this home already has the account {sign_in.user}.")
@@ -181,21 +181,21 @@ async def status(host: Host) -> Status:
             own_peers = await quick.list_peers()
             computers = own_peers.peers
             administered = [name for name in names if roles[name] in ("owner", "admin")][
-                : replication.GROUPS_JUDGED_MAX
+                : replication.GROUPS_CHECKED_MAX
             ]
             key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, administered)
         requests = await groups.waiting_requests(host)
         # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
         writable = [name for name in names if roles[name] != "reader"]
         if writable and not is_key_user(sign_in.user):
-            safety = await replication.safety_of(
-                host, writable, await replication.trackers_fault(host, views)
+            safety = await replication.redundancy_of(
+                host, writable, await replication.tracker_redundancy_problem(host, views)
             )
     except TrimaranError as error:
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
     reached = reached_at(home)
     if nodes:
-        trackers_health = health_in_words(nodes, may_invite=has_tracker(home))
+        trackers_health = describe_tracker_health(nodes, may_invite=has_tracker(home))
     else:
         trackers_health = f"{NO_TRACKER} {_unreachable_hint(home)}"
     return Status(
@@ -255,7 +255,7 @@ def _unreachable_hint(home: Path) -> str:
 
 
 @performs(Client.trackers)
-async def trackers(host: Host) -> t.StatusAnswer:
+async def trackers(host: Host) -> t.StatusResponse:
     with translated_errors():
         async with host.trackers() as client:
             return await client.within(TRACKER_SECONDS_MAX).status()

@@ -34,14 +34,14 @@ async def remove(host: Host, device: str) -> t.Done:
     return await host.write(t.RemovePeer(peer_id))
 
 
-@performs(Devices.after_removal)
-async def after_removal(host: Host) -> r.AfterRemoval:
+@performs(Devices.residual_access)
+async def residual_access(host: Host) -> r.ResidualAccess:
     async with host.account() as account:
         own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]
         trackers = (await account.trackers.list_peers()).trackers
     here = await asyncio.to_thread(node_id_of, host.options.home_folder)
     unaware = await members.unaware_peers_in(host, own_groups, account.user)
-    return r.AfterRemoval(
+    return r.ResidualAccess(
         unaware=unaware,
         trackers={node: url for node, url in trackers.items() if node != here},
     )

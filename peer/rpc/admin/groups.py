@@ -14,7 +14,7 @@ from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.group_routes import forget_group
 from peer.rpc.host import Host, performs
-from peer.rpc.offline import Known, ask_or_recall, known
+from peer.rpc.offline import CachedState, query_or_cached, known
 from state_machine import commands as c
 from state_machine.errors import read_only_hint
 from state_machine.schema.names import is_key_user
@@ -22,7 +22,7 @@ from state_machine.schema.operations import Operation
 from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import groups_of
-from trimaran.reports import Change, GroupSettings, Removal, WaitingRequest
+from trimaran.reports import Change, GroupSettings, Removal, PendingRequest
 from trimaran.rpc.groups import Groups
 from trimaran.values import parse_time
 
@@ -76,9 +76,9 @@ async def refuse_reader(host: Host, group: str, *, is_offline: bool = False) -> 
 
 
 @performs(Groups.list)
-async def list_or_recall(host: Host, own: bool) -> list[t.GroupView]:
+async def list_or_cached(host: Host, own: bool) -> list[t.GroupView]:
     if own:
-        return await ask_or_recall(host, lambda: list_groups(host, own), Known.groups)
+        return await query_or_cached(host, lambda: list_groups(host, own), CachedState.groups)
     return await list_groups(host, own)
 
 
@@ -112,7 +112,7 @@ async def remove_member_or_request(
         with suppress(ConflictError, DeniedError, NotFoundError):  # The first error is the more useful one.
             return Removal(revision=(await host.write(remove_request)).revision, was_member=False)
         raise
-    invites_revoked = done.invites_revoked if isinstance(done, t.InvitesRevokedAnswer) else 0
+    invites_revoked = done.invites_revoked if isinstance(done, t.InvitesRevokedResponse) else 0
     return Removal(revision=done.revision, was_member=True, invites_revoked=invites_revoked)
 
 
@@ -123,11 +123,11 @@ async def delete(host: Host, group: str) -> t.Done:
     return done
 
 
-async def waiting_requests(host: Host) -> list[WaitingRequest]:
+async def waiting_requests(host: Host) -> list[PendingRequest]:
     """Return the pending join requests of the groups in which the user is an admin or the owner."""
     async with host.account() as account:
         return [
-            WaitingRequest(group=group.name, user=request.user, role=request.role)
+            PendingRequest(group=group.name, user=request.user, role=request.role)
             for group in (await account.trackers.list_own_groups()).groups
             if group.role in ("owner", "admin")
             for request in (await account.trackers.list_join_requests(group.name)).requests

@@ -25,8 +25,8 @@ COMPUTERS_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of th
 NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 
-@performs(Groups.consequences)
-async def impact_of_group_action(host: Host, group: str, act: r.Act, whom: str) -> r.Consequences:
+@performs(Groups.impact)
+async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, whom: str) -> r.Impact:
     """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "unkeep", a device.
 
     "reader" and "member" are demotions to that role, "kick" and "leave" end a membership, "delete" deletes the group,
@@ -60,8 +60,8 @@ async def impact_of_group_action(host: Host, group: str, act: r.Act, whom: str) 
     return _report(revoked, keys, keepers, await _last_copies_of_member(host, group, user, keepers))
 
 
-@performs(Devices.consequences)
-async def impact_of_device_removal(host: Host, peer_id: str) -> r.Consequences:
+@performs(Devices.impact)
+async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):
@@ -127,8 +127,8 @@ def _report(
     keys: Sequence[t.InviteView] = (),
     keepers: Sequence[t.KeeperView] = (),
     last: Sequence[str] = (),
-) -> r.Consequences:
-    return r.Consequences(
+) -> r.Impact:
+    return r.Impact(
         links=links,
         keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
         keepers=[f"{replica.user}/{replica.computer}" for replica in keepers],

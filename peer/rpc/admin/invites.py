@@ -10,7 +10,7 @@ import msgspec
 from cluster.api import types as t
 from cluster.api.invite_links import hash_of
 from cluster.client.link_addresses import new_link, reach_warning
-from peer.rpc.admin.accounts import kept_password
+from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.host import Host, performs
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import GroupGrant, KeyGrant, UserInviteType
@@ -33,7 +33,7 @@ async def issue(
             )
         if isinstance(grant, t.DeviceGrantBody):
             link = await new_link(account.trackers, "device", account.user)
-            password = kept_password(host.options, account.user)
+            password = load_saved_password(host.options, account.user)
         else:
             link = await new_link(
                 account.trackers, "key" if isinstance(grant, KeyGrant) else "group", grant.group
@@ -76,5 +76,5 @@ async def list_invites(host: Host, group: str, device: bool) -> list[t.InviteVie
 
 
 @performs(Invites.revoke)
-async def revoke(host: Host, invite_id: str, group: str, device: bool) -> t.InvitesRevokedAnswer:
+async def revoke(host: Host, invite_id: str, group: str, device: bool) -> t.InvitesRevokedResponse:
     return await host.write(RevokeInvite(_invite_type(group, device), invite_id, group))

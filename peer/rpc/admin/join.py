@@ -15,22 +15,22 @@ from typing import Final
 import msgspec
 
 from cluster.api.invite_links import InviteLink, LinkError, parse_link
-from cluster.api.tracker_health import health_in_words
-from cluster.api.types import StatusAnswer
+from cluster.api.tracker_health import describe_tracker_health
+from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from peer.home.account import signed_in, stored_sign_in, tracker_client
-from peer.home.group_routes import forget_group, note_group
+from peer.home.group_routes import forget_group, add_group_route
 from peer.rpc.admin.accounts import run_tracker_for_sign_in
-from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, note_unused_name
-from peer.rpc.admin.redemption import has_ca_of, use_link
-from peer.rpc.host import Host, Port, call_peer, performs
+from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, warn_unused_name
+from peer.rpc.admin.redemption import matches_ca_pin, redeem_invite
+from peer.rpc.host import Host, Port, call_daemon, performs
 from trimaran.client import Client
-from trimaran.daemon.lifecycle import restart_peer
+from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import first_home, has_tracker, home_of_group, other_homes, tracker_folder
-from trimaran.reports import JoinReport, NewTracker, OnNote, SharedFile
+from trimaran.home import primary_home, has_tracker, home_of_group, other_homes, tracker_folder
+from trimaran.reports import JoinResult, NewTracker, OnNote, SharedFile
 from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
 
 ADMITTED_SECONDS_MAX: Final = 20.0
@@ -45,32 +45,32 @@ async def join(
     takes_group_name: bool,
     tracker_port: Port | None,
     on_note: OnNote,
-) -> JoinReport:
+) -> JoinResult:
     try:
         parsed = parse_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
     first = host.options
-    if (first_folder := first_home(first.home_folder)) != first.home_folder:
+    if (first_folder := primary_home(first.home_folder)) != first.home_folder:
         first = options_of_home(first_folder)
     # The primary home's tracker is needed to list the user's groups. A failure is ignored, because the invite may
     # fix its cause.
     with suppress(TrimaranError):
-        await asyncio.to_thread(restart_peer, first)
+        await asyncio.to_thread(restart_daemon, first)
     options = await _home_for(first, parsed)
     home = options.home_folder
     if parsed.type == "tracker":
         _check_has_no_tracker(home)
     elif parsed.type == "group" and home == first.home_folder and not takes_group_name:
         await _check_name_is_free(first, parsed.subject)
-    note_unused_name(options, name, on_note)
+    warn_unused_name(options, name, on_note)
     if parsed.type == "device" and home == host.home.folder:
         await run_tracker_for_sign_in(host)
-    options, asked = await use_link(options, parsed, name, tracker_port, on_note)
-    await call_peer(options, Client.start)
+    options, asked = await redeem_invite(options, parsed, name, tracker_port, on_note)
+    await call_daemon(options, Client.start)
     if parsed.type == "tracker":
         tracker = await _wait_for_new_tracker(options)
-        report = JoinReport(user=stored_sign_in(options).user)
+        report = JoinResult(user=stored_sign_in(options).user)
         with suppress(TrackerError):  # The tracker was created even if the cluster is unreachable now.
             report = await _report_computer(options, first, on_note)
         return msgspec.structs.replace(report, tracker=tracker)
@@ -85,7 +85,7 @@ async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
     if not first.tracker_urls:
         return first
     homes = [first, *map(options_of_home, other_homes(first.home_folder))]
-    if not any(has_ca_of(options, link) for options in homes):
+    if not any(matches_ca_pin(options, link) for options in homes):
         for options in homes:
             with suppress(TrackerError):
                 async with tracker_client(options) as client:
@@ -94,7 +94,7 @@ async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
     if not uses_cluster_of_home(first):
         return first
     new = options_of_home(first.home_folder / "clusters" / link.pin)
-    return next((options for options in homes if has_ca_of(options, link)), new)
+    return next((options for options in homes if matches_ca_pin(options, link)), new)
 
 
 async def _may_have_group(options: HomeOptions, group: str) -> bool:
@@ -130,15 +130,15 @@ async def _route_group_to(home: Path, first: HomeOptions, group: str, on_note: O
         on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
         return True
     if present == first.home_folder and not await _may_have_group(first, group):
-        await asyncio.to_thread(note_group, home, group)
+        await asyncio.to_thread(add_group_route, home, group)
         return True
     on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
     return False
 
 
-async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: str | None) -> JoinReport:
+async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: str | None) -> JoinResult:
     async with signed_in(options) as account:
-        report = JoinReport(user=account.user, group=link.subject, asked=asked, home=home)
+        report = JoinResult(user=account.user, group=link.subject, asked=asked, home=home)
         if asked:
             return report
         shown = await account.trackers.list_members(link.subject)
@@ -147,7 +147,7 @@ async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: 
     return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
 
 
-async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinReport:
+async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinResult:
     async with signed_in(options) as account:
         groups = [view.name for view in (await account.trackers.list_own_groups()).groups if view.role]
         peers = (await account.trackers.list_peers()).peers
@@ -155,7 +155,7 @@ async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: On
         for group in groups:
             await _route_group_to(options.home_folder, first, group, on_note)
     computer = next((peer.name for peer in peers if peer.current), None)
-    return JoinReport(user=account.user, computer=computer, groups=groups)
+    return JoinResult(user=account.user, computer=computer, groups=groups)
 
 
 def _check_has_no_tracker(home: Path) -> None:
@@ -170,7 +170,7 @@ def _check_has_no_tracker(home: Path) -> None:
 async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
     """Wait up to `ADMITTED_SECONDS_MAX` for the cluster to admit the new tracker, and return its state."""
     config = load_config(tracker_folder(options.home_folder), environment={})
-    status: StatusAnswer | None = None
+    status: StatusResponse | None = None
     async with tracker_client(options) as client:
         with suppress(TimeoutError):
             async with asyncio.timeout(ADMITTED_SECONDS_MAX):
@@ -183,5 +183,5 @@ async def _wait_for_new_tracker(options: HomeOptions) -> NewTracker:
         address=config.http,
         raft=str(config.raft),
         admitted=status is not None and status.ready,
-        health=health_in_words({node.id: node.reachable for node in status.nodes}) if status else "",
+        health=describe_tracker_health({node.id: node.reachable for node in status.nodes}) if status else "",
     )

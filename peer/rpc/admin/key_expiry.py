@@ -22,7 +22,7 @@ def expires_soon(made_at: str, expires_at: str) -> bool:
     return end - datetime.now(UTC) <= min(WARNING_TIME_MAX, (end - made) / 10)
 
 
-def own_key_warnings(own: t.OwnPeersAnswer) -> list[str]:
+def own_key_warnings(own: t.OwnPeersResponse) -> list[str]:
     if own.key_made_at and own.key_expires_at and expires_soon(own.key_made_at, own.key_expires_at):
         return [f"The access key of this device expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
     return []

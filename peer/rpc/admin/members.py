@@ -52,14 +52,14 @@ async def reject_all(host: Host, group: str) -> t.Done:
     return await host.write(c.RejectAllRequests(group))
 
 
-@performs(Members.unaware_peers)
-async def unaware_peers(host: Host, group: str, user: str) -> r.UnawarePeers:
+@performs(Members.unconfirmed_peers)
+async def unconfirmed_peers(host: Host, group: str, user: str) -> r.UnconfirmedPeers:
     return await unaware_peers_in(host, [group], user)
 
 
-async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnawarePeers:
+async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnconfirmedPeers:
     """Return the peers of these groups that have not confirmed the revocation of the user's tokens."""
-    answers: dict[str, t.UnawareAnswer] = {}
+    answers: dict[str, t.UnawarePeersResponse] = {}
     async with host.account() as account:
         for pause_seconds in CONFIRM_PAUSES_SECONDS:
             await asyncio.sleep(pause_seconds)
@@ -71,7 +71,7 @@ async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.Unawar
     peers = {peer.peer_id: peer for answer in answers.values() for peer in answer.peers}
     until = max((answer.until for answer in answers.values() if answer.until), default=None)
     return msgspec.convert(
-        {"peers": list(peers.values()), "until": until}, r.UnawarePeers, from_attributes=True
+        {"peers": list(peers.values()), "until": until}, r.UnconfirmedPeers, from_attributes=True
     )
 
 

@@ -16,40 +16,40 @@ from pathlib import Path
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, pin_of
-from cluster.api.types import EntryAnswer, NewAccount
+from cluster.api.types import GroupEntryResponse, NewAccount
 from cluster.client.errors import ApiProblem, TrackerError
-from cluster.client.pinned_ca import WrongClusterError, answering_address, fetch_ca
+from cluster.client.pinned_ca import WrongClusterError, first_reachable_url, fetch_ca
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.node import join_as_tracker
 from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
 from peer.home.device_invites import new_computer_body
-from peer.home.home import KEY_FILE, check_home_is_of
+from peer.home.home import KEY_FILE, check_home_owner
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import (
-    KeptAccount,
-    forget_account,
-    keep_account,
-    keep_new_account,
-    kept_account,
+    SavedCredentials,
+    delete_credentials,
+    save_credentials,
+    generate_credentials,
+    saved_credentials,
 )
 from peer.home.settings_file import replace_trackers, save_trackers
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, name_needed
-from peer.rpc.host import call_peer
+from peer.rpc.host import call_daemon
 from trimaran.errors import ConflictError, DeniedError
-from trimaran.hints import NEXT_COMPUTER, command_line
-from trimaran.home import kept_ca
+from trimaran.hints import DEVICE_INVITE_HINT, command_line
+from trimaran.home import saved_ca_path
 from trimaran.reports import OnNote
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
 
-def has_ca_of(options: HomeOptions, link: InviteLink) -> bool:
+def matches_ca_pin(options: HomeOptions, link: InviteLink) -> bool:
     """Return whether the CA in `options` matches the invite's pin."""
     ca = options.ca_file
     return ca is not None and ca.exists() and pin_of(ca.read_bytes()) == link.pin
 
 
-async def use_link(
+async def redeem_invite(
     options: HomeOptions, link: InviteLink, name: str | None, port: int | None, on_note: OnNote
 ) -> tuple[HomeOptions, bool]:
     """Redeem an invite, with a new account if the home has none, and leave the home logged in.
@@ -59,7 +59,7 @@ async def use_link(
     `ConfigError`.
     """
     home = options.home_folder
-    link = link._replace(tracker=await answering_address(link))
+    link = link._replace(tracker=await first_reachable_url(link))
     with _staging_folder(home / f"joining-{link.pin}") as staging:
         candidate = await _with_cluster_of(options, link, staging)
         account, asked = None, False
@@ -79,10 +79,10 @@ async def use_link(
             asked = answer.asked
         if save_trackers(candidate) is None:
             replace_trackers(candidate)
-        forget_account(staging)
+        delete_credentials(staging)
     options = replace(options, trackers=candidate.trackers)
     if account is not None:
-        await call_peer(options, lambda client: client.account._sign_in(account.user, account.password))
+        await call_daemon(options, lambda client: client.account._sign_in(account.user, account.password))
     return options, asked
 
 
@@ -95,7 +95,7 @@ def _staging_folder(folder: Path) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        if kept_account(folder) is None:
+        if saved_credentials(folder) is None:
             shutil.rmtree(folder, ignore_errors=True)
             for path in made:
                 with suppress(OSError):  # The folder is no longer empty.
@@ -106,10 +106,10 @@ async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path
     """Return the options with the invite's cluster. Raises `TrimaranError` if they or the tracker belong to another."""
     if options.tracker_urls:
         # An account in the invite's cluster would overwrite the only copy of the home's password.
-        would_lose_account = kept_account(options.home_folder) is not None and not is_cluster_of_home(options)
-        if has_ca_of(options, link) and not would_lose_account:
+        would_lose_account = saved_credentials(options.home_folder) is not None and not is_cluster_of_home(options)
+        if matches_ca_pin(options, link) and not would_lose_account:
             return await _with_address_of(options, link)
-        other = "this home" if has_ca_of(options, link) else "the configured trackers"
+        other = "this home" if matches_ca_pin(options, link) else "the configured trackers"
         raise ConflictError(
             f"The invite belongs to a different cluster than {other}. Nothing was sent.",
             code="other-cluster",
@@ -123,8 +123,8 @@ async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path
             code="other-cluster",
             hint="Ask for a new invite.",
         ) from None
-    write_durably(kept_ca(staging), pem)
-    return replace(options, trackers=link.tracker, ca=str(kept_ca(staging)))
+    write_durably(saved_ca_path(staging), pem)
+    return replace(options, trackers=link.tracker, ca=str(saved_ca_path(staging)))
 
 
 async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOptions:
@@ -140,7 +140,7 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
     return replace(options, trackers=",".join(dict.fromkeys([link.tracker, *options.tracker_urls])))
 
 
-async def _enter(options: HomeOptions, link: InviteLink) -> EntryAnswer:
+async def _enter(options: HomeOptions, link: InviteLink) -> GroupEntryResponse:
     """Join the group as the logged-in user."""
     async with signed_in(options) as account:
         return await account.write(
@@ -150,7 +150,7 @@ async def _enter(options: HomeOptions, link: InviteLink) -> EntryAnswer:
 
 
 def _drop_address_if_void(
-    before: HomeOptions, candidate: HomeOptions, answer: EntryAnswer, on_note: OnNote
+    before: HomeOptions, candidate: HomeOptions, answer: GroupEntryResponse, on_note: OnNote
 ) -> HomeOptions:
     """Return the options to save: `before` if the invite was not valid, and otherwise `candidate`.
 
@@ -165,10 +165,10 @@ def _drop_address_if_void(
 
 async def _add_computer(
     options: HomeOptions, link: InviteLink, staging: Path, on_note: OnNote
-) -> KeptAccount | None:
+) -> SavedCredentials | None:
     """Redeem a device invite and save the device's password in the home. Return None if already logged in."""
     home = options.home_folder
-    check_home_is_of(home, options.tracker_urls, link.subject)
+    check_home_owner(home, options.tracker_urls, link.subject)
     if await _is_signed_in(options):
         on_note("This home is already logged in, so the invite was not used.")
         return None
@@ -177,29 +177,29 @@ async def _add_computer(
     return account
 
 
-async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> KeptAccount:
+async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging: Path) -> SavedCredentials:
     """Register a password for this device. It is staged, together with a new device key if the home has none."""
     home = options.home_folder
     key_file = home / KEY_FILE if (home / KEY_FILE).exists() else staging / KEY_FILE
-    account = kept_account(staging)  # An interrupted command may have redeemed the invite already.
+    account = saved_credentials(staging)  # An interrupted command may have redeemed the invite already.
     if account is None or account.user != link.subject or await _session_of(options, account) is None:
-        account = keep_new_account(staging, link.subject)
+        account = generate_credentials(staging, link.subject)
         body = new_computer_body(link.secret, account, certificates.load_or_make_key(key_file))
         try:
             async with tracker_client(options) as client:
                 await client.redeem_device_invite(body)
         except TrackerError as error:
             if error.outcome == "definite":
-                forget_account(staging)
+                delete_credentials(staging)
             raise
     return account
 
 
-def _keep_in_home(home: Path, staging: Path, account: KeptAccount) -> None:
+def _keep_in_home(home: Path, staging: Path, account: SavedCredentials) -> None:
     """Move the staged device key and account into the home."""
     if (staging / KEY_FILE).exists() and not (home / KEY_FILE).exists():
         (staging / KEY_FILE).replace(home / KEY_FILE)
-    keep_account(home, account)
+    save_credentials(home, account)
 
 
 async def _is_signed_in(options: HomeOptions) -> bool:
@@ -223,15 +223,15 @@ async def _use_signed_out(
     port: int | None,
     staging: Path,
     on_note: OnNote,
-) -> tuple[HomeOptions, KeptAccount, bool]:
+) -> tuple[HomeOptions, SavedCredentials, bool]:
     """Redeem the invite with the home's saved account in this cluster, or else with a new account.
 
     Without `name`, a tracker invite logs in as the user who created it. `before` holds the options without the
     invite's address. Returns the options, the account, and whether the join awaits approval.
     """
     home = options.home_folder
-    is_own_cluster = options.ca_file == kept_ca(home)
-    account = kept_account(staging) or (kept_account(home) if is_own_cluster else None)
+    is_own_cluster = options.ca_file == saved_ca_path(home)
+    account = saved_credentials(staging) or (saved_credentials(home) if is_own_cluster else None)
     if account is not None and (session := await _session_of(options, account)) is not None:
         if link.type == "tracker":
             return await join_as_tracker(options, link, None, port), account, False
@@ -239,19 +239,19 @@ async def _use_signed_out(
             trackers = client.as_session(session)
             own_groups = (await trackers.list_own_groups()).groups
             has_asked = any(group.name == link.subject and group.requested for group in own_groups)
-            if has_asked and kept_account(staging):
+            if has_asked and saved_credentials(staging):
                 return options, account, True  # An interrupted command has redeemed the invite already.
             answer = await trackers.enter_group(link.subject, link.secret)
             return _drop_address_if_void(before, options, answer, on_note), account, answer.asked
     if name is None and link.type == "tracker" and link.subject:
-        check_home_is_of(home, options.tracker_urls, link.subject)
+        check_home_owner(home, options.tracker_urls, link.subject)
         # This must come first, because adding the node consumes the invite.
         account = await _redeem_device_invite(options, link, staging)
         return await join_as_tracker(options, link, None, port), account, False
     if name is None:
         raise name_needed(f"Add it: {command_line('join', name='NAME')}")
-    check_home_is_of(home, options.tracker_urls, name)
-    account = keep_new_account(staging, name)
+    check_home_owner(home, options.tracker_urls, name)
+    account = generate_credentials(staging, name)
     try:
         if link.type == "tracker":
             new = NewAccount(user=name, password=account.password)
@@ -261,11 +261,11 @@ async def _use_signed_out(
         return options, account, answer.asked
     except (ConfigError, TrackerError) as error:
         if isinstance(error, ConfigError) or error.outcome == "definite":
-            forget_account(staging)
+            delete_credentials(staging)
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
             taken.hint = (
-                f"Choose another name. If the account is yours, you need a device invite. {NEXT_COMPUTER}"
+                f"Choose another name. If the account is yours, you need a device invite. {DEVICE_INVITE_HINT}"
             )
             if link.type == "tracker" and link.subject == name:
                 taken.hint = "Choose another name. If the account is yours, omit --name."
@@ -273,7 +273,7 @@ async def _use_signed_out(
         raise
 
 
-async def _session_of(options: HomeOptions, account: KeptAccount) -> str | None:
+async def _session_of(options: HomeOptions, account: SavedCredentials) -> str | None:
     """Log in and return the session token, or None if the trackers reject the credentials."""
     try:
         async with tracker_client(options) as client:

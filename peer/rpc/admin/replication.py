@@ -46,7 +46,7 @@ from trimaran.values import parse_shared_name
 
 WAIT_SECONDS: Final = 0.25  # The initial polling interval of `share --wait`.
 WAIT_SECONDS_MAX: Final = 2.0
-GROUPS_JUDGED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
+GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
 RISK_SECONDS_MAX: Final = 5.0
 NODE_SECONDS_MAX: Final = 2.0
 
@@ -57,7 +57,7 @@ NODE_SECONDS_MAX: Final = 2.0
 @performs(Replicas.add)
 async def keep(
     host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
-) -> r.KeepReport:
+) -> r.LocalReplica:
     engine = await host.engine()
     with translated_errors():
         await engine.agent.ensure_token(group)
@@ -94,7 +94,7 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
 
 
 @performs(Replicas.local)
-async def kept(host: Host) -> list[r.KeepReport]:
+async def kept(host: Host) -> list[r.LocalReplica]:
     return await (await host.session()).kept()
 
 
@@ -102,7 +102,7 @@ async def kept(host: Host) -> list[r.KeepReport]:
 
 
 @performs(Replicas.list)
-async def keepers(host: Host, group: str) -> t.KeepersAnswer:
+async def keepers(host: Host, group: str) -> t.ReplicasResponse:
     return await host.read(t.ListKeepers(group))
 
 
@@ -130,7 +130,7 @@ async def _find_replica(host: Host, group: str, typed: str) -> str:
 
 
 @performs(Replicas.approve)
-async def accept_keeper(host: Host, group: str, device: str) -> t.Done:
+async def approve_replica(host: Host, group: str, device: str) -> t.Done:
     peer_id = await _find_replica(host, group, device)
     return await host.write(c.AcceptKeeper(group, peer_id))
 
@@ -180,7 +180,7 @@ class _Fault(NamedTuple):
     fix: str
 
 
-async def trackers_fault(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
+async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
     """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
     voters = [node for node in nodes if node.role not in ("learner", "removed")]
     running = [node for node in voters if node.reachable]
@@ -229,25 +229,25 @@ def _host_of(node: t.NodeView) -> str:
 
 
 @performs(Replicas.redundancy)
-async def safety(host: Host, group: str) -> r.Safety:
+async def safety(host: Host, group: str) -> r.RedundancyStatus:
     async with host.account() as account:
         trackers = account.trackers.within(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
-    return _redundancy(group, risk, await trackers_fault(host, nodes))
+    return _redundancy(group, risk, await tracker_redundancy_problem(host, nodes))
 
 
-async def safety_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.Safety]:
-    """Return the redundancy of each group. `of_trackers` is the result of `trackers_fault`."""
+async def redundancy_of(host: Host, names: list[str], of_trackers: _Fault | None) -> list[r.RedundancyStatus]:
+    """Return the redundancy of each group. `of_trackers` is the result of `tracker_redundancy_problem`."""
     found = []
     with suppress(TrimaranError):  # The rest of the status is useful without this report.
         async with host.account() as account:
-            for group in names[:GROUPS_JUDGED_MAX]:
+            for group in names[:GROUPS_CHECKED_MAX]:
                 risk = await account.trackers.within(RISK_SECONDS_MAX).show_risk(group)
                 found.append(_redundancy(group, risk, of_trackers))
     return found
 
 
-def _redundancy(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r.Safety:
+def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) -> r.RedundancyStatus:
     """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
     fault = _replication_problem(group, risk) or of_trackers
     if fault:
@@ -257,9 +257,9 @@ def _redundancy(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r
         sentence = f"{group}: tolerates the loss of one device ({lost} already lost)"
     else:
         sentence = f"{group}: tolerates the loss of one device"
-    return r.Safety(
+    return r.RedundancyStatus(
         group=group,
-        can_lose_computer=not fault,
+        tolerates_device_loss=not fault,
         files=risk.files,
         at_risk=risk.at_risk,
         sentence=sentence,
@@ -269,7 +269,7 @@ def _redundancy(group: str, risk: t.RiskAnswer, of_trackers: _Fault | None) -> r
     )
 
 
-def _replication_problem(group: str, risk: t.RiskAnswer) -> _Fault | None:
+def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
     weak = risk.weakest
     counting = [replica for replica in risk.keepers if replica.counts]
@@ -294,7 +294,7 @@ def _replication_problem(group: str, risk: t.RiskAnswer) -> _Fault | None:
             "the replication factor is 1",
             f"An admin can raise it: {command_line('group config', group, 'replication_factor', '2')}",
         )
-    running = {replica.machine for replica in counting if not replica.off_since}
+    running = {replica.machine for replica in counting if not replica.offline_since}
     if len(running) < 2:
         off = [replica for replica in counting if replica.machine not in running]
         return _Fault(f"{len(running)} of 2 replicas online", _start_or_remove_hint(group, off))
@@ -306,14 +306,14 @@ def _replication_problem(group: str, risk: t.RiskAnswer) -> _Fault | None:
     fault = f"fewer than 2 online replicas have {what}{more}"
     # The other replicas download the version from any online holder, unless they are waiting for an offline replica
     # that still counts.
-    awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.off_since}
+    awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.offline_since}
     if off := [replica for replica in risk.keepers if replica.accepted and replica.peer_id in awaited]:
         return _Fault(fault, _start_or_remove_hint(group, off))
-    if holder.off_since:
+    if holder.offline_since:
         lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
         names = format_names(sorted(map(_name, weak.off or [holder])))
         return _Fault(fault, f"Start {names}. {lost}, an admin can {_give_up_hint(group, weak)}")
-    if len({replica.machine for replica in counting if not replica.full and not replica.off_since}) >= 2:
+    if len({replica.machine for replica in counting if not replica.full and not replica.offline_since}) >= 2:
         return _Fault(
             fault,
             f"Replication is in progress. If it stalls, run on each replica: {command_line('replica list')}",
@@ -343,13 +343,13 @@ def _give_up_hint(group: str, weak: t.WeakVersion) -> str:
     return f"remove the share: {command_line('rm', shared)}"
 
 
-def _add_replica_hint(group: str, risk: t.RiskAnswer) -> str:
+def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     """Return the step that gains a replica. A replica helps only on a device that has none yet."""
     taken = {replica.machine for replica in risk.keepers if replica.counts}
     for replica in risk.keepers:
-        if not replica.accepted and not replica.off_since and replica.machine not in taken:
+        if not replica.accepted and not replica.offline_since and replica.machine not in taken:
             return f"An admin can approve a pending one: {command_line('replica approve', group, _name(replica))}"
-    off = sorted(_name(replica) for replica in risk.keepers if replica.accepted and replica.off_since)
+    off = sorted(_name(replica) for replica in risk.keepers if replica.accepted and replica.offline_since)
     adding = command_line("replica add", group)
     if off:
         return f"Start {format_names(off)}, or add one on another device: {adding}"
@@ -371,8 +371,8 @@ async def require_other_keeper(host: Host, group: str) -> None:
 
 
 async def wait_for_keepers(
-    host: Host, shared: r.ShareReport, timeout_seconds: float | None, on_progress: r.OnProgress
-) -> r.ShareReport:
+    host: Host, shared: r.ShareResult, timeout_seconds: float | None, on_progress: r.OnProgress
+) -> r.ShareResult:
     """Poll the trackers until a version has reached the group's replication factor, and return the updated report.
 
     If the share is queued because the trackers are offline, this first waits for its publication. Raises
@@ -421,7 +421,7 @@ async def wait_for_keepers(
     )
 
 
-def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Exception] | None) -> r.ShareReport:
+def _published(queued: r.ShareResult, task: asyncio.Task[r.ShareResult | Exception] | None) -> r.ShareResult:
     """Return the result of a queued share whose task has ended, or raise its error."""
     if task is None or task.cancelled():
         raise UnfinishedError(
@@ -434,7 +434,7 @@ def _published(queued: r.ShareReport, task: asyncio.Task[r.ShareReport | Excepti
     return outcome
 
 
-def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> bool:
+def _is_kept(shared: r.ShareResult, answer: t.CopiesResponse, machine: str) -> bool:
     """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
 
     `machine` is the machine id of this device.
@@ -457,7 +457,7 @@ def _is_kept(shared: r.ShareReport, answer: t.CopiesAnswer, machine: str) -> boo
     return True
 
 
-async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -> r.Progress:
+async def _progress(host: Host, shared: r.ShareResult, answer: t.CopiesResponse) -> r.Progress:
     """Report how many replicas have the version, and which are offline or full.
 
     Raises `ConflictError` if every replica has the version, but they report too few distinct devices.
@@ -480,9 +480,9 @@ async def _progress(host: Host, shared: r.ShareReport, answer: t.CopiesAnswer) -
     notes = [f"{copies.kept} of {format_count(copies.wanted, 'replica')} {has} it"]
     notes += [f"{_name(replica)} is full" for replica in others if replica.full]
     notes += [
-        f"{_name(replica)} is offline since {format_time(replica.off_since)}"
+        f"{_name(replica)} is offline since {format_time(replica.offline_since)}"
         for replica in others
-        if replica.off_since
+        if replica.offline_since
     ]
     return r.Progress(
         group=group,

@@ -91,25 +91,25 @@ class Version(NamedTuple):
 
         return await self._run_on_tree(listing)
 
-    async def reach(self, depth: int | None, offset: int, limit: int) -> r.Reach:
+    async def reach(self, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
         """Return one page of the entries reachable from the path, following symbolic links, down to `depth`."""
         if (file := self.manifest.find(self.path)) is not None:
-            return r.Reach(top=r.Step(self._entry(file)), steps=[], total=0)
+            return r.ResolvedTree(top=r.ResolvedEntry(self._entry(file)), steps=[], total=0)
 
-        def reach(tree: Tree) -> r.Reach:
+        def reach(tree: Tree) -> r.ResolvedTree:
             # The entries are cached because many links may lead to the same folder.
             entry = functools.cache(lambda row: self._entry(tree.item(row)))
 
-            def step(row: int, leads_to: int) -> r.Step:
+            def step(row: int, leads_to: int) -> r.ResolvedEntry:
                 has_target = leads_to >= 0 and leads_to != row
-                return r.Step(entry(row), entry(leads_to) if has_target else None)
+                return r.ResolvedEntry(entry(row), entry(leads_to) if has_target else None)
 
             top = self._found(tree.follow(self.path))
             is_entered = depth != 0 and tree.leaf(top) is None
             rows = _LISTINGS.reach(self.manifest, top, depth) if is_entered else ()
             # `rows` is a flat list of pairs: an entry's row, and the row that the entry resolves to.
             window = rows[2 * offset : 2 * (offset + min(limit, ENTRIES_MAX))]
-            return r.Reach(
+            return r.ResolvedTree(
                 top=step(tree.follow(self.path, is_last_followed=False), top),
                 steps=list(map(step, window[::2], window[1::2])),
                 total=len(rows) // 2,
@@ -207,5 +207,5 @@ async def browse(
 
 
 @performs(Files._reach)
-async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.Reach:
+async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.ResolvedTree:
     return await (await look(host, shared)).reach(depth, offset, limit)

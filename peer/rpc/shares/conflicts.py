@@ -13,15 +13,15 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from peer.download.errors import OBEYED
+from peer.download.errors import UNSAFE_PATH
 from peer.follow.rules import NAME_TAKEN
 from peer.home.records import Copy
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.plan import beside, two_sides
+from peer.storage.plan import conflict_copy_path, conflict_message
 from peer.storage.trash import Trash
 from trimaran.errors import ConflictError, NotFoundError
-from trimaran.reports import FollowReport, HeldBack, State
+from trimaran.reports import SyncFolder, SkippedShare, State
 
 UPDATE_SECONDS_MAX: Final = 20.0  # How long `settle` waits for a running download.
 POLL_SECONDS: Final = 0.1
@@ -39,19 +39,19 @@ class Obstacle(Struct, frozen=True, kw_only=True):
     is_here: bool = False  # True for a conflict, whose path exists in a working copy.
 
 
-async def followed(host: Host, group: str) -> FollowReport | None:
+async def followed(host: Host, group: str) -> SyncFolder | None:
     """Return the sync status of a group, or None if the group is not synced."""
     return next((report for report in await (await host.session()).followed() if report.group == group), None)
 
 
-async def _copies(host: Host, report: FollowReport) -> dict[str, Copy]:
+async def _copies(host: Host, report: SyncFolder) -> dict[str, Copy]:
     """Return the working copies in the synced folder, by share name."""
     copies = (await host.engine()).catalog.copies.values()
     own = (copy for copy in copies if copy.group.name == report.group and not copy.is_removed)
     return {copy.name: copy for copy in own if copy.path.rpartition("/")[0] == report.folder.rstrip("/")}
 
 
-async def obstacles(host: Host, report: FollowReport) -> list[Obstacle]:
+async def obstacles(host: Host, report: SyncFolder) -> list[Obstacle]:
     """Return the conflicts, followed by the shares that were skipped although the user wants them."""
     copies = await _copies(host, report)
     may_change = not (report.mode == "mirror" or report.command)
@@ -66,21 +66,21 @@ async def obstacles(host: Host, report: FollowReport) -> list[Obstacle]:
         for copy in copies.values()
         for path, why in sorted(copy.conflicts.items())
     ]
-    wanted = (held for held in report.held_back if not held.is_chosen)
+    wanted = (held for held in report.held_back if not held.is_intentional)
     return found + [_skipped_obstacle(held, copies.get(held.name), may_change=may_change) for held in wanted]
 
 
 def _has_two_sides(copy: Copy, path: str) -> bool:
-    return copy.conflicts.get(path) == two_sides(path)
+    return copy.conflicts.get(path) == conflict_message(path)
 
 
-def _skipped_obstacle(held: HeldBack, copy: Copy | None, *, may_change: bool) -> Obstacle:
+def _skipped_obstacle(held: SkippedShare, copy: Copy | None, *, may_change: bool) -> Obstacle:
     name = held.name
     if copy is not None and copy.update is not None and copy.update.state is State.PAUSED:
         return Obstacle(name=name, path=name, why=held.why, remedy="resume")
     if may_change and copy is not None and copy.is_pinned:
         return Obstacle(name=name, path=name, why="pinned to a specific version", remedy="replace")
-    if may_change and held.why.startswith(OBEYED):  # The download will list the paths and ask for consent.
+    if may_change and held.why.startswith(UNSAFE_PATH):  # The download will list the paths and ask for consent.
         return Obstacle(name=name, path=name, why="contains an unsafe path", remedy="replace")
     is_in_the_way = held.why == NAME_TAKEN.why or (copy is not None and copy.is_watched)
     return Obstacle(
@@ -123,12 +123,12 @@ async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mi
 
 def _move(trash: Trash, copy: Copy, path: str, keep: Literal["mine", "group"]) -> bool:
     """Keep one side and trash the other. Return False if the conflict copy is gone. Blocks. Raises `OSError`."""
-    if not os.path.lexists(copy.folder / beside(path)):
+    if not os.path.lexists(copy.folder / conflict_copy_path(path)):
         return False
     with Tree(copy.folder) as tree:
-        trash.put(copy, tree, beside(path) if keep == "mine" else path)
+        trash.put(copy, tree, conflict_copy_path(path) if keep == "mine" else path)
         if keep == "group":
-            rename_new(tree.at(beside(path)), tree.at(path))
+            rename_new(tree.at(conflict_copy_path(path)), tree.at(path))
     return True
 
 

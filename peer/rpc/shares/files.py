@@ -29,7 +29,7 @@ from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import secrets_found, why_secret
 from state_machine import commands as c
-from state_machine.schema.names import is_key_user, message_fault
+from state_machine.schema.names import is_key_user, message_error
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
@@ -66,7 +66,7 @@ async def share(
     wait: bool,
     timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
     on_progress: r.OnProgress,
-) -> r.ShareReport:
+) -> r.ShareResult:
     check_message(message)
     status = await asyncio.to_thread(path.stat)  # This fails on a mistyped path before a group is created.
     checks_secrets = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
@@ -90,7 +90,7 @@ async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool
 
     Returns whether the trackers are unreachable, and whether the group has to be created.
     """
-    is_offline = await offline.are_trackers_away(host)
+    is_offline = await offline.is_outage_confirmed(host)
     await groups.refuse_reader(host, group, is_offline=is_offline)
     if wait and not is_offline:
         with suppress(UnavailableError):  # The share is then queued, and the replicas are checked later.
@@ -109,7 +109,7 @@ async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool
 
 
 def check_message(message: str) -> None:
-    if fault := message_fault(message):
+    if fault := message_error(message):
         raise usage_error(f"{fault.capitalize()}. Nothing was changed.", "Write one short line.")
 
 
@@ -174,8 +174,8 @@ async def versions(host: Host, shared: str) -> list[t.FileView]:
 
 
 @performs(Client.ls)
-async def list_or_recall(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
-    return await offline.ask_or_recall(
+async def list_or_cached(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
+    return await offline.query_or_cached(
         host, lambda: list_files(host, group), lambda known: known.files(group)
     )
 
@@ -190,9 +190,9 @@ async def show_file(host: Host, shared: str) -> t.FileView:
 
 
 @performs(Files.info)
-async def info_or_recall(host: Host, shared: str) -> r.FileInfo:
+async def info_or_cached(host: Host, shared: str) -> r.FileInfo:
     group, name = parse_shared_name(shared)
-    return await offline.ask_or_recall(
+    return await offline.query_or_cached(
         host, lambda: info(host, shared), lambda known: known.file(group, name)
     )
 
@@ -210,8 +210,8 @@ async def info(host: Host, shared: str) -> r.FileInfo:
 
 @performs(Client._get)
 async def get(
-    host: Host, group: str, name: str, to: Path, choices: r.GetChoices, on_progress: r.OnProgress
-) -> r.GetReport:
+    host: Host, group: str, name: str, to: Path, choices: r.DownloadOptions, on_progress: r.OnProgress
+) -> r.DownloadResult:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
     name, version = split_version(name)
     wish = Wish(
@@ -228,7 +228,7 @@ async def get(
 
 async def _download(
     host: Host, group: str, name: str, to: Path, wish: Wish, on_progress: r.OnProgress
-) -> r.GetReport:
+) -> r.DownloadResult:
     session, downloads = await host.session(), (await host.engine()).downloads
     try:
         return await downloads.get(group, name, to, wish, on_progress)
@@ -239,7 +239,7 @@ async def _download(
         raise
 
 
-async def get_asking(
+async def get_with_consent(
     host: Host,
     group: str,
     name: str,
@@ -247,7 +247,7 @@ async def get_asking(
     only: tuple[str, ...],
     consent: str,
     on_progress: r.OnProgress,
-) -> r.GetReport:
+) -> r.DownloadResult:
     """Update a working copy to the current version, asking for consent before overwriting. Raises `TrimaranError`.
 
     Pass an empty `consent` first. If that raises `ConsentError`, ask the user and repeat the call with the error's
@@ -260,7 +260,7 @@ async def get_asking(
 
 
 @performs(Transfers.list)
-async def ps(host: Host) -> list[r.PsRow]:
+async def ps(host: Host) -> list[r.Transfer]:
     return await (await host.session()).ps()
 
 
@@ -291,7 +291,7 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
 
 
 @performs(Client.verify)
-async def verify(host: Host, shared: str) -> r.PsRow:
+async def verify(host: Host, shared: str) -> r.Transfer:
     engine = await host.engine()
     await engine.keepers.verify(*parse_shared_name(shared))
     row = await engine.downloads.verify(*parse_shared_name(shared))
@@ -314,7 +314,7 @@ async def create_link(
     valid_seconds: t.ValidSeconds,
     torrent: Path | None,
     on_progress: r.OnProgress,
-) -> r.GuestLinkReport:
+) -> r.PublicLinkInfo:
     group, name = parse_shared_name(shared)
     engine = await host.engine()
     if is_key_user(engine.signed_in_as):
@@ -335,11 +335,11 @@ async def create_link(
 
 
 @performs(Links.list)
-async def list_links(host: Host) -> list[r.GuestLinkReport]:
+async def list_links(host: Host) -> list[r.PublicLinkInfo]:
     return await (await host.session()).guest_links()
 
 
 @performs(Links.revoke)
-async def end_link(host: Host, link: str) -> r.GuestLinkReport:
+async def end_link(host: Host, link: str) -> r.PublicLinkInfo:
     links = (await host.engine()).guest_links
     return links.report(await links.end(link))

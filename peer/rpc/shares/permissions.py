@@ -14,7 +14,7 @@ from trimaran.reports import SharedFile
 Describe = Callable[[t.FileView | SharedFile], dict[str, Any]]
 
 
-def with_rights(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
+def with_permissions(user: str, role: str | None, editors: t.EDITORS | None = None) -> Describe:
     """Return a function that converts a file to a dict with the extra keys `may_replace` and `may_manage`."""
     rights = FileRights(user, role, editors)
     return lambda file: (

@@ -12,13 +12,13 @@ from trimaran.errors import UsageError
 
 
 async def read_range(
-    host: Host, entry: r.Entry, start: int, end: int, *, takes_all: bool = False
+    host: Host, entry: r.Entry, start: int, end: int, *, reads_whole_range: bool = False
 ) -> AsyncGenerator[bytes | memoryview]:
     """Yield the verified bytes in `[start, end)` in order, in blocks of at most a few MiB. The caller closes the
     generator.
 
     `end` may be past the end of the file. A failed read raises `TrimaranError` and is never cut short silently.
-    `takes_all` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
+    `reads_whole_range` increases the read-ahead for callers that, unlike a browser, will probably consume the whole range.
     """
     if start < 0:
         raise UsageError(
@@ -26,7 +26,7 @@ async def read_range(
         )
     try:
         async with aclosing(
-            (await host.engine()).readings.read(entry, start, end, takes_all=takes_all)
+            (await host.engine()).readings.read(entry, start, end, reads_whole_range=reads_whole_range)
         ) as blocks:
             async for block in blocks:
                 yield block

@@ -85,7 +85,7 @@ def _has_ended(report: r.Rollout) -> bool:
     if report.fetching:
         return False
     if report.failed:
-        names = [device.label for device in report.followers if device.standing == "failed"]
+        names = [device.label for device in report.followers if device.sync_status == "failed"]
         # The trackers count these devices, but do not list them.
         names += [""] * (report.failed - len(names))
         raise ConflictError(
@@ -94,7 +94,7 @@ def _has_ended(report: r.Rollout) -> bool:
             details=_details(report),
             hint=f"Failed commands and downloads are retried. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
         )
-    if report.off > report.long_off:
+    if report.off > report.long_offline:
         return False
     if report.is_list_full:
         raise ConflictError(
@@ -104,16 +104,16 @@ def _has_ended(report: r.Rollout) -> bool:
         )
     if not report.done:
         raise NotFoundError(
-            f"No online device{report.key_words} syncs {report.group}/{report.name}.",
+            f"No online device{report.key_phrase} syncs {report.group}/{report.name}.",
             code="no-followers",
             details=_details(report),
-            hint=report.how_to_follow,
+            hint=report.sync_hint,
         )
     return True
 
 
 def _details(report: r.Rollout) -> tuple[str, ...]:
-    behind = [device for device in report.followers if device.standing not in ("done", "unwanted")]
+    behind = [device for device in report.followers if device.sync_status not in ("done", "unwanted")]
     lines = [f"{device.label}: {device.words}" for device in behind[:NAMED_MAX]]
     more = report.failed + report.fetching + report.off - len(lines)
     return (*lines, f"and {more} more") if more else tuple(lines)

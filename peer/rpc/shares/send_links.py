@@ -27,15 +27,15 @@ from peer.home.home import HomeInUseError
 from peer.rpc.host import Host, Port, SendData, performs
 from peer.rpc.shares import files, streams
 from peer.send_links.dht import PUBLIC_NODES, Dht
-from peer.send_links.discovery import MeetingPlace
+from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.homes import (
-    FileLinkHome,
+    SendLinkHome,
     delete_unused_homes,
     home_for_reading,
     home_for_receiving,
     home_for_sending,
 )
-from peer.send_links.link import FileLink, parse_file_link
+from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP
 from peer.session.send_link import LinkSession
 from peer.settings import PeerSettings
@@ -56,7 +56,7 @@ ARRIVAL_SECONDS: Final = 2.0  # Time for other peers to learn of a completed dow
 
 
 async def _link_host(
-    host: Host, settings: PeerSettings, home: FileLinkHome, link: FileLink | None, places: list[MeetingPlace]
+    host: Host, settings: PeerSettings, home: SendLinkHome, link: SendLink | None, places: list[DiscoveryMethod]
 ) -> Host:
     """Return a host for the temporary home of a send link. The sender passes no `link`. The caller closes the host."""
     await asyncio.to_thread(delete_unused_homes, settings.home)
@@ -84,22 +84,22 @@ def _without_trackers(host: Host, up_bytes_per_second: int = 0) -> PeerSettings:
 
 
 def _places(
-    meeting: r.Meeting, on_note: r.OnNote, *, lan: bool = False, dht: bool = False
-) -> list[MeetingPlace]:
-    """Return the discovery methods that the user enabled (`meeting`) or the link asks for (`lan`, `dht`)."""
-    places: list[MeetingPlace] = []
+    discovery: r.Discovery, on_note: r.OnNote, *, lan: bool = False, dht: bool = False
+) -> list[DiscoveryMethod]:
+    """Return the discovery methods that the user enabled (`discovery`) or the link asks for (`lan`, `dht`)."""
+    places: list[DiscoveryMethod] = []
     no_zeroconf = "Local discovery needs zeroconf, which is not installed."
-    if (meeting.lan or lan) and find_spec("zeroconf") is not None:
+    if (discovery.lan or lan) and find_spec("zeroconf") is not None:
         from peer.send_links.lan import Lan  # noqa: PLC0415 - an optional extra
 
         places.append(Lan())
-    elif meeting.lan:
+    elif discovery.lan:
         raise usage_error(no_zeroconf, f"Install it: {install_command('lan')}")
     elif lan:
         on_note(f"{no_zeroconf} Install it: {install_command('lan')}")
-    if meeting.dht or dht:
+    if discovery.dht or dht:
         places.append(
-            Dht([parse_host_port(node, "--dht-nodes") for node in meeting.dht_nodes] or PUBLIC_NODES)
+            Dht([parse_host_port(node, "--dht-nodes") for node in discovery.dht_nodes] or PUBLIC_NODES)
         )
         on_note("Using the DHT to find peers. DHT nodes see this device's address, but not the file.")
     return places
@@ -112,7 +112,7 @@ def _places(
 async def send(
     host: Host,
     path: Path,
-    on_ready: Callable[[r.SendReport], None],
+    on_ready: Callable[[r.SendResult], None],
     name: str | None,
     valid_seconds: ValidSeconds | None,
     exclude: tuple[str, ...],
@@ -123,7 +123,7 @@ async def send(
     addresses: tuple[str, ...],
     map_port: bool,
     up_bytes_per_second: files.Count,
-    meeting: r.Meeting,
+    discovery: r.Discovery,
     on_progress: r.OnProgress,
     on_note: r.OnNote,
 ) -> None:
@@ -133,7 +133,7 @@ async def send(
     settings = replace(_without_trackers(host, up_bytes_per_second), advertise=advertise, map_port=map_port)
     try:
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
-        async with await _link_host(host, settings, home, None, _places(meeting, on_note)) as linked:
+        async with await _link_host(host, settings, home, None, _places(discovery, on_note)) as linked:
             session = await _start_on_port(linked, home, port)
             shared = await (await linked.engine()).publisher.share(
                 path,
@@ -145,11 +145,11 @@ async def send(
             )
             for warning in shared.warnings:
                 on_note(warning)
-            link = session.link(shared.name, lan=meeting.lan, dht=meeting.dht)
+            link = session.link(shared.name, lan=discovery.lan, dht=discovery.dht)
             if session.engine is not None and session.engine.port_mapping is not None:
                 on_note(session.engine.port_mapping.report)
             on_ready(
-                r.SendReport(
+                r.SendResult(
                     link=str(link),
                     name=link.name,
                     kind=link.kind,
@@ -173,7 +173,7 @@ async def send(
         ) from None
 
 
-async def _start_on_port(linked: Host, home: FileLinkHome, port: int | None) -> LinkSession:
+async def _start_on_port(linked: Host, home: SendLinkHome, port: int | None) -> LinkSession:
     """Start the sender's engine. Without `port`, reuse the previous port if it is free, so that the link stays valid."""
     wanted = home.port if port is None else port
     linked.settings = replace(linked.settings, listen=f"0.0.0.0:{wanted or 0}")
@@ -231,16 +231,16 @@ async def receive(
     host: Host,
     link: str,
     to: Path,
-    choices: r.GetChoices,
+    choices: r.DownloadOptions,
     seed: bool,
-    meeting: r.Meeting,
-    on_ready: Callable[[r.GetReport], None],
+    discovery: r.Discovery,
+    on_ready: Callable[[r.DownloadResult], None],
     on_progress: r.OnProgress,
     on_note: r.OnNote,
-) -> r.GetReport:
+) -> r.DownloadResult:
     parsed = _parsed(link)
     on_note(f"{parsed.name}: {format_size(parsed.size_bytes)}, from the peers that have this link.")
-    settings, places = _without_trackers(host), _places(meeting, on_note, lan=parsed.lan, dht=parsed.dht)
+    settings, places = _without_trackers(host), _places(discovery, on_note, lan=parsed.lan, dht=parsed.dht)
     home = home_for_receiving(settings.home, parsed, to)
     async with await _link_host(host, settings, home, parsed, places) as linked:
         try:
@@ -264,7 +264,7 @@ async def receive(
 
 @performs(Client.read_link)
 async def read_link(
-    host: Host, link: str, on_data: SendData, on_ready: Callable[[r.Entry], None], meeting: r.Meeting
+    host: Host, link: str, on_data: SendData, on_ready: Callable[[r.Entry], None], discovery: r.Discovery
 ) -> None:
     parsed = _parsed(link)
     if parsed.kind == "folder":
@@ -274,7 +274,7 @@ async def read_link(
             code="is-folder",
         )
     settings = _without_trackers(host)
-    places = _places(meeting, lambda _: None, lan=parsed.lan, dht=parsed.dht)
+    places = _places(discovery, lambda _: None, lan=parsed.lan, dht=parsed.dht)
     home = await asyncio.to_thread(home_for_reading, settings.home, parsed)
     try:
         async with await _link_host(host, settings, home, parsed, places) as linked:
@@ -298,9 +298,9 @@ async def read_link(
         await asyncio.to_thread(shutil.rmtree, home.folder, ignore_errors=True)
 
 
-def _parsed(link: str) -> FileLink:
+def _parsed(link: str) -> SendLink:
     try:
-        return parse_file_link(link)
+        return parse_send_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from error
 
@@ -326,7 +326,7 @@ async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
 @performs(Client._get_torrent)
 async def get_torrent(
     host: Host, source: str, to: Path, down_bytes_per_second: int, on_progress: r.OnProgress
-) -> r.TorrentReport:
+) -> r.TorrentResult:
     is_magnet = source.startswith("magnet:")
     if is_magnet:
         name = parse_qs(source.partition("?")[2]).get("dn", ["magnet link"])[0]
@@ -357,7 +357,7 @@ async def get_torrent(
     )
     started = time.monotonic()
     complete = await download(request, report_progress)
-    return r.TorrentReport(
+    return r.TorrentResult(
         path=complete.path,
         size_bytes=complete.size_bytes,
         verified=True,

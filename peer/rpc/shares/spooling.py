@@ -79,8 +79,8 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
         raise known from error
 
 
-@performs(Client._folder_for_copy)
-async def folder_for_copy(
+@performs(Client._prepare_stream)
+async def prepare_stream(
     host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
 ) -> str:
     """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
@@ -110,8 +110,8 @@ async def folder_for_copy(
         raise
 
 
-@performs(Client._share_copy)
-async def share_copy(
+@performs(Client._share_spooled)
+async def share_spooled(
     host: Host,
     path: Path,
     group: str,
@@ -121,8 +121,8 @@ async def share_copy(
     wait: bool,
     timeout_seconds: Annotated[float, msgspec.Meta(gt=0)] | None,
     on_progress: r.OnProgress,
-    on_shared: Callable[[r.ShareReport], None],
-) -> r.ShareReport:
+    on_shared: Callable[[r.ShareResult], None],
+) -> r.ShareResult:
     """Share a spooled file. `on_shared` is called before the optional wait for replicas."""
     files.check_message(message)
     engine = await host.engine()

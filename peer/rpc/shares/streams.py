@@ -15,7 +15,7 @@ from trimaran.rpc.files import Files
 
 @performs(Files._read)
 async def read(host: Host, entry: r.Entry, start: Count, end: Count, on_data: SendData) -> None:
-    async with aclosing(read_range(host, entry, start, end, takes_all=True)) as parts:
+    async with aclosing(read_range(host, entry, start, end, reads_whole_range=True)) as parts:
         async for part in parts:
             await on_data(part)
 

@@ -11,7 +11,7 @@ import msgspec
 from peer.rpc.folders import require_folder
 from peer.rpc.host import Host, performs
 from peer.rpc.shares import files
-from peer.settings import FollowOptions
+from peer.settings import SyncOptions
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
 from trimaran.hints import command_line
@@ -36,8 +36,8 @@ async def add(
     allow_secrets: tuple[str, ...],
     dereference: bool | None,
     on_progress: r.OnProgress,
-) -> r.FollowReport:
-    options = FollowOptions(
+) -> r.SyncFolder:
+    options = SyncOptions(
         only=include,
         exclude=exclude,
         max_size_bytes=max_size_bytes,
@@ -50,7 +50,7 @@ async def add(
         if allow_secrets or dereference:
             raise usage_error("--allow-secret and --dereference need --mode send-only. Nothing was changed.")
         return await _receive(host, shared, path, options)
-    if options != FollowOptions(exclude=exclude):
+    if options != SyncOptions(exclude=exclude):
         raise usage_error(
             "--include, --max-size, --quota, --from-now and --exec need a mode that receives. Nothing was changed."
         )
@@ -81,7 +81,7 @@ async def add(
     return _send_only(group, published.name, str(path), reason)
 
 
-async def _receive(host: Host, group: str, path: Path | None, options: FollowOptions) -> r.FollowReport:
+async def _receive(host: Host, group: str, path: Path | None, options: SyncOptions) -> r.SyncFolder:
     if "/" in group:
         group, name = parse_shared_name(group)
         raise usage_error(
@@ -96,8 +96,8 @@ async def _receive(host: Host, group: str, path: Path | None, options: FollowOpt
     return await follower.follow(group, path, options)
 
 
-def _send_only(group: str, name: str, path: str, reason: str) -> r.FollowReport:
-    return r.FollowReport(group=group, name=name, folder=path, mode="send-only", here=1, reason=reason)
+def _send_only(group: str, name: str, path: str, reason: str) -> r.SyncFolder:
+    return r.SyncFolder(group=group, name=name, folder=path, mode="send-only", here=1, reason=reason)
 
 
 @performs(Sync.remove)
@@ -119,7 +119,7 @@ async def remove(host: Host, shared: str) -> None:
 
 
 @performs(Sync.list)
-async def list_folders(host: Host) -> list[r.FollowReport]:
+async def list_folders(host: Host) -> list[r.SyncFolder]:
     session = await host.session()
     sending = [
         _send_only(row.group, row.name, row.path, row.reason) for row in await session.ps() if row.is_watched

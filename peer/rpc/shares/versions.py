@@ -64,7 +64,7 @@ async def _revert_watched_copies(host: Host, file: t.FileView) -> list[str]:
         return []
     tasks = {}
     for copy in engine.catalog.find(file.group, file.name):
-        if not copy.is_watched or copy.is_removed or engine.agent.credentials.is_earlier_group(*copy.group):
+        if not copy.is_watched or copy.is_removed or engine.agent.credentials.is_former_group(*copy.group):
             continue
         is_current = copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id
         if not is_current:
@@ -231,8 +231,8 @@ async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[Trash
     return trash, await asyncio.to_thread(find)
 
 
-def _report(row: TrashRow, stored_at: Path | None = None) -> r.Trashed:
-    return r.Trashed(
+def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
+    return r.TrashEntry(
         id=row.stored[:ID_CHARS],
         group=row.group_key.rpartition("/")[0],
         name=row.name,
@@ -246,12 +246,12 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.Trashed:
 
 
 @performs(declared.Trash.list)
-async def list_trash(host: Host, below: Path | None) -> list[r.Trashed]:
+async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
     return [_report(row) for row in (await _trash(host, (below,) if below else ()))[1]]
 
 
 @performs(declared.Trash.restore)
-async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
+async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
     """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
     trash, rows = await _trash(host, ())
     rows = [row for row in rows if row.stored[:ID_CHARS] == what.name] or (await _trash(host, (what,)))[1]
@@ -291,7 +291,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.Trashed]:
 
 
 @performs(declared.Trash.empty)
-async def empty(host: Host, below: Path | None) -> list[r.Trashed]:
+async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
     trash, rows = await _trash(host, (below,) if below else ())
     await asyncio.to_thread(trash.delete, rows)
     return [_report(row) for row in rows]

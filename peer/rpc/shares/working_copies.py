@@ -12,8 +12,8 @@ from peer.home.records import Copy, GroupKey
 from peer.rpc.host import Host
 from peer.sharing.choices import Given
 from peer.storage.index import Index, Status
-from peer.storage.unsafe_paths import first_obeyed
-from trimaran.reports import Entry, PsRow, State
+from peer.storage.unsafe_paths import first_unsafe_path
+from trimaran.reports import Entry, Transfer, State
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
 Mark = Literal["", "here", "part", "old", "changed"]
@@ -39,7 +39,7 @@ def _is_own(copy: Copy) -> bool:
     return copy.kept is None and not copy.is_removed
 
 
-def own_rows(host: Host, rows: Sequence[PsRow]) -> list[PsRow]:
+def own_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
     """Return the transfer rows without the downloads of replicas."""
     engine = host.running_engine
     downloads = engine.downloads.unfinished.values() if engine else ()
@@ -92,14 +92,14 @@ async def earlier_copy(host: Host, group: str, name: str) -> Path | None:
     copies = [
         copy
         for copy in catalog.find(group, name)
-        if _is_own(copy) and (copy.top == name or copy.is_source or first_obeyed(name) is None)
+        if _is_own(copy) and (copy.top == name or copy.is_source or first_unsafe_path(name) is None)
     ]
     # Prefer a watched copy, whose file watcher is waiting for the update.
     copies.sort(key=lambda copy: copy.is_watched)
     return copies[-1].output if copies else None
 
 
-async def gets_others(host: Host, group: str, name: str, only: tuple[str, ...]) -> bool:
+async def selects_other_files(host: Host, group: str, name: str, only: tuple[str, ...]) -> bool:
     """Return whether an unfinished download of the share selects different files than `only`."""
     return any(download.update.selection.only != only for download in await _unfinished(host, group, name))
 

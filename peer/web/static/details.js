@@ -78,7 +78,7 @@ function Copies({ file, row }) {
   const count = Math.max(info.copies?.all || 0, holders.length);
   const describeHolder = (holder) => {
     const name = holder.computer ? `${holder.user}/${holder.computer}` : holder.user;
-    return holder.off_since ? `${name} (offline)` : name;
+    return holder.offline_since ? `${name} (offline)` : name;
   };
   return html`<${Fact} label="Copies">
     <span class=${count < 2 ? "state waiting" : ""}>${count ? `On ${pluralize(count, "device")}` : "No device has a complete copy"}</span>
@@ -94,14 +94,14 @@ function Rollout({ file }) {
     return null;
   }
   const listed = rollout.followers
-    .filter((device) => !["done", "unwanted"].includes(device.standing))
+    .filter((device) => !["done", "unwanted"].includes(device.sync_status))
     .slice(0, NAMES_MAX);
   const statusText = { off: "is offline", fetching: "is downloading it", failed: "failed to sync it" };
   return html`<${Fact} label="Rollout">
     ${rollout.done.toLocaleString("en")} of ${(rollout.done + behind).toLocaleString("en")} ${rollout.done === 1 ? "has" : "have"} it
     <ul class="quiet">${listed.map(
-      (device) => html`<li key=${device.peer_id} class=${device.standing === "failed" ? "state bad" : ""}>
-        <bdi>${device.user}/${device.computer}</bdi> ${statusText[device.standing]}${device.why && html`: <bdi>${device.why}</bdi>`}</li>`,
+      (device) => html`<li key=${device.peer_id} class=${device.sync_status === "failed" ? "state bad" : ""}>
+        <bdi>${device.user}/${device.computer}</bdi> ${statusText[device.sync_status]}${device.why && html`: <bdi>${device.why}</bdi>`}</li>`,
     )}
       ${behind > listed.length && html`<li>and ${pluralize(behind - listed.length, "other")}</li>`}
       ${rollout.is_list_full && html`<li>There may be more devices. The trackers' list is full.</li>`}</ul><//>`;

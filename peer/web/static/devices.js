@@ -14,7 +14,7 @@ import { isAccessKey } from "/roles.js";
  * `showOutcome` displays the first messages before the slower follow-up request has finished.
  */
 async function removeDevice({ peer_id }, name, showOutcome) {
-  const impact = await callAction("devices.consequences", { peer_id });
+  const impact = await callAction("devices.impact", { peer_id });
   const text = [
     "It is locked out immediately, along with any copy of its home folder. Your unused device invites are revoked.",
     "Files that it has downloaded remain on its disk.",
@@ -29,7 +29,7 @@ async function removeDevice({ peer_id }, name, showOutcome) {
     "If it was stolen, also remove every device that was added after the theft, even if you recognize its name.",
   ];
   showOutcome(messages);
-  const followUp = await callAction("devices.after_removal", {}).catch(() => null);
+  const followUp = await callAction("devices.residual_access", {}).catch(() => null);
   const trackers = Object.keys(followUp?.trackers ?? {});
   const node = trackers.length > 1 ? "NODE" : trackers[0];
   const trackerWarning =

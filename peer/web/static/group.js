@@ -202,7 +202,7 @@ function Notes({ group, rows, problems }) {
 }
 
 function SyncButton({ followed, onClick }) {
-  const skippedCount = followed?.held_back.filter((entry) => !entry.is_chosen).length;
+  const skippedCount = followed?.held_back.filter((entry) => !entry.is_intentional).length;
   const warning = followed?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
   return html`<button class="plain" onClick=${onClick}><${Icon} name=${followed ? "done" : "down"}/>${followed ? "Syncing" : "Sync"}
     ${

@@ -60,7 +60,7 @@ const Sentences = ({ all }) =>
 /**
  * Return a sentence that starts with `prefix` and lists the invites, keys and replicas that an action
  * revokes, or false if there are none. The second argument is the result of a dry run such as
- * `groups.consequences`.
+ * `groups.impact`.
  */
 export function describeImpact(prefix, { links, keys, keepers }) {
   const all = [

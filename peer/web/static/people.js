@@ -59,7 +59,7 @@ function Requests({ group }) {
  * Handlers may return messages for `useActionWithOutcome`.
  */
 function memberActions({ name: group, role, members }) {
-  const dryRun = (kind, whom = "") => callAction("groups.consequences", { group, act: kind, whom });
+  const dryRun = (kind, whom = "") => callAction("groups.impact", { group, act: kind, whom });
   const promoteTo = (newRole, roleName) => async (user) => {
     await callAction("members.role", { group, user, role: newRole });
     showToast(`${user} is ${roleName} of ${group}.`);
@@ -101,7 +101,7 @@ function memberActions({ name: group, role, members }) {
         describeImpact("This revoked", { ...impact, links }),
       ];
       showOutcome(messages); // Show this now, because the next request takes a few seconds.
-      const unaware = await callAction("members.unaware_peers", { group, user }).catch(() => null);
+      const unaware = await callAction("members.unconfirmed_peers", { group, user }).catch(() => null);
       return [...messages, describeUnawarePeers(unaware, user)];
     },
     async leave() {

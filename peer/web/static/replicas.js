@@ -24,7 +24,7 @@ async function approveReplica(group, name, device = name) {
 
 /** Confirm and remove a replica of the group. Without `replica`, remove the one on this device. */
 async function removeReplica(group, replica) {
-  const impact = await callAction("groups.consequences", {
+  const impact = await callAction("groups.impact", {
     group,
     act: "unkeep",
     whom: replica?.peer_id ?? "",
@@ -68,12 +68,12 @@ function AddReplicaDialog({ group, onClose }) {
     }`;
 }
 
-function replicaStatus({ accepted, off_since, counts, full }) {
+function replicaStatus({ accepted, offline_since, counts, full }) {
   if (!accepted) {
     return warningText("Awaiting approval");
   }
-  if (off_since) {
-    return warningText(`Offline since ${formatTime(off_since)}`);
+  if (offline_since) {
+    return warningText(`Offline since ${formatTime(offline_since)}`);
   }
   if (!counts) {
     return warningText("Banned");
@@ -82,10 +82,10 @@ function replicaStatus({ accepted, off_since, counts, full }) {
 }
 
 function syncStatus(device) {
-  if (device.off_since) {
-    return `Offline since ${formatTime(device.off_since)}`;
+  if (device.offline_since) {
+    return `Offline since ${formatTime(device.offline_since)}`;
   }
-  return device.standing === "failed" ? warningText(`Failed: ${device.why}`) : "Online";
+  return device.sync_status === "failed" ? warningText(`Failed: ${device.why}`) : "Online";
 }
 
 export function GroupDevices({ group, me }) {
@@ -153,7 +153,7 @@ export function RedundancyLine({ group }) {
   if (!isShown) {
     return null;
   }
-  const isSafe = redundancy?.can_lose_computer;
+  const isSafe = redundancy?.tolerates_device_loss;
   const pendingReplica = redundancy?.needs_keeper && redundancy.waiting_keepers[0];
   let text = "";
   if (error) {

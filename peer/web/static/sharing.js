@@ -80,7 +80,7 @@ export async function uploadAndShare(target, picked) {
       throw cannotReplaceError(target, file.name);
     }
     const path = await uploadFile(group, file, onProgress);
-    await callAction("page.share_copy", {
+    await callAction("page.share_spooled", {
       group,
       name: file.name,
       path,

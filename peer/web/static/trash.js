@@ -138,10 +138,10 @@ function RemovedShares({ group }) {
       return html`<span class="quiet">No replica</span>`;
     }
     if (!isAdmin(group)) {
-      return html`<span class="quiet">Until ${formatDate(file.kept_until)}</span>`;
+      return html`<span class="quiet">Until ${formatDate(file.retained_until)}</span>`;
     }
     return html`<button class="small" disabled=${busy} aria-label=${`Restore ${file.name} for the group`}
-      title=${`Retained until ${formatDate(file.kept_until)}`} onClick=${() => restore(file)}>Restore</button>`;
+      title=${`Retained until ${formatDate(file.retained_until)}`} onClick=${() => restore(file)}>Restore</button>`;
   };
   return html`<section class="trash" aria-label="Removed from the group">
     <div><h2>Removed from ${group.name}</h2>

@@ -17,7 +17,7 @@ from state_machine.commands import PublishVersion, RemoveFile, RemoveVersion
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
-from state_machine.rules.permissions import require_writing_person, revoke_tokens
+from state_machine.rules.permissions import require_trusted_member, revoke_tokens
 from state_machine.rules.registry import rule
 from state_machine.rules.validation import check_hash, check_limit, check_name
 from state_machine.schema.names import file_name_bytes, looks_like_version
@@ -36,7 +36,7 @@ from state_machine.state.state import State
 from .history import free_name
 
 
-def file_info(state: State, group: str, name: str, row: File) -> FileView:
+def file_view(state: State, group: str, name: str, row: File) -> FileView:
     count = state.swarm_count(swarm_key(group, name, row.manifest_id))
     return FileView(
         group=group,
@@ -70,7 +70,7 @@ def check_file_name(name: str, field: str) -> None:
         raise RuleError(Error.FILE_NAME_LIKE_VERSION, name=name, field=field)
 
 
-def check_form(command: PublishVersion) -> None:
+def check_publish_fields(command: PublishVersion) -> None:
     """Validate the fields of a `PublishVersion`. Raises `RuleError`."""
     check_file_name(command.name, "name")
     check_hash(command.manifest_id, "manifest_id")
@@ -111,18 +111,18 @@ def new_file(command: PublishVersion, revision: int) -> File:
         first_revision=revision,
         message=command.message,
         is_watch=command.is_watch,
-        shared_on=command.machine,
+        publisher_device_id=command.machine,
     )
 
 
 def put_current(state: State, group: str, name: str, file: File) -> dict[str, Any]:
     """Store the current version of a file, and return its view as the value for an event."""
     state.files.put(group, name, file)
-    allow_again(state, group, file.manifest_id)
-    return asdict(file_info(state, group, name, file))
+    lift_manifest_revocation(state, group, file.manifest_id)
+    return asdict(file_view(state, group, name, file))
 
 
-def allow_again(state: State, group: str, manifest_id: str) -> None:
+def lift_manifest_revocation(state: State, group: str, manifest_id: str) -> None:
     """Lift the revocation of recently removed content, so that existing tokens are valid for it again."""
     state.revocations.discard(group, revocation_key("", manifest_id))
 
@@ -186,7 +186,7 @@ def revoke_unshared(
     """Revoke the tokens for the given manifests that the group no longer shares, and return their ids."""
     group = command.group
     revoked = [manifest_id for manifest_id in manifest_ids if not state.shares_manifest(group, manifest_id)]
-    is_admin = require_writing_person(state, group, command.actor).is_admin
+    is_admin = require_trusted_member(state, group, command.actor).is_admin
     for manifest_id in revoked:
         revoke_tokens(
             state,
@@ -206,11 +206,11 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     """
     group, name = command.group, command.name
     versions = tuple(state.history(group, name))
-    keepers = [peer_id for peer_id in state.keepers.rows(group) if not state.is_void(group, peer_id)]
+    keepers = [peer_id for peer_id in state.keepers.rows(group) if not state.is_tombstoned(group, peer_id)]
     holders: set[str] = set()
     for version in versions:
-        holdings = state.holdings.rows(swarm_key(group, name, version.manifest_id)).select(keepers)
-        holders.update(peer_id for peer_id, holding in holdings.items() if holding.kept)
+        swarm_entries = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id)).select(keepers)
+        holders.update(peer_id for peer_id, swarm_entry in swarm_entries.items() if swarm_entry.kept)
     removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=tuple(sorted(holders)))
     state.removed_files.put(group, str(draft.revision), removed)
     excess = state.removed_version_counts.get(group, 0) - limits.REMOVED_VERSIONS_PER_GROUP_MAX
@@ -234,7 +234,7 @@ def _evict_removed_files(state: State, group: str, version_count: int) -> None:
 @rule
 def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     group, name = command.group, command.name
-    actor = require_writing_person(state, group, command.actor)
+    actor = require_trusted_member(state, group, command.actor)
     file = find_file(state, group, name)
     require_manager(name, file, command.actor, actor)
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))

@@ -65,7 +65,7 @@ def free_name(state: State, group: str, name: str, number: int) -> None:
 # --- retention ----------------------------------------------------------------------------------
 
 
-def plan_room(state: State, group: str, name: str, new: File, *, manages: bool) -> list[File]:
+def plan_pruning(state: State, group: str, name: str, new: File, *, manages: bool) -> list[File]:
     """Return the earlier versions to prune when `new` is published. Does not modify the state.
 
     `manages` is whether the author may evict the versions of others. Raises `RuleError` if the history is
@@ -145,7 +145,7 @@ def _redundant_watch_versions(listed: list[File], new: File) -> list[File]:
     return pruned
 
 
-def passing(listed: list[File]) -> list[int]:
+def intermediate(listed: list[File]) -> list[int]:
     """Return the numbers of the intermediate versions from a file watcher.
 
     Such a version is neither the first nor the last of its hour, and no other version has the same content.
@@ -174,5 +174,5 @@ def unlist(state: State, group: str, name: str, versions: list[File]) -> list[st
         manifest_id for manifest_id in manifest_ids if state.version_with(group, name, manifest_id) is None
     ]
     for manifest_id in lost:
-        state.holdings.drop_all(swarm_key(group, name, manifest_id))
+        state.swarm_entries.drop_all(swarm_key(group, name, manifest_id))
     return lost

@@ -36,7 +36,7 @@ def may_see(state: State, group: str, user: str, key: str, row: RemovedFile) -> 
     return any(holder in own_peers for holder in row.holders)
 
 
-def note_holder(state: State, command: ChangeClaims, revision: int, *, is_held: bool) -> None:
+def record_holder(state: State, command: ChangeClaims, revision: int, *, is_held: bool) -> None:
     """Record whether a replica stores the file that was removed at this revision."""
     group, key = command.group, str(revision)
     row = state.removed_files.get(group, key)
@@ -84,12 +84,12 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     history.take_name(state, group, name)
     for version in earlier:
         state.put_version(group, name, version)
-        files.allow_again(state, group, version.manifest_id)
+        files.lift_manifest_revocation(state, group, version.manifest_id)
     value = files.put_current(state, group, name, current)
     value["restored_manifest_ids"] = sorted({version.manifest_id for version in earlier})
     draft.emit("file.published", files.path_of(group, name), value)
     log_action(state, draft, group, command.at_ms, command.actor, "restore_file", name=name)
-    return {"file": asdict(files.file_info(state, group, name, current))}
+    return {"file": asdict(files.file_view(state, group, name, current))}
 
 
 @rule

@@ -10,9 +10,9 @@ from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, Re
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
-from state_machine.rules.permissions import require_writer, require_writing_person
+from state_machine.rules.permissions import require_writer, require_trusted_member
 from state_machine.rules.registry import rule
-from state_machine.schema.names import message_fault
+from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key
 from state_machine.state.state import State
 
@@ -24,7 +24,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
     """Publish a version. Publishing the current content again succeeds without a change."""
     group, name = command.group, command.name
     actor = require_writer(state, group, command.actor)
-    files.check_form(command)
+    files.check_publish_fields(command)
     _check_message(command.message)
     before = state.files.get(group, name)
     if before is not None and before.manifest_id == command.manifest_id:
@@ -41,7 +41,7 @@ def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
 
 
 def _check_message(message: str) -> None:
-    if message_fault(message):
+    if message_error(message):
         raise RuleError(Error.INVALID_MESSAGE, message=message)
 
 
@@ -83,7 +83,7 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
         return new
     manages = _is_maintainer(state, group, before, new.shared_by, actor)
-    pruned = history.plan_room(state, group, name, new, manages=manages)
+    pruned = history.plan_pruning(state, group, name, new, manages=manages)
 
     new = replace(
         new,
@@ -110,7 +110,7 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
         raise RuleError(Error.CANNOT_REVERT_FILE, group=group, name=name, owner=current.owner)
     version = files.find_version(state, group, name, command.version)
     if version.manifest_id == current.manifest_id:
-        return {"file": asdict(files.file_info(state, group, name, current))}
+        return {"file": asdict(files.file_view(state, group, name, current))}
     if not state.swarm_count(swarm_key(group, name, version.manifest_id)).seeders:
         raise RuleError(Error.VERSION_UNAVAILABLE, group=group, name=name, version=version.number)
 
@@ -124,13 +124,13 @@ def revert_file(state: State, command: RevertFile, draft: Draft) -> Any:
     )
     new = _add_version(state, draft, group, name, new, actor)
     log_action(state, draft, group, command.at_ms, command.actor, "revert", name=name, version=version.number)
-    return {"file": asdict(files.file_info(state, group, name, new))}
+    return {"file": asdict(files.file_view(state, group, name, new))}
 
 
 @rule
 def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
     group, name = command.group, command.name
-    actor = require_writing_person(state, group, command.actor)
+    actor = require_trusted_member(state, group, command.actor)
     current = files.find_file(state, group, name)
     version = files.find_version(state, group, name, command.version)
     if command.actor != version.shared_by and not files.manages(current, command.actor, actor):
@@ -166,7 +166,7 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     Versions are renumbered only to avoid numbers that the new name has had.
     """
     group, name, new_name = command.group, command.name, command.new_name
-    actor = require_writing_person(state, group, command.actor)
+    actor = require_trusted_member(state, group, command.actor)
     files.check_file_name(new_name, "new_name")
     current = files.find_file(state, group, name)
     files.require_manager(name, current, command.actor, actor)
@@ -180,7 +180,7 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     state.move_file(group, name, new_name, renumbered)
     history.take_name(state, group, new_name)
     history.free_name(state, group, name, current.number)
-    value = asdict(files.file_info(state, group, new_name, renumbered[-1]))
+    value = asdict(files.file_view(state, group, new_name, renumbered[-1]))
     draft.emit("file.renamed", files.path_of(group, new_name), {**value, "old_name": name})
     log_action(state, draft, group, command.at_ms, command.actor, "rename", name=name, new_name=new_name)
     return {"file": value}

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from state_machine import limits
-from state_machine.commands import ForgetKeyPeers, PutKeyPeer
+from state_machine.commands import RemoveKeyPeers, PutKeyPeer
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.registry import rule
@@ -41,7 +41,7 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
         return
     if before is not None and peer_id not in state.key_peers:
         raise RuleError(Error.PEER_OF_OTHER_USER, peer_id=peer_id)
-    if (candidates := rivals_of(state, user, peer_id)) is not None:
+    if (candidates := eviction_candidates(state, user, peer_id)) is not None:
         _evict_peers(state, draft, candidates)
     if before is not None:
         _remove_key_peer(state, draft, peer_id)
@@ -49,19 +49,19 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
     state.peers.put(peer_id, Peer(user, (), False, command.at_ms, draft.revision, name=command.name))
 
 
-def rivals_of(state: State, user: str, peer_id: str = "") -> Collection[str] | None:
+def eviction_candidates(state: State, user: str, peer_id: str = "") -> Collection[str] | None:
     """Return the peers of which one must be evicted before a key can add `peer_id`, or None below the limits."""
     own = state.peers_by_user.get(user, ())
     if len(own) >= limits.PEERS_PER_KEY_MAX:
         return own
-    creator_peers = state.key_peers_by_maker.get(state.maker_of(user), ())
+    creator_peers = state.key_peers_by_creator.get(state.creator_of(user), ())
     is_full = (
-        len(creator_peers) >= limits.KEY_PEERS_PER_MAKER_MAX or len(state.key_peers) >= limits.KEY_PEERS_MAX
+        len(creator_peers) >= limits.KEY_PEERS_PER_CREATOR_MAX or len(state.key_peers) >= limits.KEY_PEERS_MAX
     )
     return creator_peers if is_full and peer_id not in creator_peers else None
 
 
-def spare_peers(state: State, peer_ids: Collection[str]) -> Iterator[str]:
+def evictable_peers(state: State, peer_ids: Collection[str]) -> Iterator[str]:
     """Yield the offline peers that may be evicted early.
 
     A peer with a sync status is exempt, because new devices could otherwise hide it from a rollout.
@@ -70,12 +70,12 @@ def spare_peers(state: State, peer_ids: Collection[str]) -> Iterator[str]:
         if peer_id not in state.leases:
             row = state.key_peers.get(peer_id)
             assert row is not None
-            if state.followers.get(row.group, peer_id) is None:
+            if state.sync_reports.get(row.group, peer_id) is None:
                 yield peer_id
 
 
 def _evict_peers(state: State, draft: Draft, candidates: Collection[str]) -> None:
-    offline = ((_off_since_ms(state, peer_id), peer_id) for peer_id in spare_peers(state, candidates))
+    offline = ((_offline_since_ms(state, peer_id), peer_id) for peer_id in evictable_peers(state, candidates))
     longest_offline = heapq.nsmallest(max(1, len(candidates) // _EVICTION_DIVISOR), offline)
     if not longest_offline:
         raise RuleError(Error.TOO_MANY_KEY_PEERS)
@@ -83,10 +83,10 @@ def _evict_peers(state: State, draft: Draft, candidates: Collection[str]) -> Non
         _remove_key_peer(state, draft, peer_id)
 
 
-def _off_since_ms(state: State, peer_id: str) -> int:
+def _offline_since_ms(state: State, peer_id: str) -> int:
     peer = state.peers.get(peer_id)
     assert peer is not None
-    return peer.off_since_ms or peer.bound_ms
+    return peer.offline_since_ms or peer.bound_ms
 
 
 def is_due(state: State, peer_id: str, now_ms: int) -> bool:
@@ -96,12 +96,12 @@ def is_due(state: State, peer_id: str, now_ms: int) -> bool:
     peer = state.peers.get(peer_id)
     assert peer is not None
     return (
-        _off_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms or state.key_of(peer.user) is None
+        _offline_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms or state.key_of(peer.user) is None
     )
 
 
 @rule
-def forget_key_peers(state: State, command: ForgetKeyPeers, draft: Draft) -> None:
+def remove_key_peers(state: State, command: RemoveKeyPeers, draft: Draft) -> None:
     for peer_id in command.peer_ids:
         if is_due(state, peer_id, command.at_ms):
             _remove_key_peer(state, draft, peer_id)
@@ -115,7 +115,7 @@ def _remove_key_peer(state: State, draft: Draft, peer_id: str) -> None:
     # If the peer has too many swarm entries for this command, they are tombstoned and swept later.
     if peer_id not in state.leases and draft.removals.take(len(state.swarms_of(peer_id))):
         for key in sorted(state.swarms_of(peer_id)):
-            state.holdings.drop(key, peer_id)
+            state.swarm_entries.drop(key, peer_id)
     forget_peer(state, draft, peer_id)
     state.witnesses.discard(group, peer_id)
     if state.quarantines.get(group, peer_id) is not None:

@@ -17,14 +17,14 @@ from msgspec.structs import replace
 from state_machine import limits
 from state_machine.commands import Announcement, AnnouncePeers, Fact
 from state_machine.draft import Draft, WorkBudget
-from state_machine.outcomes import AnnounceValue, DropReason, FactDropped
+from state_machine.outcomes import AnnounceResult, DropReason, FactDropped
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import end_lease
 from state_machine.state.meter import metered
-from state_machine.state.rows import Holding, Peer, file_key, swarm_key
+from state_machine.state.rows import SwarmEntry, Peer, file_key, swarm_key
 from state_machine.state.state import State
 
-from .swarm_events import FEW_PEERS_MAX, count_few, tell_of_offers, tell_of_return
+from .swarm_events import FEW_PEERS_MAX, count_few, emit_new_source_events, emit_peer_online_events
 
 _EXCHANGED_VERSIONS_MAX: Final = 16  # The number of recent versions that `_swarm_to_leave` examines.
 _NO_SWARMS: Final[dict[str, None]] = {}
@@ -38,7 +38,7 @@ class Plan(Struct):
     addresses: tuple[str, ...] | None = None
     whole: bool | None = None
     machine: str | None = None
-    holdings: dict[str, Holding] = field(default_factory=dict)  # New and changed entries, by swarm key.
+    swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)  # New and changed entries, by swarm key.
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
 
     def __bool__(self) -> bool:
@@ -48,21 +48,21 @@ class Plan(Struct):
             or self.addresses is not None
             or self.whole is not None
             or self.machine is not None
-            or self.holdings
+            or self.swarm_entries
             or self.left_swarms
         )
 
 
-def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceValue, Plan]:
+def plan_announcement(state: State, announcement: Announcement) -> tuple[AnnounceResult, Plan]:
     """Return the response to an announcement and the changes that it would make. Does not modify the state."""
     plan = Plan()
     peer = state.peers.get(announcement.peer_id)
     if peer is None or peer.user != announcement.user:
-        return AnnounceValue(known=False, whole_wanted=True), plan
+        return AnnounceResult(known=False, needs_full_announcement=True), plan
     has_lease = announcement.peer_id in state.leases
     if announcement.leaving:
         plan.ends_lease = has_lease
-        return AnnounceValue(known=True, whole_wanted=False), plan
+        return AnnounceResult(known=True, needs_full_announcement=False), plan
 
     plan.begins_lease = not has_lease
     dropped: list[FactDropped] = []
@@ -74,14 +74,14 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
         plan.whole = whole
     if announcement.machine not in ("", peer.machine):
         plan.machine = announcement.machine
-    _plan_holdings(state, plan, announcement, dropped)
-    return AnnounceValue(True, not whole, tuple(dropped)), plan
+    _plan_swarm_entries(state, plan, announcement, dropped)
+    return AnnounceResult(True, not whole, tuple(dropped)), plan
 
 
 def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
     """Return whether the user has rejoined a group before the peer's tombstoned entries there were swept."""
-    is_void = state.is_void(fact.group, announcement.peer_id)
-    return is_void and state.members.get(fact.group, announcement.user) is not None
+    is_tombstoned = state.is_tombstoned(fact.group, announcement.peer_id)
+    return is_tombstoned and state.members.get(fact.group, announcement.user) is not None
 
 
 def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped: list[FactDropped]) -> None:
@@ -96,30 +96,30 @@ def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped:
         plan.addresses = addresses
 
 
-def _plan_holdings(state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]) -> None:
+def _plan_swarm_entries(state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]) -> None:
     """Plan the difference between the announced items and the peer's current swarm entries."""
     peer_id = announcement.peer_id
     joined = state.swarms_by_peer.get(peer_id, _NO_SWARMS).keys()
-    announced = _announced_holdings(state, announcement, joined, dropped)
-    for key, holding in announced.items():
-        if holding is None:
+    announced = _announced_swarm_entries(state, announcement, joined, dropped)
+    for key, swarm_entry in announced.items():
+        if swarm_entry is None:
             if key in joined:
                 plan.left_swarms.append(key)
-        elif key not in joined or _differs(state.holdings.get(key, peer_id), holding):
-            plan.holdings[key] = holding
+        elif key not in joined or _differs(state.swarm_entries.get(key, peer_id), swarm_entry):
+            plan.swarm_entries[key] = swarm_entry
     if announcement.whole:
         plan.left_swarms.extend(sorted(joined - announced.keys()))
         return
     # The peer is reachable again, so unhide it also in the swarms that it did not mention.
     keys = state.hidden_swarms_by_peer.get(peer_id, _NO_SWARMS)
-    for key in heapq.nsmallest(limits.HOLDINGS_PER_COMMAND_MAX, metered(keys)):
+    for key in heapq.nsmallest(limits.SWARM_ENTRIES_PER_COMMAND_MAX, metered(keys)):
         if key not in announced:
-            hidden = state.holdings.get(key, peer_id)
+            hidden = state.swarm_entries.get(key, peer_id)
             assert hidden is not None
-            plan.holdings[key] = Holding(hidden.complete, kept=hidden.kept)
+            plan.swarm_entries[key] = SwarmEntry(hidden.complete, kept=hidden.kept)
 
 
-def _differs(current: Holding | None, announced: Holding) -> bool:
+def _differs(current: SwarmEntry | None, announced: SwarmEntry) -> bool:
     """Return whether an announcement changes a swarm entry. Unhiding is a change, but pending reports are not."""
     return (
         current is None
@@ -128,15 +128,15 @@ def _differs(current: Holding | None, announced: Holding) -> bool:
     )
 
 
-def _announced_holdings(
+def _announced_swarm_entries(
     state: State, announcement: Announcement, joined: Set[str], dropped: list[FactDropped]
-) -> dict[str, Holding | None]:
+) -> dict[str, SwarmEntry | None]:
     """Return the announced entries by swarm key. A value of None means that the peer leaves the swarm.
 
     Invalid items are appended to `dropped` instead. Items over a quota are omitted silently, unless the peer
     is a replica.
     """
-    announced: dict[str, Holding | None] = {}
+    announced: dict[str, SwarmEntry | None] = {}
     # Swarms that are left in exchange for newer versions. They override other items.
     given_up: dict[str, None] = {}
     added, budget = 0, WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
@@ -144,7 +144,7 @@ def _announced_holdings(
         key = swarm_key(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         reason = _item_drop_reason(state, announcement.user, fact, index)
-        if reason is None and state.is_void(fact.group, announcement.peer_id):
+        if reason is None and state.is_tombstoned(fact.group, announcement.peer_id):
             continue
         if reason is None and is_new:
             reason = _quota_drop_reason(state, announcement, fact, key, added, budget)
@@ -158,7 +158,7 @@ def _announced_holdings(
             continue
         if is_new:
             added += 1
-        announced[key] = None if fact.gone else Holding(fact.complete, kept=fact.kept and fact.complete)
+        announced[key] = None if fact.gone else SwarmEntry(fact.complete, kept=fact.kept and fact.complete)
     return announced | given_up
 
 
@@ -184,22 +184,22 @@ def _quota_drop_reason(
     version = state.version_with(fact.group, fact.name, fact.manifest_id)
     is_publisher = version is not None and version.shared_by == announcement.user
     is_replica = _is_replica(state, announcement, fact)
-    user_entries = state.holdings_used(announcement.user) + added
-    file_entries = state.holdings_by_file.get(file_key(fact.group, fact.name), 0)
-    if file_entries >= limits.HOLDINGS_PER_FILE_MAX:
+    user_entries = state.swarm_quota_used(announcement.user) + added
+    file_entries = state.entry_counts_by_file.get(file_key(fact.group, fact.name), 0)
+    if file_entries >= limits.SWARM_ENTRIES_PER_FILE_MAX:
         return DropReason.FILE_QUOTA
     # Readers and access keys get half of the quota, which reserves entries for trusted copies. The last
     # quarter of a quota is reserved for swarms with few peers.
-    is_trusted = state.is_writing_person(fact.group, announcement.user)
-    file_quota = limits.HOLDINGS_PER_FILE_FREE // (1 if is_trusted else 2)
+    is_trusted = state.is_trusted_member(fact.group, announcement.user)
+    file_quota = limits.SWARM_ENTRIES_PER_FILE_FREE // (1 if is_trusted else 2)
     if file_entries >= file_quota and not is_replica:
         reason = DropReason.FILE_QUOTA
-    elif swarms >= limits.HOLDINGS_PER_PEER_MAX:
+    elif swarms >= limits.SWARM_ENTRIES_PER_PEER_MAX:
         reason = DropReason.PEER_QUOTA
-    elif user_entries >= limits.HOLDINGS_PER_USER_MAX:
+    elif user_entries >= limits.SWARM_ENTRIES_PER_USER_MAX:
         reason = DropReason.USER_QUOTA
     elif (
-        (user_entries >= limits.HOLDINGS_PER_USER_FREE or 4 * file_entries >= 3 * file_quota)
+        (user_entries >= limits.SWARM_ENTRIES_PER_USER_FREE or 4 * file_entries >= 3 * file_quota)
         and not is_replica
         and _has_enough_peers(state, key, budget, only_seeders=fact.complete)
     ):
@@ -213,7 +213,7 @@ def _quota_drop_reason(
 
 def _has_enough_peers(state: State, key: str, budget: WorkBudget, *, only_seeders: bool) -> bool:
     """Return whether a swarm has enough online peers. Assume so if the swarm is too large for the budget."""
-    swarm = state.holdings.rows(key)
+    swarm = state.swarm_entries.rows(key)
     if len(swarm) < FEW_PEERS_MAX:
         return False
     if not budget.take(len(swarm)):
@@ -232,12 +232,12 @@ def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str
     file = state.files.get(group, name)
     if file is None or file.manifest_id != fact.manifest_id:
         return None
-    if state.is_writing_person(group, announcement.user):
+    if state.is_trusted_member(group, announcement.user):
         return None
     for number in range(file.number - _EXCHANGED_VERSIONS_MAX, file.number):
         if (version := state.version(group, name, number)) is not None:
             key = swarm_key(group, name, version.manifest_id)
-            peers = state.holdings.rows(key)
+            peers = state.swarm_entries.rows(key)
             if announcement.peer_id in peers and len(peers) > FEW_PEERS_MAX:
                 return key
     return None
@@ -254,22 +254,22 @@ def _lacks_seeder_of(state: State, key: str, user: str, budget: WorkBudget) -> b
     The limit on leechers prevents a user from bypassing the quota by repeatedly turning a new seeder into a
     leecher.
     """
-    swarm, own_peers = state.holdings.rows(key), state.peers_by_user.get(user, {})
+    swarm, own_peers = state.swarm_entries.rows(key), state.peers_by_user.get(user, {})
     candidates = swarm if len(swarm) < len(own_peers) else own_peers
     if len(candidates) > FEW_PEERS_MAX and not budget.take(len(candidates)):
         return False
     group = key.partition("/")[0]
     own = [
-        holding
-        for peer_id, holding in swarm.select(candidates).items()
-        if peer_id in own_peers and not state.is_void(group, peer_id)
+        swarm_entry
+        for peer_id, swarm_entry in swarm.select(candidates).items()
+        if peer_id in own_peers and not state.is_tombstoned(group, peer_id)
     ]
-    return len(own) <= FEW_PEERS_MAX and not any(holding.complete for holding in own)
+    return len(own) <= FEW_PEERS_MAX and not any(swarm_entry.complete for swarm_entry in own)
 
 
 @rule
 def announce_peers(state: State, command: AnnouncePeers, draft: Draft) -> Any:
-    """Return one `AnnounceValue` for each announcement."""
+    """Return one `AnnounceResult` for each announcement."""
     values = []
     for announcement in command.announcements:
         value, plan = plan_announcement(state, announcement)
@@ -295,17 +295,17 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int
         state.peers.put(peer_id, peer)
     state.leases.put(peer_id, draft.revision)
     for key in plan.left_swarms:
-        state.holdings.drop(key, peer_id)
+        state.swarm_entries.drop(key, peer_id)
     offers = []
-    for key, planned in plan.holdings.items():
-        before = state.holdings.get(key, peer_id)
-        holding = planned
+    for key, planned in plan.swarm_entries.items():
+        before = state.swarm_entries.get(key, peer_id)
+        swarm_entry = planned
         if before is not None and before.ignored:
-            holding = replace(planned, ignored=before.ignored, ignored_until_ms=before.ignored_until_ms)
-        state.holdings.put(key, peer_id, holding)
-        if before is None or before.hidden or (holding.complete and not before.complete):
+            swarm_entry = replace(planned, ignored=before.ignored, ignored_until_ms=before.ignored_until_ms)
+        state.swarm_entries.put(key, peer_id, swarm_entry)
+        if before is None or before.hidden or (swarm_entry.complete and not before.complete):
             offers.append(key)
     if plan.addresses is not None or plan.begins_lease:
-        tell_of_return(state, draft, peer_id)
+        emit_peer_online_events(state, draft, peer_id)
     else:
-        tell_of_offers(state, draft, peer_id, offers)
+        emit_new_source_events(state, draft, peer_id, offers)

@@ -22,7 +22,7 @@ from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_admin, require_member
 from state_machine.rules.registry import rule
-from state_machine.state.rows import Holding, Quarantine, Witnesses, swarm_key
+from state_machine.state.rows import SwarmEntry, Quarantine, Witnesses, swarm_key
 from state_machine.state.state import State
 
 
@@ -31,18 +31,18 @@ def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
     group, name, manifest_id = command.group, command.name, command.manifest_id
     require_member(state, group, command.actor)
     key = swarm_key(group, name, manifest_id)
-    holding = state.holding(key, command.peer_id)
+    swarm_entry = state.swarm_entry(key, command.peer_id)
     peer = state.peers.get(command.peer_id)
-    if holding is None or peer is None or state.version_with(group, name, manifest_id) is None:
+    if swarm_entry is None or peer is None or state.version_with(group, name, manifest_id) is None:
         raise RuleError(Error.PEER_NOT_IN_SWARM, group=group, name=name)
-    if peer.user != command.actor and state.is_writing_person(group, command.actor):
+    if peer.user != command.actor and state.is_trusted_member(group, command.actor):
         if command.fault == "bad_piece":
             _record_bad_piece(state, command, draft)
         else:
-            _record_unreachable(state, command, draft, key, holding)
+            _record_unreachable(state, command, draft, key, swarm_entry)
     return {
         "quarantined": state.quarantines.get(group, command.peer_id) is not None,
-        "hidden": not state.is_shown(command.peer_id, state.holding(key, command.peer_id) or holding),
+        "hidden": not state.is_visible(command.peer_id, state.swarm_entry(key, command.peer_id) or swarm_entry),
     }
 
 
@@ -73,32 +73,32 @@ def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
 
 def _report_counts(state: State, command: ReportPeer, user: str) -> bool:
     """Return whether this user's report of a corrupt piece counts. Only admins count against an admin's peer."""
-    if not state.is_writing_person(command.group, user):
+    if not state.is_trusted_member(command.group, user):
         return False
     peer = state.peers.get(command.peer_id)
     accused = state.members.get(command.group, peer.user) if peer is not None else None
     return accused is None or not accused.is_admin or state.members.rows(command.group)[user].is_admin
 
 
-def _record_unreachable(state: State, command: ReportPeer, draft: Draft, key: str, holding: Holding) -> None:
-    if not state.is_shown(command.peer_id, holding) or command.actor in holding.witnesses:
+def _record_unreachable(state: State, command: ReportPeer, draft: Draft, key: str, swarm_entry: SwarmEntry) -> None:
+    if not state.is_visible(command.peer_id, swarm_entry) or command.actor in swarm_entry.witnesses:
         return
-    if command.actor in holding.ignored and command.at_ms < holding.ignored_until_ms:
+    if command.actor in swarm_entry.ignored and command.at_ms < swarm_entry.ignored_until_ms:
         return
-    users = (*_trusted_among(state, command.group, holding.witnesses), command.actor)
+    users = (*_trusted_among(state, command.group, swarm_entry.witnesses), command.actor)
     hidden = len(users) >= limits.UNREACHABLE_WITNESSES
     if hidden:
         until_ms = command.at_ms + limits.WITNESSES_IGNORED_MS
-        changed = replace(holding, hidden=True, witnesses=(), ignored=users, ignored_until_ms=until_ms)
+        changed = replace(swarm_entry, hidden=True, witnesses=(), ignored=users, ignored_until_ms=until_ms)
     else:
-        changed = replace(holding, hidden=False, witnesses=users)
-    state.holdings.put(key, command.peer_id, changed)
+        changed = replace(swarm_entry, hidden=False, witnesses=users)
+    state.swarm_entries.put(key, command.peer_id, changed)
     if hidden and (peer := state.peers.get(command.peer_id)) is not None:
         draft.emit("peer.unreachable", f"/users/{peer.user}/peers/{command.peer_id}", {})
 
 
 def _trusted_among(state: State, group: str, users: tuple[str, ...]) -> tuple[str, ...]:
-    return tuple(user for user in users if state.is_writing_person(group, user))
+    return tuple(user for user in users if state.is_trusted_member(group, user))
 
 
 @rule

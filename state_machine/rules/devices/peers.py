@@ -17,7 +17,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import ClaimRun, ExpirePeers, NoteHeard, PutPeer, RemovePeer, RenewPeers
+from state_machine.commands import ClaimRun, ExpirePeers, AcknowledgeRevocations, PutPeer, RemovePeer, RenewPeers
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.permissions import revoke_tokens_of_user
@@ -135,11 +135,11 @@ def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: Remov
 
 
 @rule
-def note_heard(state: State, command: NoteHeard, draft: Draft) -> None:
+def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft: Draft) -> None:
     peer = state.peers.get(command.peer_id)
-    is_new = (state.heard_epochs.get(command.peer_id) or 0) < command.epoch <= state.revision
+    is_new = (state.acknowledged_epochs.get(command.peer_id) or 0) < command.epoch <= state.revision
     if is_new and peer is not None and peer.user == command.user:
-        state.heard_epochs.put(command.peer_id, command.epoch)
+        state.acknowledged_epochs.put(command.peer_id, command.epoch)
 
 
 @rule

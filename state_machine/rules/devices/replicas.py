@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from state_machine import limits
 from state_machine.commands import AcceptKeeper, ChangeClaims, PutKeeper, RemoveKeeper
-from state_machine.copies import Census
+from state_machine.copies import CopyCounter
 from state_machine.draft import Draft, WorkBudget
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.content.history import group_row
-from state_machine.rules.content.removed_files import note_holder
-from state_machine.rules.permissions import require_admin, require_member, require_writing_person
+from state_machine.rules.content.removed_files import record_holder
+from state_machine.rules.permissions import require_admin, require_member, require_trusted_member
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import drop_keeper, emit_keepers_changed, remove_from_group_swarms
-from state_machine.state.rows import Claim, Keeper, file_key, keeper_key, swarm_key
+from state_machine.state.rows import ReplicaAssignment, Keeper, file_key, keeper_key, swarm_key
 from state_machine.state.state import State
 
 # Looking up a version's swarm costs as much as reading this many swarm entries.
@@ -32,7 +32,7 @@ _ROWS_PER_VERSION: Final = 8
 @rule
 def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
     group, peer_id, user = command.group, command.peer_id, command.actor
-    is_admin = require_writing_person(state, group, user).is_admin
+    is_admin = require_trusted_member(state, group, user).is_admin
     require_own_peer(state, peer_id, user)
     before = state.keepers.get(group, peer_id)
     if before is None and len(state.keepers.rows(group)) >= 2 * limits.KEEPERS_PER_GROUP_MAX:
@@ -101,8 +101,8 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
     keeper = _find_replica(state, group, peer_id)
-    census = Census(state, group, command.at_ms, command.silence_ms)
-    if peer_id not in census.keepers:
+    copy_counter = CopyCounter(state, group, command.at_ms, command.stale_after_ms)
+    if peer_id not in copy_counter.keepers:
         raise RuleError(Error.REPLICA_INACTIVE, group=group)
     state.keepers.put(group, peer_id, replace(keeper, is_full=command.is_full))
     key = keeper_key(group, peer_id)
@@ -120,27 +120,27 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     for name, number in dict(command.claims).items():
         if (version := state.version(group, name, number)) is None:
             continue
-        swarm = state.holdings.rows(swarm_key(group, name, version.manifest_id))
-        rows = _rows_of_history(state, group, name, 0) + len(census.keepers) + len(swarm)
+        swarm = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id))
+        rows = _rows_of_history(state, group, name, 0) + len(copy_counter.keepers) + len(swarm)
         if not reserve_or_defer(name, rows):
             continue
-        before = census.claim(peer_id, name)
+        before = copy_counter.claim(peer_id, name)
         first = min(version.revision, before.first_revision) if before else version.revision
         is_renewal = before is not None and first == before.first_revision
-        if is_renewal or census.has(peer_id, name, version) or census.needs(peer_id, name, version):
-            state.claims.put(key, name, Claim(first, command.at_ms))
+        if is_renewal or copy_counter.has(peer_id, name, version) or copy_counter.needs(peer_id, name, version):
+            state.claims.put(key, name, ReplicaAssignment(first, command.at_ms))
             claimed.append(name)
     for name in dict.fromkeys(command.releases):
         if state.claims.get(key, name) is None:
             continue
-        rows = _rows_of_history(state, group, name, len(census.keepers))
+        rows = _rows_of_history(state, group, name, len(copy_counter.keepers))
         if not reserve_or_defer(name, rows):
             continue
-        if census.is_surplus(peer_id, name):
+        if copy_counter.is_over_replicated(peer_id, name):
             state.claims.drop(key, name)
             released.append(name)
     for revision, is_held in command.removed:
-        note_holder(state, command, revision, is_held=is_held)
+        record_holder(state, command, revision, is_held=is_held)
     return {"claimed": claimed, "released": released, "deferred": deferred}
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from state_machine import limits
 from state_machine.draft import Draft, WorkBudget
-from state_machine.state.rows import Holding, split_swarm_key
+from state_machine.state.rows import SwarmEntry, split_swarm_key
 from state_machine.state.state import State
 
 FEW_PEERS_MAX: Final = 8  # A swarm with more sources than this emits no event for a new source.
@@ -22,20 +22,20 @@ NAMED_SWARMS_MAX: Final = 16  # A peer that joins more swarms of a group at once
 # The swarm entries that one announcement reads to decide on its events. A swarm that was not read completely
 # counts as having few peers. That can cause a harmless extra event on some nodes, but never suppresses an
 # event.
-_SCANNED_HOLDINGS_MAX: Final = 2_000
+_SCANNED_ENTRIES_MAX: Final = 2_000
 
 
-def tell_of_return(state: State, draft: Draft, peer_id: str) -> None:
+def emit_peer_online_events(state: State, draft: Draft, peer_id: str) -> None:
     """Emit events for all swarms of a peer that has come online or has new addresses."""
-    if len(keys := state.swarms_of(peer_id)) <= limits.HOLDINGS_PER_COMMAND_MAX:
-        tell_of_offers(state, draft, peer_id, keys, has_returned=True)
+    if len(keys := state.swarms_of(peer_id)) <= limits.SWARM_ENTRIES_PER_COMMAND_MAX:
+        emit_new_source_events(state, draft, peer_id, keys, has_returned=True)
         return
     for group in sorted(state.groups_by_holder[peer_id]):
         if _may_serve(state, group, peer_id):
             draft.emit("swarms.changed", f"/groups/{group}/swarms", _peer_fields(state, peer_id))
 
 
-def tell_of_offers(
+def emit_new_source_events(
     state: State, draft: Draft, peer_id: str, keys: Iterable[str], *, has_returned: bool = False
 ) -> None:
     """Emit events for the swarms that a peer has just joined, or in which it has become a seeder."""
@@ -44,7 +44,7 @@ def tell_of_offers(
     by_group: defaultdict[str, list[str]] = defaultdict(list)
     for key in keys:
         by_group[key.partition("/")[0]].append(key)
-    budget = WorkBudget(_SCANNED_HOLDINGS_MAX)
+    budget = WorkBudget(_SCANNED_ENTRIES_MAX)
     for group, offered in sorted(by_group.items()):
         if not _may_serve(state, group, peer_id):
             continue
@@ -60,18 +60,18 @@ def tell_of_offers(
             continue
         for key, count in sorted(small_swarms):
             _, name, manifest_id = split_swarm_key(key)
-            holding = state.holdings.get(key, peer_id)
-            assert holding is not None
+            swarm_entry = state.swarm_entries.get(key, peer_id)
+            assert swarm_entry is not None
             value = peer_fields | {
                 "manifest_id": manifest_id,
-                "complete": holding.complete,
+                "complete": swarm_entry.complete,
                 "first": count == 1,
             }
             draft.emit("swarm.changed", f"/groups/{group}/files/{name}/swarm/{peer_id}", value)
 
 
 def _may_serve(state: State, group: str, peer_id: str) -> bool:
-    return state.quarantines.get(group, peer_id) is None and not state.is_void(group, peer_id)
+    return state.quarantines.get(group, peer_id) is None and not state.is_tombstoned(group, peer_id)
 
 
 def _peer_fields(state: State, peer_id: str) -> dict[str, Any]:
@@ -85,23 +85,23 @@ def _count_if_few(state: State, key: str, peer_id: str, budget: WorkBudget) -> i
 
     Return 0 if the count exceeds `FEW_PEERS_MAX`, or if the peer is hidden or not in the swarm.
     """
-    own = state.holdings.get(key, peer_id)
+    own = state.swarm_entries.get(key, peer_id)
     if own is None or own.hidden:
         return 0
-    holdings = takewhile(lambda _: budget.take(1), state.holdings.rows(key).newest_first())
-    others = (row for row in holdings if row[0] != peer_id)
+    swarm_entries = takewhile(lambda _: budget.take(1), state.swarm_entries.rows(key).newest_first())
+    others = (row for row in swarm_entries if row[0] != peer_id)
     count = 1 + count_few(state, key, others, only_seeders=own.complete)
     return 0 if count > FEW_PEERS_MAX else count
 
 
-def count_few(state: State, key: str, holdings: Iterable[tuple[str, Holding]], *, only_seeders: bool) -> int:
+def count_few(state: State, key: str, swarm_entries: Iterable[tuple[str, SwarmEntry]], *, only_seeders: bool) -> int:
     """Count the given peers of a swarm that can serve pieces, up to `FEW_PEERS_MAX`."""
     group = key.partition("/")[0]
     sources = (
         peer_id
-        for peer_id, holding in holdings
-        if (holding.complete or not only_seeders)
-        and state.is_shown(peer_id, holding)
+        for peer_id, swarm_entry in swarm_entries
+        if (swarm_entry.complete or not only_seeders)
+        and state.is_visible(peer_id, swarm_entry)
         and _may_serve(state, group, peer_id)
     )
     return len(list(islice(sources, FEW_PEERS_MAX)))

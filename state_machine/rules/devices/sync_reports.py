@@ -6,22 +6,22 @@ The rule emits no event, because other peers do not need the status.
 from __future__ import annotations
 
 from state_machine import limits
-from state_machine.commands import PutFollower
+from state_machine.commands import PutSyncReport
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.permissions import require_member
 from state_machine.rules.registry import rule
 from state_machine.rules.validation import check_range
-from state_machine.schema.names import message_fault, name_fault
+from state_machine.schema.names import message_error, name_error
 from state_machine.schema.sync_reports import notes_bytes
-from state_machine.state.rows import FollowerRow
+from state_machine.state.rows import SyncReportRow
 from state_machine.state.state import State
 
 from .replicas import require_own_peer
 
 
 @rule
-def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
+def put_sync_report(state: State, command: PutSyncReport, draft: Draft) -> bool:
     """Store or remove a report. Return False, and change nothing, if the row was written after `after_revision`.
 
     This check prevents a delayed report from overwriting a newer report.
@@ -29,35 +29,35 @@ def put_follower(state: State, command: PutFollower, draft: Draft) -> bool:
     group, peer_id, report = command.group, command.peer_id, command.report
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
-    before = state.followers.get(group, peer_id)
+    before = state.sync_reports.get(group, peer_id)
     if before is not None and before.revision > command.after_revision:
         return False
     if report is None:
-        state.followers.discard(group, peer_id)
+        state.sync_reports.discard(group, peer_id)
         return True
     check_range(report.seen_revision, "seen_revision", 0, state.revision)
     reasons = [report.why, *(note.why for note in report.notes)]
-    if len(report.notes) > limits.FOLLOWER_NOTES_MAX or any(message_fault(reason) for reason in reasons):
+    if len(report.notes) > limits.SYNC_NOTES_MAX or any(message_error(reason) for reason in reasons):
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
-    if len(report.spans) > limits.FOLLOWER_SPANS_MAX:
+    if len(report.spans) > limits.SYNC_SPANS_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="spans")
-    if notes_bytes((note.name, note.why) for note in report.notes) > limits.FOLLOWER_NOTES_BYTES_MAX:
+    if notes_bytes((note.name, note.why) for note in report.notes) > limits.SYNC_NOTES_BYTES_MAX:
         raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     for note in report.notes:
-        if name_fault(note.name, "file name"):
+        if name_error(note.name, "file name"):
             raise RuleError(Error.INVALID_SYNC_STATUS, field="notes")
     if before is None:
         _check_limits(state, command)
-    state.followers.put(group, peer_id, FollowerRow(report, draft.revision))
+    state.sync_reports.put(group, peer_id, SyncReportRow(report, draft.revision))
     return True
 
 
-def _check_limits(state: State, command: PutFollower) -> None:
-    if len(state.followers.rows(command.group)) >= limits.FOLLOWERS_PER_GROUP_MAX:
+def _check_limits(state: State, command: PutSyncReport) -> None:
+    if len(state.sync_reports.rows(command.group)) >= limits.SYNCING_PEERS_PER_GROUP_MAX:
         raise RuleError(
-            Error.TOO_MANY_SYNCING_PEERS, group=command.group, limit=limits.FOLLOWERS_PER_GROUP_MAX
+            Error.TOO_MANY_SYNCING_PEERS, group=command.group, limit=limits.SYNCING_PEERS_PER_GROUP_MAX
         )
     groups = state.role_groups_by_peer.get(command.peer_id, ())
-    synced_groups = sum(state.followers.get(group, command.peer_id) is not None for group in groups)
-    if synced_groups >= limits.FOLLOWED_PER_PEER_MAX:
-        raise RuleError(Error.TOO_MANY_SYNCED_GROUPS, limit=limits.FOLLOWED_PER_PEER_MAX)
+    synced_groups = sum(state.sync_reports.get(group, command.peer_id) is not None for group in groups)
+    if synced_groups >= limits.SYNCED_GROUPS_PER_PEER_MAX:
+        raise RuleError(Error.TOO_MANY_SYNCED_GROUPS, limit=limits.SYNCED_GROUPS_PER_PEER_MAX)

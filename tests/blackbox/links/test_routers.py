@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from testkit.cli_users import Person, first_answer
-from testkit.network.routers import OUTSIDE, behind, forwards_a_port, opening_ports, received_from_outside
+from testkit.cli_users import Person, first_json_output
+from testkit.network.routers import OUTSIDE, behind, forwards_a_port, port_mapping_service, received_from_outside
 from testkit.network_namespaces import Host, Unavailable, limited
 from testkit.processes import wait_until
 
@@ -30,7 +30,7 @@ def two_homes(stack: ExitStack, protocol: str, folder: Path) -> tuple[Host, Host
     try:
         routers, public = stack.enter_context(limited([UPLINK_BYTES_PER_SECOND] * 2, network=OUTSIDE))
         anas, bens = (stack.enter_context(behind(router, f"192.168.{n}")) for n, router in enumerate(routers))
-        stack.enter_context(opening_ports(routers[0], protocol, folder))
+        stack.enter_context(port_mapping_service(routers[0], protocol, folder))
     except Unavailable as reason:
         pytest.skip(str(reason))
     return public, routers[0], Person(folder / "ana", host=anas), Person(folder / "ben", host=bens)
@@ -44,7 +44,7 @@ def test_file_is_transferred_by_relay_and_then_through_a_forwarded_port(
     http, raft = f"{public.address}:7000", f"{public.address}:7100"
     server.answer("tracker", "init", "--node-id", "n1", "--http", http, "--raft", raft, "--data-dir", data)
     stack.callback((tracker := server.start("tracker", "run", "--data-dir", data)).kill)
-    first_answer(tracker)
+    first_json_output(tracker)
     cho = Person(tmp_path / "cho", host=ana.host)
     for person, command in ((ana, "register"), (ben, "login"), (cho, "login")):
         done = person.run(
@@ -87,7 +87,7 @@ def test_send_opens_a_port_by_upnp_and_closes_it(stack: ExitStack, tmp_path: Pat
     _, router, ana, ben = two_homes(stack, "upnp", tmp_path)
     (tmp_path / "film").write_bytes(os.urandom(100_000))
     stack.callback((sender := ana.start("send", str(tmp_path / "film"), "--map-port")).kill)
-    link = first_answer(sender)["link"]
+    link = first_json_output(sender)["link"]
     assert forwards_a_port(router), sender.output()
     assert ben.answer("get", link, "-o", str(tmp_path / "copy"))["verified"]
     assert sender.stop() == 0

@@ -12,8 +12,8 @@ import pytest
 from fastbencode import bdecode
 from msgspec.structs import replace
 
-from peer.send_links.link import parse_file_link
-from testkit.cli_users import Person, first_answer
+from peer.send_links.link import parse_send_link
+from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import LOOPBACK, hosts_or_loopback
 from testkit.processes import Process, wait_until
 from testkit.torrents import private_dht
@@ -40,7 +40,7 @@ def test_eight_recipients_get_a_folder_after_the_sender_leaves(way: str, tmp_pat
         flags = [] if way == "address" else [f"--{way}"]
         sender = Person(tmp_path / "ana", host=anas).start("send", str(folder), *flags, *options)
         stack.callback(sender.kill)
-        link = parse_file_link(first_answer(sender)["link"])
+        link = parse_send_link(first_json_output(sender)["link"])
         getters: list[Process] = []
 
         def get(*words: str) -> None:

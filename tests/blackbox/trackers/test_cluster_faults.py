@@ -73,10 +73,10 @@ def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) 
     noted = Path(fresh.nodes[0]["data_dir"]) / "trackers.txt"
     wait_for(lambda: noted.exists() and len(noted.read_text().split()) == 3, "the list of trackers")
     whole = run("cluster", "status", environment=home)
-    assert (whole.code, whole.json["one_more_may_fail"]) == (0, True)
+    assert (whole.code, whole.json["tolerates_one_failure"]) == (0, True)
     os.kill(fresh.nodes[0]["pid"], signal.SIGKILL)
     one_down = run("cluster", "status", environment=home)
-    assert (one_down.code, one_down.json["one_more_may_fail"]) == (0, False)
+    assert (one_down.code, one_down.json["tolerates_one_failure"]) == (0, False)
     assert [node["reachable"] for node in one_down.json["nodes"]] == [False, True, True]
     os.kill(fresh.nodes[1]["pid"], signal.SIGKILL)
     no_quorum = wait_for(

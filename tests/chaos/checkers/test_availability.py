@@ -33,13 +33,13 @@ def transfer(*progress: tuple[int, int]) -> Transfer:
 
 
 def run(operations: list[Operation], *transfers: Transfer, target: str = "n2") -> History:
-    fault = Fault(kind=KIND, target=target, begin_ns=9 * S, end_ns=21 * S, bit=True, gone_ns=(10 * S, 20 * S))
+    fault = Fault(kind=KIND, target=target, begin_ns=9 * S, end_ns=21 * S, had_effect=True, outage_ns=(10 * S, 20 * S))
     return History(operations=operations, faults=[fault], transfers=list(transfers))
 
 
 def test_writes_must_succeed_with_a_minority_down() -> None:
     def result(*operations: Operation) -> str:
-        return availability.check_minority_gone(run(list(operations)), KIND).result
+        return availability.check_minority_outage(run(list(operations)), KIND).result
 
     assert result(write(16, 17, end="ok"), write(17, 18)) == "held"
     assert result(write(16, 17), write(17, 18)) == "violated"
@@ -48,17 +48,17 @@ def test_writes_must_succeed_with_a_minority_down() -> None:
 
 def test_no_write_is_acknowledged_without_a_majority() -> None:
     target = "n2 n3"
-    assert availability.check_majority_gone(run([write(11, 12)], target=target), KIND).result == "held"
+    assert availability.check_majority_outage(run([write(11, 12)], target=target), KIND).result == "held"
     assert (
-        availability.check_majority_gone(run([write(11, 12, end="ok")], target=target), KIND).result
+        availability.check_majority_outage(run([write(11, 12, end="ok")], target=target), KIND).result
         == "violated"
     )
 
 
 def test_a_live_node_must_respond_with_an_error() -> None:
     silent = write(11, 17, detail="0", end="unknown")
-    assert availability.check_majority_gone(run([silent], target="n2 n3"), KIND).result == "violated"
-    assert availability.check_majority_gone(run([silent], target="n1 n3"), KIND).result == "held", (
+    assert availability.check_majority_outage(run([silent], target="n2 n3"), KIND).result == "violated"
+    assert availability.check_majority_outage(run([silent], target="n1 n3"), KIND).result == "held", (
         "the node was down"
     )
 
@@ -66,9 +66,9 @@ def test_a_live_node_must_respond_with_an_error() -> None:
 def test_downloads_must_continue_without_a_majority() -> None:
     answered = [write(11, 12)]
     going, stuck = transfer((9, 10), (19, 60)), transfer((9, 10), (19, 10))
-    assert availability.check_majority_gone(run(answered, going, stuck), KIND).result == "held"
-    assert availability.check_majority_gone(run(answered, stuck), KIND).result == "violated"
-    assert availability.check_majority_gone(run(answered), KIND).result == "held", "there was no download"
+    assert availability.check_majority_outage(run(answered, going, stuck), KIND).result == "held"
+    assert availability.check_majority_outage(run(answered, stuck), KIND).result == "violated"
+    assert availability.check_majority_outage(run(answered), KIND).result == "held", "there was no download"
 
 
 def test_downloads_are_judged_only_without_peer_faults_and_at_least_once() -> None:
@@ -78,7 +78,7 @@ def test_downloads_are_judged_only_without_peer_faults_and_at_least_once() -> No
     def result(*more: Fault, must: bool = False) -> str:
         history = run(answered, stuck)
         history.faults += more
-        return availability.check_majority_gone(history, KIND, {"peer killed"}, must).result
+        return availability.check_majority_outage(history, KIND, {"peer killed"}, must).result
 
     overlapping = Fault(kind="peer killed", target="p", begin_ns=12 * S, end_ns=13 * S)
     before = Fault(kind="peer killed", target="p", begin_ns=1 * S, end_ns=4 * S)

@@ -13,14 +13,14 @@ from chaos_tests.history import (
     FOREVER_NS,
     Fault,
     History,
-    Life,
+    Uptime,
     Load,
     Operation,
     Presence,
     Recorder,
     Sample,
     Transfer,
-    Watched,
+    WatchRecord,
     read,
 )
 
@@ -39,13 +39,13 @@ def op(
 
 def message(
     watcher: str, revision: int, path: str = "/groups/g/files/f", value: Any = "a", **more: Any
-) -> Watched:
+) -> WatchRecord:
     events = [{"type": "file.published", "path": path, "value": value}]
     fields: dict[str, Any] = {
         "at_ns": revision * S, "watcher": watcher, "node": "n1", "prefix": "/groups/g", "revision": revision,
         "events": events,
     } | more  # fmt: skip
-    return Watched(**fields)
+    return WatchRecord(**fields)
 
 
 def sample(
@@ -127,7 +127,7 @@ def test_a_read_must_match_the_log_at_its_revision() -> None:
         op(2, "read", 0, 1, 8, output="b"),
     ]
 
-    def check(*operations: Operation, watched: tuple[Watched, ...] = ()) -> str:
+    def check(*operations: Operation, watched: tuple[WatchRecord, ...] = ()) -> str:
         absent = {"file": ""}
         return result(
             revisions.check_reads(
@@ -188,9 +188,9 @@ def test_sending_entries_counts_as_leadership() -> None:
 
 
 def test_a_violation_recorded_by_a_fault_is_reported() -> None:
-    fault = Fault(kind="corrupt segment", target="n2", begin_ns=S, end_ns=2 * S, bit=True)
+    fault = Fault(kind="corrupt segment", target="n2", begin_ns=S, end_ns=2 * S, had_effect=True)
     assert result(product.check_nodes([fault])) == "held"
-    fault.wrong = "n2 started with a corrupt segment in its journal"
+    fault.violation = "n2 started with a corrupt segment in its journal"
     assert result(product.check_nodes([fault])) == "violated"
 
 
@@ -199,7 +199,7 @@ def test_different_digests_at_one_revision_are_a_violation() -> None:
     split = [sample("a", 0, revision=9, digest="x"), sample("b", 0, revision=9, digest="y")]
     assert result(agreement.check_digests(same)) == "held"
     assert result(agreement.check_digests(split)) == "violated"
-    split[1].remembered = "a later rejection"
+    split[1].idempotency_hash = "a later rejection"
     assert result(agreement.check_digests(split)) == "held"
 
 
@@ -229,7 +229,7 @@ def test_access_after_removal_needs_a_new_acceptance() -> None:
 
 
 def test_missing_live_peers_and_listed_dead_peers_are_violations() -> None:
-    lives = [Life(peer_id="p", from_ns=0, to_ns=20 * S)]
+    lives = [Uptime(peer_id="p", from_ns=0, to_ns=20 * S)]
 
     def seen(at: float, is_seen: bool) -> Presence:
         return Presence(at_ns=int(at * S), call_ns=int(at * S), peer_id="p", seen=is_seen)
@@ -272,13 +272,13 @@ def test_a_missed_deadline_is_a_violation() -> None:
 
 
 def test_a_run_needs_enough_operations_and_effective_faults() -> None:
-    fault = Fault(kind="kill", target="n1", begin_ns=0, end_ns=S, bit=True)
+    fault = Fault(kind="kill", target="n1", begin_ns=0, end_ns=S, had_effect=True)
     busy = History(operations=[op(i, "read", 0, 1) for i in range(100)], faults=[fault], end_ns=10 * S)
-    assert result(product.check_honesty(busy, 5, {"kill"})) == "held"
-    assert result(product.check_honesty(busy, 50, {"kill"})) == "violated"
-    assert result(product.check_honesty(busy, 5, {"kill", "pause"})) == "violated"
-    fault.bit = False
-    assert result(product.check_honesty(busy, 5, {"kill"})) == "violated"
+    assert result(product.check_run_validity(busy, 5, {"kill"})) == "held"
+    assert result(product.check_run_validity(busy, 50, {"kill"})) == "violated"
+    assert result(product.check_run_validity(busy, 5, {"kill", "pause"})) == "violated"
+    fault.had_effect = False
+    assert result(product.check_run_validity(busy, 5, {"kill"})) == "violated"
 
 
 def test_a_history_file_with_a_truncated_last_line_loads(tmp_path: Path) -> None:
@@ -298,7 +298,7 @@ def test_a_history_file_with_a_truncated_last_line_loads(tmp_path: Path) -> None
 
 def test_a_history_is_read_back_as_it_was_written(tmp_path: Path) -> None:
     recorder = Recorder(tmp_path / "jsonl", 7)
-    recorder.add(Fault(kind="kill one", target="n1", begin_ns=1, end_ns=2, bit=True, gone_ns=(1, 2)))
+    recorder.add(Fault(kind="kill one", target="n1", begin_ns=1, end_ns=2, had_effect=True, outage_ns=(1, 2)))
     recorder.add(Load(at_ns=1, runnable=2.5, late_seconds=0.1))
     done = recorder.call("c", "publish", "file:g:f", "n1", "x", 5.0, "id")
     recorder.end(done, "ok", "", 3)

@@ -33,8 +33,8 @@ def test_a_fault_without_effect_is_retried() -> None:
     assert set(tried) & {"kind 2", "kind 5"}
     for _ in range(40):
         _, name = schedule.next()
-        schedule.done(name, bit=True)
-    assert not schedule._unbitten
+        schedule.done(name, had_effect=True)
+    assert not schedule._without_effect
 
 
 @pytest.mark.parametrize("count", [3, 4, 5])
@@ -64,7 +64,7 @@ def test_all_documented_faults_are_registered() -> None:
         "clock strobe", "disk full", "torn tail", "corrupt segment", "missing segment", "missing data folder",
         "out of descriptors", "slowloris", "killed at the journal", "killed at the snapshot", "killed receiving a snapshot",
         "isolate the leader with writes pending, compact", "kill a majority at the snapshot's rename",
-        "kill the leader in a membership change", tracker_faults.MINORITY_GONE, tracker_faults.MAJORITY_GONE,
+        "kill the leader in a membership change", tracker_faults.MINORITY_OUTAGE, tracker_faults.MAJORITY_OUTAGE,
     }  # fmt: skip
     assert promised <= set(tracker_faults.KINDS)
     of_peers = {

@@ -37,7 +37,7 @@ KNOWN_FAILING_SEEDS = {
     "4-wait_for_sync": 10,
     "10-torn_tail_is_dropped": 2,
     "11-vote_is_kept": 31,
-    "12-refusals_are_values": 0,
+    "12-rejections_are_values": 0,
     "13-read_barrier": 0,
     "14-requests_are_remembered": 0,
     "20-pre_vote": 6,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from chaos_tests.trackers.packet_loss import Network, PacketWay, Unavailable
+from chaos_tests.trackers.packet_loss import Network, PacketLink, Unavailable
 
 # Nothing listens on the port. A packet that arrives is answered with a reset, and a dropped packet causes a
 # timeout.
@@ -33,24 +33,24 @@ def arrives(network: Network, source: str, target: str) -> bool:
 
 
 def test_a_partition_drops_and_counts_all_packets(network: Network) -> None:
-    link = PacketWay(network, "n1", "n2")
-    assert arrives(network, "n1", "n2") and link.bitten == 0
+    link = PacketLink(network, "n1", "n2")
+    assert arrives(network, "n1", "n2") and link.fault_hits == 0
     link.set(held=True)
-    assert not arrives(network, "n1", "n2") and link.bitten > 0
-    before = link.bitten
+    assert not arrives(network, "n1", "n2") and link.fault_hits > 0
+    before = link.fault_hits
     link.heal()
-    assert arrives(network, "n1", "n2") and link.bitten == before
+    assert arrives(network, "n1", "n2") and link.fault_hits == before
 
 
 def test_the_two_directions_are_independent(network: Network) -> None:
-    there, back = PacketWay(network, "n1", "n2"), PacketWay(network, "n2", "n1")
+    there, back = PacketLink(network, "n1", "n2"), PacketLink(network, "n2", "n1")
     back.set(held=True)
     assert not arrives(network, "n1", "n2"), "the reply is dropped"
-    assert there.bitten == 0 and back.bitten > 0
+    assert there.fault_hits == 0 and back.fault_hits > 0
 
 
 def test_a_lossy_link_drops_some_packets(network: Network) -> None:
-    link = PacketWay(network, "n1", "n2")
+    link = PacketLink(network, "n1", "n2")
     link.set(loss_chance=0.5)
     came = [arrives(network, "n1", "n2") for _ in range(20)]
-    assert link.bitten > 0 and any(came)
+    assert link.fault_hits > 0 and any(came)

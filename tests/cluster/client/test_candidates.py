@@ -78,7 +78,7 @@ def test_discovered_trackers_are_ranked_last_and_limited() -> None:
     nodes.learn(["a", "x", "y"])
     assert nodes.ranked(0.0) == ["a", "x", "y"]
     nodes.learn([f"n{number}" for number in range(1000)])
-    assert len(nodes.urls()) <= 1 + candidates.LEARNT_MAX
+    assert len(nodes.urls()) <= 1 + candidates.DISCOVERED_MAX
     nodes.learn([])
     assert nodes.urls() == ["a"]
 
@@ -102,5 +102,5 @@ def test_timeout_grows_after_two_slow_attempts_and_resets_after_a_fast_one() -> 
     patience = []
     for seconds in (6.0, 0.5, 6.0, 6.0, 0.01):
         candidates.attempt_took(seconds)
-        patience.append(candidates.patience_seconds())
+        patience.append(candidates.connect_timeout_seconds())
     assert patience == [0.5, 2.0, 2.0, 4.0, 0.5]

@@ -27,8 +27,8 @@ async def test_a_clock_that_is_ahead_does_not_prevent_writes(
     now = time.time() - hours * 3600  # The time on the tracker's clock.
 
     async def strict(request: web.Request, body: bytes) -> web.StreamResponse:
-        minted_ms = uuid.UUID(request.headers["Idempotency-Key"]).int >> 80
-        if minted_ms <= (now + 600) * 1000:
+        created_ms = uuid.UUID(request.headers["Idempotency-Key"]).int >> 80
+        if created_ms <= (now + 600) * 1000:
             response = await done(request, body)
         else:
             document = {

@@ -25,9 +25,9 @@ from fake_trackers import (
 )
 
 from cluster.api.types import Health
-from cluster.client.candidates import PATIENCE_SECONDS_MIN, Candidates
+from cluster.client.candidates import CONNECT_TIMEOUT_SECONDS_MIN, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from cluster.client.failover import ANSWER_SECONDS, ATTEMPT_SECONDS
+from cluster.client.failover import HEDGE_EXTRA_SECONDS, ATTEMPT_SECONDS
 from cluster.client.idempotency import new_key
 from peer.errors import translate_tracker_error
 from testkit.network.ports import free_ports
@@ -64,7 +64,7 @@ async def test_request_is_hedged_before_the_attempt_times_out(
 
 
 def test_the_next_tracker_is_asked_within_a_second() -> None:
-    assert Candidates(["a"], random.Random(1)).patience_seconds() + ANSWER_SECONDS < 1
+    assert Candidates(["a"], random.Random(1)).connect_timeout_seconds() + HEDGE_EXTRA_SECONDS < 1
 
 
 async def test_dead_and_frozen_trackers_are_skipped_and_remembered(
@@ -273,14 +273,14 @@ async def test_a_busy_cluster_does_not_get_every_request_twice(
         return await done(request, body)
 
     nodes = [await tracker(slow) for _ in range(3)]
-    monkeypatch.setattr("cluster.client.candidates.PATIENCE_SECONDS_MAX", 600.0)
+    monkeypatch.setattr("cluster.client.candidates.CONNECT_TIMEOUT_SECONDS_MAX", 600.0)
     monkeypatch.setattr("cluster.client.failover.ATTEMPT_SECONDS", 600.0)
     # The fake clock makes every attempt look slow.
     trackers = client(*nodes, clock=itertools.count(step=10).__next__).within(1e6)
     for _ in range(2):
         await trackers.send(Health())
     # Longer than the hedging delay of a cluster that has been fast.
-    delay_seconds = 2 * (PATIENCE_SECONDS_MIN + ANSWER_SECONDS)
+    delay_seconds = 2 * (CONNECT_TIMEOUT_SECONDS_MIN + HEDGE_EXTRA_SECONDS)
     before = sum(len(node.seen) for node in nodes)
     await asyncio.gather(*(trackers.send(Health()) for _ in range(5)))
     assert sum(len(node.seen) for node in nodes) - before == 5

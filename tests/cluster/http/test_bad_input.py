@@ -248,11 +248,11 @@ async def test_failed_proposals_report_whether_they_may_have_taken_effect(tracke
     from cluster.client.idempotency import new_key
 
     key = new_key()
-    consensus.lose_answers = True
+    consensus.drop_results = True
     reply = await create("b", key)
     assert (reply.status, reply.code, reply.json["outcome"]) == (504, "outcome-unknown", "indefinite")
     assert "same Idempotency-Key" in reply.json["hint"]
-    consensus.lose_answers = False
+    consensus.drop_results = False
     again = await create("b", key)
     assert again.status == 200, again.body
     names = [
@@ -262,7 +262,7 @@ async def test_failed_proposals_report_whether_they_may_have_taken_effect(tracke
 
 
 async def test_too_many_concurrent_requests_are_rejected(trackers: Trackers) -> None:
-    trackers[0].consensus.lose_answers = True
+    trackers[0].consensus.drop_results = True
     calls = [
         asyncio.create_task(trackers.call("POST", GROUPS, body={"name": f"g{n}"}, session=trackers.anna))
         for n in range(70)
@@ -291,7 +291,7 @@ async def test_an_announcement_with_thousands_of_facts_is_accepted(trackers: Tra
         reply = await trackers.announce(peer, trackers.anna, whole=whole, facts=facts)
         assert reply.status == 200, reply.body[:500]
         assert len(reply.json["dropped"]) == 3_000
-        assert not reply.json["whole_wanted"]
+        assert not reply.json["needs_full_announcement"]
     swarm = await trackers.call("GET", f"{GROUPS}/boats/files/hull/swarm", session=trackers.anna)
     assert [peer["complete"] for peer in swarm.json["peers"]] == [True]
     too_many = [fact] * (limits.FACTS_PER_ANNOUNCE_MAX + 1)

@@ -11,7 +11,7 @@ import pytest
 
 from cluster.api.routes import BY_NAME
 from state_machine import commands as c
-from state_machine.state.rows import Holding, Peer, RemovedFile, swarm_key
+from state_machine.state.rows import SwarmEntry, Peer, RemovedFile, swarm_key
 from testkit.trackers.in_memory import Reply, Trackers, peer_id, running
 from testkit.waiting import until
 
@@ -34,7 +34,7 @@ async def trackers(tmp_path: Path) -> AsyncIterator[Trackers]:
             state = node.machine.state
             for peer in map(peer_id, map(str, range(1_000))):
                 state.peers.put(peer, Peer("offline", (), True, 1, 1))
-                state.holdings.put(swarm_key("crew", "f", MANIFEST), peer, Holding(True))
+                state.swarm_entries.put(swarm_key("crew", "f", MANIFEST), peer, SwarmEntry(True))
         yield started
 
 

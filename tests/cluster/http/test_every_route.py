@@ -134,7 +134,7 @@ SAMPLES: dict[str, Sample] = {
     "list_copies": Sample("/v1/groups/boats/files/hull.bin/copies"),
     "show_risk": Sample("/v1/groups/boats/copies"),
     "count_last_copies": Sample("/v1/groups/boats/last-copies"),
-    "put_follower": Sample(
+    "put_sync_report": Sample(
         f"/v1/groups/boats/followers/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
     ),
     "show_rollout": Sample("/v1/groups/boats/files/hull.bin/rollout"),
@@ -142,7 +142,7 @@ SAMPLES: dict[str, Sample] = {
     "put_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}"),
     "accept_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}/accepted"),
     "remove_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}"),
-    "list_duties": Sample(f"/v1/groups/boats/keepers/{ANNAS}/duties", {"names": ["hull.bin"]}),
+    "list_assignments": Sample(f"/v1/groups/boats/keepers/{ANNAS}/duties", {"names": ["hull.bin"]}),
     "change_claims": Sample(f"/v1/groups/boats/keepers/{ANNAS}/claims", {"releases": ["hull.bin"]}),
     "list_removed": Sample("/v1/groups/boats/removed"),
     "restore_file": Sample("/v1/groups/boats/removed/hull.bin", {"file_id": None}),
@@ -156,7 +156,7 @@ SAMPLES: dict[str, Sample] = {
     "issue_token": Sample("/v1/groups/boats/tokens", {"peer_id": BENS}),
     "list_revocations": Sample("/v1/groups/boats/revocations"),
     "list_unaware_peers": Sample("/v1/groups/boats/members/carl/unaware-peers"),
-    "note_heard": Sample(f"/v1/peers/{ANNAS}/heard", {"epoch": 1}),
+    "acknowledge_revocations": Sample(f"/v1/peers/{ANNAS}/heard", {"epoch": 1}),
     "list_signing_keys": Sample("/v1/keys", outsider_status=200),
     "list_peers": Sample("/v1/peers", outsider_status=200),
     "remove_peer": Sample(f"/v1/peers/{ANNAS}", outsider_status=404),
@@ -367,7 +367,7 @@ USER_ONLY_ROUTES = """
     kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
     reject_request create_invite list_invites revoke_invite
     enter_group group_log remove_file rename_file
-    remove_version put_keeper accept_keeper remove_keeper list_duties change_claims restore_file purge_file
+    remove_version put_keeper accept_keeper remove_keeper list_assignments change_claims restore_file purge_file
     lift_quarantine list_unaware_peers remove_peer
 """
 

@@ -38,7 +38,7 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
     reply = await trackers.announce(peer, anna, whole=True, facts=[{**fact, "complete": True}], node=1)
     assert reply.status == 200, reply.body
     assert reply.json["dropped"] == []
-    assert not reply.json["whole_wanted"]
+    assert not reply.json["needs_full_announcement"]
 
     reply = await trackers.call("GET", "/v1/groups/boats/files/hull.bin/swarm", session=ben, node=2)
     assert reply.json["peers"] == [

@@ -17,10 +17,10 @@ from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, runn
 ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
     "announce": {"addresses": [], "facts": [], "whole": True},
     "put_keeper": None,
-    "put_follower": {"report": {"seen_revision": 1}, "after_revision": 1},
-    "list_duties": {"names": []},
+    "put_sync_report": {"report": {"seen_revision": 1}, "after_revision": 1},
+    "list_assignments": {"names": []},
     "change_claims": {},
-    "note_heard": {"epoch": 1},
+    "acknowledge_revocations": {"epoch": 1},
     "claim_run": {},
     "create_invite": None,  # The peer id is in the body. See `call`.
     "check_peer": {"addresses": []},

@@ -15,7 +15,7 @@ from cluster.client.client import TrackerClient
 from state_machine import codec
 from state_machine import commands as c
 from state_machine.state.meter import METER
-from state_machine.state.rows import Holding, Peer, swarm_key
+from state_machine.state.rows import SwarmEntry, Peer, swarm_key
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id, running
 
 FILES = "/v1/groups/boats/files"
@@ -170,7 +170,7 @@ async def test_counting_seeders_ends_a_page_early_and_is_charged(trackers: Track
         state.peers.put(peer, Peer("ana", (), True, 1, 1))
         state.leases.put(peer, 1)
         for name in names:
-            state.holdings.put(swarm_key("boats", name, manifest_id(name)), peer, Holding(True))
+            state.swarm_entries.put(swarm_key("boats", name, manifest_id(name)), peer, SwarmEntry(True))
     before = METER.accesses
     first = await trackers.call("GET", FILES, session=trackers.ana)
     assert METER.accesses - before < 110_000

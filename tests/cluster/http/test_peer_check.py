@@ -75,7 +75,7 @@ async def test_all_failures_have_the_same_reason_and_duration(trackers: Trackers
             session=session,
             key="",
         )
-        assert reply.json["addresses"][0]["reason"] == dial_back.NO_ANSWER
+        assert reply.json["addresses"][0]["reason"] == dial_back.NO_RESPONSE
         assert time.monotonic() - begin >= 0.3
     for server in (other_program, silent):
         server.close()

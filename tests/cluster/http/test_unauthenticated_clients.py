@@ -15,7 +15,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from cluster.api.network.acceptor import HandshakePace
+from cluster.api.network.acceptor import HandshakeRateLimiter
 from cluster.http.server import LimitedSite, connections_max
 from cluster.node.certificates.authority import ClusterAuthority, https_context
 from state_machine.commands import PublishVersion
@@ -123,7 +123,7 @@ async def test_silent_connections_do_not_block_users(tmp_path: Path) -> None:
 )
 async def test_disconnected_clients_do_not_use_a_handshake_turn() -> None:
     """After a tracker fails, thousands of peers connect to the others, and many give up while queued."""
-    pace = HandshakePace(200)
+    pace = HandshakeRateLimiter(200)
 
     async def gets_turn(*, leaves: bool) -> bool:
         opened, caller = socket.socketpair()

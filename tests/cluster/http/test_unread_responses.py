@@ -30,7 +30,7 @@ async def test_unread_responses_use_bounded_memory_and_read_responses_are_comple
 ) -> None:
     trackers = Trackers(tmp_path, nodes=1)
     node = trackers.nodes["n1"]
-    node.start({f"TRIMARAN_SERVICE_{name}_BYTES_MAX": str(8 * MIB) for name in ("WATCH_UNSENT", "ANSWERS")})
+    node.start({f"TRIMARAN_SERVICE_{name}_BYTES_MAX": str(8 * MIB) for name in ("WATCH_UNSENT", "RESPONSES")})
     try:
         await trackers.until_ready("n1")
         await trackers.client().register("ada", PASSWORD)

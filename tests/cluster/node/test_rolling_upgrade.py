@@ -10,7 +10,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from state_machine.cluster_version import LEVEL, NewerLogError
+from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
 from testkit.trackers.next_version import NEW_COMMAND_PREFIX, NEXT_LEVEL, as_next_version
 from testkit.trackers.processes import PROGRAM, READY_SECONDS, Trackers
 from testkit.waiting import until
@@ -46,7 +46,7 @@ async def upgrade(trackers: Trackers, node_id: str) -> None:
 async def cluster_versions(trackers: Trackers) -> set[int | None]:
     """Return the cluster versions that the nodes report, with None for a node that does not respond."""
     statuses = [await trackers.status(node_id) for node_id in trackers.nodes]
-    return {status.log_level if status else None for status in statuses}
+    return {status.cluster_version if status else None for status in statuses}
 
 
 @pytest.mark.slow
@@ -81,12 +81,12 @@ async def test_rolling_upgrade_under_writes_and_rejected_downgrade(trackers: Tra
         with pytest.raises(TrackerError) as rejected:
             await (await signed_in(trackers, "n1")).create_group(NEW_GROUP)
         assert rejected.value.code == "unsupported"
-        assert await cluster_versions(trackers) == {LEVEL}
+        assert await cluster_versions(trackers) == {CLUSTER_VERSION_MAX}
 
         # Nor is it enough that the only old node is offline.
         assert await trackers.terminate("n3") == 0
         await wait_for_more_writes()
-        assert await cluster_versions(trackers) == {LEVEL, None}
+        assert await cluster_versions(trackers) == {CLUSTER_VERSION_MAX, None}
 
         await upgrade(trackers, "n3")
         await until(is_upgraded, READY_SECONDS, "the next cluster version")
@@ -109,7 +109,7 @@ async def test_rolling_upgrade_under_writes_and_rejected_downgrade(trackers: Tra
     node.start()
     await until(lambda: not node.is_alive, READY_SECONDS, "the exit of the old release")
     assert await trackers.terminate("n3") == 1
-    assert str(NewerLogError(NEXT_LEVEL)) in node.log.read_text()
+    assert str(UnsupportedClusterVersionError(NEXT_LEVEL)) in node.log.read_text()
 
     await upgrade(trackers, "n3")
     assert await groups_at("n3") == {*created, NEW_GROUP}

@@ -19,7 +19,7 @@ import pytest
 from cluster.api import certificates
 from cluster.api.routes import ROUTES
 from state_machine.commands import PublishVersion
-from state_machine.schema.names import NAME_SCHEMA, name_fault
+from state_machine.schema.names import NAME_SCHEMA, name_error
 from state_machine.schema.operations import Access
 from testkit.trackers.in_memory import PASSWORD, file_body, running
 from testkit.trackers.processes import Trackers
@@ -134,7 +134,7 @@ def test_the_documented_name_pattern_matches_the_validation_rules() -> None:
     pattern = re.compile(str(NAME_SCHEMA["pattern"]))
     for character in map(chr, range(0x10000)):
         for name in (f"{character}0", f"0{character}0", f"0{character}"):
-            fault = name_fault(name, "name")
+            fault = name_error(name, "name")
             assert (pattern.fullmatch(name) is not None) == (fault is None or "normal form" in fault), name
 
 

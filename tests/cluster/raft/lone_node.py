@@ -10,7 +10,7 @@ from typing import Any
 from chaos_tests.simulation.clock import Clock, ProcessRuntime
 from chaos_tests.simulation.disk import SimulatedDisk, SimulatedSyncer
 from chaos_tests.simulation.state_machine import SimulatedStateMachine, encode_command
-from cluster.consensus import NodeInfo, ProposalEnd
+from cluster.consensus import NodeInfo, ProposalOutcome
 from cluster.raft.core import RaftCore
 from cluster.raft.entries import Configuration, encode_batches, encode_configuration
 from cluster.raft.messages import (
@@ -130,7 +130,7 @@ class LoneNode:
         term = self.core.state.term if term is None else term
         self.receive(node_id, Ack(term, index + 1, True, False, self.runtime.now()))
 
-    def propose(self, command: bytes, seconds: float = 2.0) -> list[ProposalEnd]:
-        ends: list[ProposalEnd] = []
+    def propose(self, command: bytes, seconds: float = 2.0) -> list[ProposalOutcome]:
+        ends: list[ProposalOutcome] = []
         self.core.submit(command, self.runtime.now() + seconds, ends.append)
         return ends

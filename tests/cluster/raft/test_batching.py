@@ -8,7 +8,7 @@ from chaos_tests.simulation.cluster.world import World
 from chaos_tests.simulation.corrections import Corrections
 from chaos_tests.simulation.scenarios import LARGE
 from chaos_tests.simulation.state_machine import encode_command
-from cluster.consensus import Applied, ProposalEnd
+from cluster.consensus import Applied, ProposalOutcome
 from cluster.raft.entries import decode_batches
 from cluster.raft.messages import Probe, ProbeAck
 
@@ -78,7 +78,7 @@ def test_writes_and_reads_do_not_wait_for_a_heartbeat() -> None:
             core, runtime = process.core, process.runtime
             assert core is not None and runtime is not None
             world.clock.run_until(world.clock.now + rng.uniform(0.0, 0.1))
-            ended: list[ProposalEnd | bool] = []
+            ended: list[ProposalOutcome | bool] = []
             deadline = runtime.now() + 2.0
             if kind == "write":
                 process.deliver(lambda core=core, due=deadline: core.submit(put(number), due, ended.append))  # type: ignore[misc]  # noqa: B023

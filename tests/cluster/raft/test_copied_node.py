@@ -31,7 +31,7 @@ def test_node_participates_once_a_connection_is_stable() -> None:
 
 def test_node_does_not_participate_while_reported_as_duplicated() -> None:
     node = LoneNode(copy_check_seconds=2.0)
-    node.receive("n3", Introduction(0, encode_configuration(Configuration(())), runs_twice=True))
+    node.receive("n3", Introduction(0, encode_configuration(Configuration(())), has_clone=True))
     node.advance(DUPLICATE_SECONDS - 1)
     assert not responses(node)
     node.advance(1)

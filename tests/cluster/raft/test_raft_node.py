@@ -12,7 +12,7 @@ from typing import Any
 import pysyncobj.pickle
 import pytest
 
-from cluster.consensus import Applied, NodeInfo, ProposalEnd, Refusal, Rejected
+from cluster.consensus import Applied, NodeInfo, ProposalOutcome, Refusal, Rejected
 from cluster.node.certificates import authority as tls
 from cluster.raft.node import RaftNode, open_node
 from cluster.raft.settings import RaftSettings
@@ -27,7 +27,7 @@ class Commands:
     def __init__(self) -> None:
         self.commands: list[bytes] = []
 
-    log_level = log_level_max = 1
+    cluster_version = cluster_version_max = 1
     internal_errors = (0, 0)
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:
@@ -110,7 +110,7 @@ class Cluster:
         assert leader is not None
         return leader
 
-    async def propose(self, node_id: str, command: bytes) -> ProposalEnd:
+    async def propose(self, node_id: str, command: bytes) -> ProposalOutcome:
         return await self.nodes[node_id].propose(command, deadline_seconds=5)
 
     async def write(self, *commands: bytes) -> None:

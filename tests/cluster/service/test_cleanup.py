@@ -98,26 +98,26 @@ def keys(table: Any) -> list[str]:
 async def test_a_failing_sweep_does_not_hold_up_the_others(
     trackers: Trackers, state: State, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "HOLDINGS_PER_COMMAND_MAX", 1)
+    monkeypatch.setattr(limits, "SWARM_ENTRIES_PER_COMMAND_MAX", 1)
     for group in ("a", "b", "stuck", "kept"):
         await add_group(trackers, group)
     with monkeypatch.context() as bug:
-        sweep_holdings, sweep_files = RULES[c.SweepHoldings], RULES[c.SweepFiles]
+        sweep_swarm_entries, sweep_files = RULES[c.SweepSwarmEntries], RULES[c.SweepFiles]
         bug.setitem(
-            RULES, c.SweepHoldings, failing(sweep_holdings, lambda _, sweep, __: sweep.peer_id == PEERS[0])
+            RULES, c.SweepSwarmEntries, failing(sweep_swarm_entries, lambda _, sweep, __: sweep.peer_id == PEERS[0])
         )
         bug.setitem(RULES, c.SweepFiles, failing(sweep_files, lambda _, sweep, __: sweep.group == "stuck"))
         # Create the failing sweep marks first.
         await write(trackers, *(c.RemovePeer(peer, "ann", NOW_MS, NOW_MS, NOW_MS) for peer in PEERS[:3]))
         await write(trackers, *(c.DeleteGroup(group, "ann", NOW_MS, NOW_MS) for group in ("stuck", "a", "b")))
         await until(
-            lambda: keys(state.deleted_groups) == ["stuck"] and keys(state.void_holdings) == PEERS[:1]
+            lambda: keys(state.deleted_groups) == ["stuck"] and keys(state.swarm_tombstones) == PEERS[:1]
         )
         await until(lambda: apply_errors(trackers) >= 2)
         assert keys(state.files) == ["kept", "stuck"]
 
     clock.seconds += cleanup.RETRY_SECONDS
-    await until(lambda: not state.deleted_groups and not state.void_holdings)
+    await until(lambda: not state.deleted_groups and not state.swarm_tombstones)
     assert keys(state.files) == ["kept"]
     assert sorted(state.swarms_by_peer) == sorted(PEERS[3:])
 

@@ -179,7 +179,7 @@ async def test_heartbeats_to_any_node_renew_a_lease_and_silence_expires_it(
         entries = len(trackers.cluster.log)
         for number in range(20):  # This covers two and a half leases.
             reply = await trackers.announce(peer, anna, addresses=[], node=number % 3)
-            assert not reply.json["whole_wanted"]
+            assert not reply.json["needs_full_announcement"]
             if elections and number % 5 == 4:
                 trackers.cluster.elect(f"n{number % 3 + 1}")
             await until(lambda: not any(len(node.service.renewals) for node in trackers.nodes))
@@ -198,7 +198,7 @@ async def test_heartbeats_to_any_node_renew_a_lease_and_silence_expires_it(
         swarm = await trackers.call("GET", "/v1/groups/boats/files/hull/swarm", session=anna, node=1)
         assert swarm.json["peers"] == []
         reply = await trackers.announce(peer, anna, addresses=[], node=2)
-        assert reply.json["whole_wanted"], "an expired peer must announce its complete list"
+        assert reply.json["needs_full_announcement"], "an expired peer must announce its complete list"
 
 
 async def test_leaving_ends_the_lease_immediately(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from peer.chunks import hash_of
 from peer.storage.staging import Staging
 from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import until
-from trimaran.reports import GetReport, State
+from trimaran.reports import DownloadResult, State
 
 SIZE = 4 << 20
 
@@ -63,7 +63,7 @@ def source(tmp_path: Path) -> Path:
 
 async def begun(
     devices: Devices, source: Path, *, down: int = 2 << 20
-) -> tuple[Device, asyncio.Task[GetReport]]:
+) -> tuple[Device, asyncio.Task[DownloadResult]]:
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source)
     return ben, asyncio.create_task(
@@ -124,7 +124,7 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 
 
-async def rotten(ben: Device, getting: asyncio.Task[GetReport], folder: Path) -> None:
+async def rotten(ben: Device, getting: asyncio.Task[DownloadResult], folder: Path) -> None:
     """Pause a download halfway, and corrupt its pieces."""
     await ben.until_transfers(lambda rows: rows and rows[0].done_bytes >= SIZE // 2)
     await ben.transfers.pause("boats/hull.bin")

@@ -13,7 +13,7 @@ from peer.chunks import hash_of
 from peer.compression import compress
 from peer.home.home import Home
 from peer.manifest import FORMAT, MIB, FileEntry, LinkEntry, Manifest, ManifestError
-from peer.paths import each_with_folders, with_folders
+from peer.paths import iter_with_folders, with_folders
 from testkit.peers.devices import Devices, fails
 from testkit.peers.fake_seeder import fake_seeder
 
@@ -49,7 +49,7 @@ def test_such_a_manifest_is_not_loaded_from_the_home_after_a_restart(tmp_path: P
 
 def test_each_implied_directory_is_counted_once() -> None:
     paths = ["a/b/c", "a-b/c", "a/b.txt", "z", "a/b/d/e", "a/bb/c", "a.b", "a/b-c/d"]
-    assert sorted(each_with_folders(paths)) == sorted(with_folders(paths))
+    assert sorted(iter_with_folders(paths)) == sorted(with_folders(paths))
 
 
 def test_link_targets_count_toward_the_limit() -> None:

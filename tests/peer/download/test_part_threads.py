@@ -20,7 +20,7 @@ from trimaran.reports import State
 
 
 @pytest.mark.parametrize("verb", ["pause", "cancel"])
-@pytest.mark.parametrize("step", ["reuse", "carry_out"])
+@pytest.mark.parametrize("step", ["reuse", "apply_plan"])
 async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
 ) -> None:
@@ -49,7 +49,7 @@ async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     go.set()
     said = (await asyncio.gather(ending, getting, return_exceptions=True))[0]
     assert not too_soon
-    if step == "carry_out":  # The download completed before it could be cancelled.
+    if step == "apply_plan":  # The download completed before it could be cancelled.
         assert isinstance(said, TrimaranError) and said.code == "complete"
     is_paused = (step, verb) == ("reuse", "pause")
     assert [row.state for row in await ben.transfers.list()] == [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from peer.follow.rules import GroupFile, HoldReason, Kind, Local, Rules
-from peer.settings import FollowOptions
+from peer.settings import SyncOptions
 
 
 def test_started_downloads_come_first_and_then_the_smallest() -> None:
@@ -13,12 +13,12 @@ def test_started_downloads_come_first_and_then_the_smallest() -> None:
         GroupFile(name="small", size_bytes=1, local=Local.EARLIER),
         GroupFile(name="here", size_bytes=1, local=Local.CURRENT),
     ]
-    plan = Rules(FollowOptions()).plan(files)
+    plan = Rules(SyncOptions()).plan(files)
     assert (plan.here, plan.coming) == (1, ["begun", "small", "large"])
 
 
 def test_filters_and_size_limits_select_shares() -> None:
-    options = FollowOptions(only=("*.odt", "photos/"), exclude=("draft*",), max_size_bytes=10)
+    options = SyncOptions(only=("*.odt", "photos/"), exclude=("draft*",), max_size_bytes=10)
     files = [
         GroupFile(name="plan.odt", size_bytes=10),
         GroupFile(name="large.odt", size_bytes=11),
@@ -33,7 +33,7 @@ def test_filters_and_size_limits_select_shares() -> None:
         ("film.mkv", "not-included"),
         ("large.odt", "too-large"),
     ]
-    assert all(skipped.is_chosen for skipped in plan.held_back.values())
+    assert all(skipped.is_intentional for skipped in plan.held_back.values())
 
 
 def test_deliberate_skips_are_distinguished_from_failures() -> None:
@@ -48,7 +48,7 @@ def test_deliberate_skips_are_distinguished_from_failures() -> None:
         GroupFile(name="watched", size_bytes=1, local=Local.WATCHED),
         GroupFile(name="waiting", size_bytes=1, obstacle=HoldReason(Kind.WAITING, "no-peers", "no peer")),
     ]
-    plan = Rules(FollowOptions()).plan(files)
+    plan = Rules(SyncOptions()).plan(files)
     assert not plan.coming
     assert {name: held.kind for name, held in plan.held_back.items()} == {
         "deleted": Kind.DELETED,

@@ -298,7 +298,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
         await ana.share(write_paths(tmp_path / str(number), *paths), name=name, allow_secrets=["*"])
     await ben.sync.add("boats", crew)
     report = await ben.until_sync(
-        lambda report: [skipped.code for skipped in report.held_back] == ["obeyed-name"] * 5
+        lambda report: [skipped.code for skipped in report.held_back] == ["unsafe-path"] * 5
     )
     assert all("trimaran get" in skipped.why for skipped in report.held_back)
     await arrives(crew / "code/main.py", "main.py")
@@ -311,7 +311,7 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
 async def test_a_group_cannot_give_its_directory_an_unsafe_name(devices: Devices, tmp_path: Path) -> None:
     ana = await devices.add("ana")
     await devices.trackers.group(".git", devices.owner_session)
-    await fails("obeyed-name", ana.sync.add(".git", tmp_path / ".git"))
+    await fails("unsafe-path", ana.sync.add(".git", tmp_path / ".git"))
     assert not (tmp_path / ".git").exists()
 
 

@@ -138,10 +138,10 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=3600))
     model = tmp_path / "crew/model"
 
-    async def until_standing(standing: str) -> None:
+    async def until_standing(sync_status: str) -> None:
         await eventually(
             lambda: ana.rollout("boats/model"),
-            lambda report: [device.standing for device in report.followers] == [standing],
+            lambda report: [device.sync_status for device in report.followers] == [sync_status],
         )
 
     await ana.share(write(tmp_path / "model", MODEL))

@@ -63,7 +63,7 @@ async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     await ben.sync.add("boats", crew)
     assert (await wait(ana)).done == 1
     with monkeypatch.context() as patch:
-        patch.setattr(limits, "FOLLOWERS_PER_GROUP_MAX", 1)
+        patch.setattr(limits, "SYNCING_PEERS_PER_GROUP_MAX", 1)
         await fails("list-full", wait(ana))
 
     # The file is there already. The hook reads it only after the next version is known.
@@ -168,7 +168,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     await ana.share(plan)
     await ben.sync.add("boats", tmp_path / "crew", command=f"until [ -e {go} ]; do sleep 0.02; done")
     await until_rollout(ana, lambda report: report.fetching)
-    for number in range(limits.FOLLOWER_NOTES_MAX + 1):  # No peer has these shares.
+    for number in range(limits.SYNC_NOTES_MAX + 1):  # No peer has these shares.
         path = f"/v1/groups/boats/files/junk{number}"
         assert (
             await trackers.call("PUT", path, body=file_body(path), session=devices.owner_session)
@@ -194,7 +194,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
         patch.setattr(Failover, "call", give_up_soon)
         go.touch()
         await until(
-            lambda: {"show_rollout", "put_follower"} <= failed,
+            lambda: {"show_rollout", "put_sync_report"} <= failed,
             60.0,
             "a query and a status report have failed",
         )
@@ -212,7 +212,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
 async def test_a_device_beyond_the_trackers_list_limit_still_syncs_and_seeds(
     devices: Devices, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "HOLDINGS_PER_USER_MAX", 0)
+    monkeypatch.setattr(limits, "SWARM_ENTRIES_PER_USER_MAX", 0)
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(plan)
     await ben.sync.add("boats", tmp_path / "crew")
@@ -252,11 +252,11 @@ def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
     assert not sent.report().notes
     assert not Findings(2, files | {"f1": FileStanding("10000", 2, "fetching")}).adds_to(sent)
     assert Findings(2, files | {"f1": FileStanding("10000", 2, "done")}).adds_to(sent)
-    failed = {name: file._replace(standing="failed", why="x" * 999) for name, file in files.items()}
+    failed = {name: file._replace(sync_status="failed", why="x" * 999) for name, file in files.items()}
     for failures in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
         report = Findings(2, failures).report()
-        assert sum(len(note.name + note.why) for note in report.notes) <= limits.FOLLOWER_NOTES_BYTES_MAX
-        assert [span.standing for span in report.spans] == ["failed"]
+        assert sum(len(note.name + note.why) for note in report.notes) <= limits.SYNC_NOTES_BYTES_MAX
+        assert [span.sync_status for span in report.spans] == ["failed"]
 
 
 def test_a_download_that_keeps_stalling_costs_few_reports() -> None:
@@ -277,15 +277,15 @@ def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
         f"f{n}": FileStanding(f"{n:05}", 1, other if n % done_every else "done", "x" * 999, n, "eve")
         for n in range(10_000)
     }
-    files["f3"] = files["f3"]._replace(standing="done", shared_by="ana")
+    files["f3"] = files["f3"]._replace(sync_status="done", shared_by="ana")
     report = Findings(1, files).report()
-    assert len(report.notes) == limits.FOLLOWER_NOTES_MAX and len(report.spans) <= limits.FOLLOWER_SPANS_MAX
+    assert len(report.notes) == limits.SYNC_NOTES_MAX and len(report.spans) <= limits.SYNC_SPANS_MAX
     assert len(msgspec.json.encode(report.spans)) < 8_000
     told = dict.fromkeys(files, report.others)
     for span in report.spans:
-        told |= {f"f{n}": span.standing for n in range(span.first_file_id, span.last_file_id + 1)}
-    told |= {note.name: note.standing for note in report.notes}
-    wrong = {name: standing for name, standing in told.items() if standing != files[name].standing}
+        told |= {f"f{n}": span.sync_status for n in range(span.first_file_id, span.last_file_id + 1)}
+    told |= {note.name: note.sync_status for note in report.notes}
+    wrong = {name: sync_status for name, sync_status in told.items() if sync_status != files[name].sync_status}
     if done_every > 2:
         assert not wrong
     elif other == "unwanted":

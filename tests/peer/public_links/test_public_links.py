@@ -12,17 +12,17 @@ from urllib.parse import unquote
 import aiohttp
 import pytest
 
-from peer.settings import GuestAddress
+from peer.settings import PublicLinkAddress
 from testkit.files import corrupt
 from testkit.peers.devices import Device, Devices
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_size, format_time
-from trimaran.reports import GuestLinkReport
+from trimaran.reports import PublicLinkInfo
 
 NAME = "schön & <b>gut<b> 100%.bin"
-LOOPBACK = GuestAddress(listen="127.0.0.1:0")
+LOOPBACK = PublicLinkAddress(listen="127.0.0.1:0")
 BROWSER = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 
 
@@ -42,7 +42,7 @@ async def ana(devices: Devices) -> Device:
 
 async def share_and_link(
     device: Device, folder: Path, size_bytes: int = 700_001, name: str = NAME
-) -> tuple[bytes, GuestLinkReport]:
+) -> tuple[bytes, PublicLinkInfo]:
     """Share a new random file, and return its content and a public link to it."""
     content = os.urandom(size_bytes)
     (folder / name).write_bytes(content)
@@ -155,7 +155,7 @@ async def test_a_link_needs_the_owners_permission_and_expires(
     assert long.link_id in [link.link_id for link in await ana.links.list()]
 
 
-async def until_gone(http: aiohttp.ClientSession, link: GuestLinkReport) -> None:
+async def until_gone(http: aiohttp.ClientSession, link: PublicLinkInfo) -> None:
     async def is_gone() -> bool:
         return await status(http, link.url) == 404
 
@@ -169,7 +169,7 @@ async def test_links_have_the_same_url_after_a_restart(
 ) -> None:
     content, link = await share_and_link(ana, tmp_path)
     await ana.stop()
-    await ana.start(guests=GuestAddress())  # The home remembers the port.
+    await ana.start(guests=PublicLinkAddress())  # The home remembers the port.
     [listed] = await ana.links.list()
     assert listed.url == link.url
     async with asyncio.timeout(10):
@@ -216,11 +216,11 @@ async def test_conditional_requests_and_the_server_header(
 async def test_a_new_version_keeps_the_grant(devices: Devices, ana: Device, tmp_path: Path) -> None:
     await share_and_link(ana, tmp_path, 1000)
     trackers = (await raw_member(devices, "ana")).trackers
-    before = (await trackers.show_file("boats", NAME)).guest_grant
+    before = (await trackers.show_file("boats", NAME)).public_link_grant
     (tmp_path / "newer").write_text("text")
     await ana.share(tmp_path / "newer", name=NAME, replace=True)
     assert before is not None
-    assert (await trackers.show_file("boats", NAME)).guest_grant == before
+    assert (await trackers.show_file("boats", NAME)).public_link_grant == before
 
 
 async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing_later(
@@ -240,7 +240,7 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
     for is_restarted in (False, True):
         if is_restarted:
             await ana.stop()
-            await ana.start(guests=GuestAddress())  # The home remembers the port.
+            await ana.start(guests=PublicLinkAddress())  # The home remembers the port.
 
             async def is_served() -> bool:
                 with suppress(aiohttp.ClientError):

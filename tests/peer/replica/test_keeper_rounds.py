@@ -13,7 +13,7 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn, load_sign_in
-from peer.home.saved_credentials import KeptAccount, keep_account
+from peer.home.saved_credentials import SavedCredentials, save_credentials
 from testkit.peers.devices import fast, running_devices
 from testkit.peers.replicas import Crew
 from testkit.trackers.in_memory import PASSWORD
@@ -24,14 +24,14 @@ async def test_the_replica_of_an_empty_group_learns_how_often_it_must_check(tmp_
     async with running_devices(tmp_path, nodes=1, silence_seconds=1.0) as devices:
         ana = await devices.add("ana")
         await ana.replicas.add("boats", tmp_path / "replica")
-        patience_seconds = devices.trackers[0].service.census("boats").patience_ms / 1000
+        patience_seconds = devices.trackers[0].service.copy_counter("boats").claim_timeout_ms / 1000
         assert await ana.internals.engine.keepers.by_group["boats"].try_round() < patience_seconds
 
 
 async def test_a_replica_whose_session_has_ended_says_how_to_log_in(crew: Crew) -> None:
     ana = crew["ana"]
     await crew.add_replica("ana")
-    keep_account(ana.home, KeptAccount("ana", PASSWORD))
+    save_credentials(ana.home, SavedCredentials("ana", PASSWORD))
     sign_in = load_sign_in(ana.home)
     assert sign_in is not None
     async with TrackerClient([crew.trackers[0].url], insecure=True, session=sign_in.session) as trackers:
@@ -47,13 +47,13 @@ async def test_a_replica_logs_in_automatically_if_the_trackers_have_lost_its_ses
     ana = crew["ana"]
     await crew.add_replica("ana")
     await ana.stop()
-    keep_account(ana.home, KeptAccount("ana", PASSWORD))
+    save_credentials(ana.home, SavedCredentials("ana", PASSWORD))
     claims = SessionClaims(user="ana", session_id="s", epoch=0, issued_at_ms=0, expires_at_ms=0)
     unknown = sign_session(claims, Ed25519PrivateKey.generate(), "of a later tracker")
     Identity(Home(ana.home), None, insecure=True).set_sign_in(SignIn("ana", unknown, "", 0.0))
     login = TrackerClient.login
 
-    async def fail_once(*_: object) -> t.SessionAnswer:
+    async def fail_once(*_: object) -> t.SessionResponse:
         monkeypatch.setattr(TrackerClient, "login", login)
         raise Unavailable("The trackers have no leader yet.")
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
-from peer.home.records import KeptVersion
+from peer.home.records import ReplicaVersion
 from peer.replica.holder import Holder
 from peer.replica.rules import Held, Leave, decide, is_forgotten
 from testkit.files import write
@@ -26,25 +26,25 @@ def version(number: int) -> t.FileView:
 
 
 @pytest.mark.parametrize(
-    ("duty", "held", "expected"),
+    ("assignment", "held", "expected"),
     [
         ({}, {}, Leave.DELETE),
         ({"first": 1}, {}, Leave.RELEASE),
-        ({"surplus": False}, {}, None),
-        ({"short": 1}, {}, None),
+        ({"over_replicated": False}, {}, None),
+        ({"under_replicated": 1}, {}, None),
         ({}, {"has_forgotten": True}, None),
         ({}, {"whole": {"m1", "m2"}}, None),  # This peer has not announced version 1 yet.
         ({}, {"was_whole": {"m1"}}, None),  # This peer has the intact parts of version 1.
     ],
 )
 def test_a_replica_releases_only_what_others_hold(
-    duty: dict[str, Any], held: dict[str, Any], expected: Leave | None
+    assignment: dict[str, Any], held: dict[str, Any], expected: Leave | None
 ) -> None:
-    surplus = t.Duty(
-        name="f", versions=[version(1), version(2)], first=None, short=None, surplus=True, covered=[2]
+    over_replicated = t.AssignmentView(
+        name="f", versions=[version(1), version(2)], first=None, under_replicated=None, over_replicated=True, covered=[2]
     )
     released = Held(exists=True, whole={"m2"}, is_placed=True, is_released=True)
-    decision = decide(replace(surplus, **duty), replace(released, **held), lambda _: True)
+    decision = decide(replace(over_replicated, **assignment), replace(released, **held), lambda _: True)
     assert (decision if isinstance(decision, Leave) else None) is expected
 
 
@@ -52,8 +52,8 @@ def test_a_replica_releases_only_what_others_hold(
 def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(
     change: dict[str, Any],
 ) -> None:
-    answer = t.DutiesAnswer(duties=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10)
-    withdrawn = KeptVersion(number=1, era=0, revision=10)
+    answer = t.AssignmentsResponse(assignments=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10)
+    withdrawn = ReplicaVersion(number=1, era=0, revision=10)
     assert not is_forgotten(withdrawn, version(2), answer)
     assert is_forgotten(replace(withdrawn, **change), version(2), answer)
 
@@ -93,9 +93,9 @@ async def test_a_release_that_is_rejected_releases_nothing(
     await crew.add_replica("cho")
     await crew.share(write(crew.directory / "model", notes=b"1"))
 
-    async def refuse(*_: object) -> t.ClaimsAnswer:
+    async def refuse(*_: object) -> t.ClaimsResponse:
         """This happens when another replica released the file first."""
-        return t.ClaimsAnswer(claimed=[], released=[])
+        return t.ClaimsResponse(claimed=[], released=[])
 
     monkeypatch.setattr(TrackerClient, "change_claims", refuse)
     async with crew.suspended("cho"):

@@ -13,18 +13,18 @@ from testkit.peers.replicas import DAY_MS, Crew
 from testkit.trackers.in_memory import reachable, unreachable
 from testkit.waiting import eventually, until
 from trimaran.errors import Exit
-from trimaran.reports import Progress, Safety, State
+from trimaran.reports import Progress, RedundancyStatus, State
 
 YES = "boats: tolerates the loss of one device"
 
 
-async def says(crew: Crew, *parts: str) -> Safety:
+async def says(crew: Crew, *parts: str) -> RedundancyStatus:
     """Wait until the report contains these parts. These tests pin its wording and its commands."""
     report = await eventually(
         lambda: crew["ana"].replicas.redundancy("boats"),
         lambda found: all(part in found.sentence for part in parts),
     )
-    assert report.can_lose_computer == report.sentence.startswith("boats: tolerates")
+    assert report.tolerates_device_loss == report.sentence.startswith("boats: tolerates")
     return report
 
 

@@ -95,7 +95,7 @@ async def test_a_day_offline_triggers_re_replication_and_the_extra_copy_is_relea
     crew.backdate_shutdown("ben", DAY_MS // 2)
     assert await crew.replica_counts("model") == [1, 1]
     metrics = (await crew.trackers.call("GET", "/metrics")).body.decode().splitlines()
-    assert {'trimaran_keepers{state="silent"} 1.0', "trimaran_files_short 1.0"} <= set(metrics)
+    assert {'trimaran_keepers{state="silent"} 1.0', "trimaran_files_under_replicated 1.0"} <= set(metrics)
     await crew.reconcile("dan")
     await crew.until_replicated("model", 2, 2)
     assert stored_contents(spare) == sorted({*first.values(), *second.values()})
@@ -591,7 +591,7 @@ async def test_a_replica_with_as_many_versions_as_a_peer_may_have_is_full(
     await crew.add_replica("ben")
     await crew.share(write(crew.directory / "first", notes=b"1"))
     await crew["ana"].unshare("boats/first")
-    monkeypatch.setattr(limits, "HOLDINGS_PER_PEER_MAX", 1)
+    monkeypatch.setattr(limits, "SWARM_ENTRIES_PER_PEER_MAX", 1)
     await crew.share(write(crew.directory / "second", notes=b"2"), wait=False)
     await crew.reconcile("ben")
     assert [skipped.code for skipped in (await crew.report("ben")).held_back] == ["too-many-versions"]

@@ -57,7 +57,7 @@ async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
 
     async def publish_as_watch(
         client: TrackerClient, version: PublishVersion, **options: Any
-    ) -> t.FileAnswer:
+    ) -> t.FileResponse:
         return await publish(client, replace(version, is_watch=True), **options)
 
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
@@ -70,7 +70,7 @@ async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
         await crew.reconcile("ben")
     await until_trashed(crew, "dropped", "dropped", "replaced")
     trash = crew["ben"].internals.engine.trash
-    early = [crew.replica("ben") / TRASH / row.stored for row in trash.expendable(trash.rows())]
+    early = [crew.replica("ben") / TRASH / row.stored for row in trash.evictable_rows(trash.rows())]
     assert [path.read_bytes() for path in early] == [b"2"]
 
 

@@ -11,12 +11,12 @@ import pytest
 from fastbencode import bdecode, bencode
 
 from peer.send_links.dht import Dht
-from peer.send_links.keys import FileLinkKeys
+from peer.send_links.keys import SendLinkKeys
 from testkit.network_namespaces import Host
 from testkit.torrents import private_dht
 from testkit.waiting import until
 
-KEYS = FileLinkKeys(bytes(16))
+KEYS = SendLinkKeys(bytes(16))
 
 
 class Nonsense(asyncio.DatagramProtocol):
@@ -57,7 +57,7 @@ async def test_one_peer_finds_the_port_that_another_announced(
         visits = [
             asyncio.create_task(dht.visit(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
-                dht.visit(FileLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
+                dht.visit(SendLinkKeys(b"another link"), lambda: ["https://laptop:1"], lambda _: None)
             ),
             asyncio.create_task(dht.visit(KEYS, list, found.extend)),
         ]
@@ -70,7 +70,7 @@ async def test_one_peer_finds_the_port_that_another_announced(
 
 def test_the_rendezvous_key_changes_daily_and_peers_meet_across_midnight() -> None:
     midnight, hour = datetime(2030, 1, 1, tzinfo=UTC), timedelta(hours=1)
-    assert set(KEYS.meeting_places(midnight - 12 * hour)).isdisjoint(
-        KEYS.meeting_places(midnight + 12 * hour)
+    assert set(KEYS.rendezvous_keys(midnight - 12 * hour)).isdisjoint(
+        KEYS.rendezvous_keys(midnight + 12 * hour)
     )
-    assert set(KEYS.meeting_places(midnight - hour)) & set(KEYS.meeting_places(midnight + hour))
+    assert set(KEYS.rendezvous_keys(midnight - hour)) & set(KEYS.rendezvous_keys(midnight + hour))

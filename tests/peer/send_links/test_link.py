@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.api.invite_links import LinkError
-from peer.send_links.link import FileLink, parse_file_link
+from peer.send_links.link import SendLink, parse_send_link
 
-LINK = FileLink(
+LINK = SendLink(
     name="Für Elise 100%.flac",
     kind="file",
     size_bytes=123_456_789,
@@ -23,7 +23,7 @@ def test_a_link_survives_being_mangled_by_chat_programs() -> None:
     text = str(LINK)
     assert not set(text) & set(" &?*[]()<>|;$`'\"\\#!"), "a shell would change it"
     for received in (text, f" <{text}>\n", f"„{text}“", f"{text[:40]}\n{text[40:]}."):
-        assert parse_file_link(received) == LINK
+        assert parse_send_link(received) == LINK
 
 
 @given(st.data())
@@ -34,5 +34,5 @@ def test_a_link_with_a_missing_or_changed_part_is_rejected(data: st.DataObject) 
     damaged.append(text[:at] + ("a" if text[at] != "a" else "b") + text[at + 1 :])
     for path in damaged:
         with pytest.raises(LinkError) as error:
-            parse_file_link(path)
+            parse_send_link(path)
         assert "Copy the whole link" in error.value.hint

@@ -32,7 +32,7 @@ async def test_a_peer_stays_logged_in_for_longer_than_a_session_lasts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # This leaves enough time on a slow machine.
-    monkeypatch.setattr("peer.home.identity.RENEW_AT_SHARE", 0.1)
+    monkeypatch.setattr("peer.home.identity.RENEW_AT_FRACTION", 0.1)
     async with running_devices(tmp_path, 1, session_seconds=6.0) as devices:
         ada = await devices.add("ada", timings=fast(certify_seconds=0.0, tracker_check_seconds=0.05))
         first = session_of(ada)

@@ -13,7 +13,7 @@ from cluster.client.errors import Unavailable
 from testkit.files import random_file
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fast
-from trimaran.reports import PsRow
+from trimaran.reports import Transfer
 
 FREQUENT_CHECKS = fast(reachability_check_seconds=0.05)
 
@@ -66,7 +66,7 @@ async def test_the_transfer_list_shows_the_upload_rate(devices: Devices, tmp_pat
     )
 
 
-async def until_row(device: Device, is_expected: Callable[[PsRow], bool]) -> PsRow:
+async def until_row(device: Device, is_expected: Callable[[Transfer], bool]) -> Transfer:
     """Wait until the only transfer is as expected, and return it."""
     (row,) = await device.until_transfers(lambda rows: any(map(is_expected, rows)))
     return row

@@ -13,7 +13,7 @@ from peer.home.records import Mode, Update
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices
 from testkit.trackers.in_memory import reachable, unreachable
-from trimaran.reports import ShareReport, State
+from trimaran.reports import ShareResult, State
 from trimaran.spool import Spool
 
 
@@ -30,7 +30,7 @@ def spooled(folder: Path, text: str) -> Path:
         return spool.keep_as("db.sql")
 
 
-async def dump(device: Device, text: str) -> ShareReport:
+async def dump(device: Device, text: str) -> ShareResult:
     return await device.share_stream(io.BytesIO(text.encode()), "db.sql", "boats", replace=True)
 
 
@@ -50,7 +50,7 @@ async def test_a_new_version_keeps_its_mode_is_not_pinned_and_leaves_no_duplicat
     # A user does this after a kill, or when an error has named the file.
     await ada.share(spooled(folder, "two"), name="db.sql", replace=True)
     (private := spooled(folder, "three")).chmod(0o600)
-    await ada.call(lambda client: client._share_copy(private, "boats", "db.sql", replace=True))
+    await ada.call(lambda client: client._share_spooled(private, "boats", "db.sql", replace=True))
     assert stat.S_IMODE((folder / "db.sql").stat().st_mode) == 0o600
     assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE]
     assert (await dump(ada, "three")).saved_at == str(folder / "db.sql")

@@ -14,7 +14,7 @@ import pytest
 from cluster.node.process import configure_log
 from peer.daemon.log import log_to_home
 from peer.rpc.errors import user_error
-from peer.settings import GuestAddress
+from peer.settings import PublicLinkAddress
 from testkit.peers.devices import Devices
 
 SECRET = secrets.token_urlsafe(16)
@@ -33,7 +33,7 @@ MALFORMED = [
 async def test_malformed_requests_leave_nothing_in_the_log(
     devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
 ) -> None:
-    ana = await devices.add("ana", guests=GuestAddress(listen="127.0.0.1:0"))
+    ana = await devices.add("ana", guests=PublicLinkAddress(listen="127.0.0.1:0"))
     await ana.configure_group(public_links=True)
     (tmp_path / "note").write_text("text")
     await ana.share(tmp_path / "note", "boats")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import trimaran
-from peer.daemon.lifecycle import ServingHost
+from peer.daemon.lifecycle import Daemon
 from peer.home.identity import load_sign_in
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import PASSWORD
@@ -270,7 +270,7 @@ async def test_only_the_owner_may_use_the_socket_and_other_files_keep_their_mode
     before = os.umask(0o022)
     writing = asyncio.create_task(write_files())
     try:
-        server = ServingHost(HomeOptions(home=str(tmp_path))).control
+        server = Daemon(HomeOptions(home=str(tmp_path))).control
         for _ in range(20):
             await server.listen(tmp_path / "control.sock")
             assert stat.S_IMODE((tmp_path / "control.sock").stat().st_mode) == 0o600
@@ -299,7 +299,7 @@ async def test_a_stale_socket_is_replaced(tmp_path: Path, monkeypatch: pytest.Mo
     with socket.socket(socket.AF_UNIX) as stale:
         monkeypatch.chdir(home)
         stale.bind("control.sock")
-    server = ServingHost(HomeOptions(home=str(home))).control
+    server = Daemon(HomeOptions(home=str(home))).control
     await server.listen(home / "control.sock")
     assert not await in_thread(ask_to_exit, home, if_idle=True)
     await server.stop()

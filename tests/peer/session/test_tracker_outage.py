@@ -13,7 +13,7 @@ from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import Trackers, reachable, unreachable
 from testkit.waiting import until
-from trimaran.reports import Progress, PsRow, State
+from trimaran.reports import Progress, Transfer, State
 
 
 async def all_gone(trackers: Trackers) -> None:
@@ -124,7 +124,7 @@ async def download_without_trackers(devices: Devices, folder: Path) -> AsyncIter
         await asyncio.gather(getting, return_exceptions=True)
 
 
-async def row_when(device: Device, holds: Callable[[PsRow], bool]) -> PsRow:
+async def row_when(device: Device, holds: Callable[[Transfer], bool]) -> Transfer:
     return (await device.until_transfers(lambda rows: rows and holds(rows[0])))[0]
 
 

@@ -111,7 +111,7 @@ async def piece_server(
     peer_id: str,
     access: Authorizer,
     connect: Callable[[web.BaseRequest, Swarm, Claims], Awaitable[web.StreamResponse]],
-    on_doubt: Callable[[str], None] = lambda path: None,
+    on_suspect: Callable[[str], None] = lambda path: None,
 ) -> AsyncIterator[tuple[PieceServer, Swarm]]:
     """Share `data` as the folder `hull`. Each file is one chunk, so that all pieces have the same size.
 
@@ -122,7 +122,7 @@ async def piece_server(
         (source / f"{number:04}").write_bytes(data[start : start + SMALL_BYTES_MAX])
     copy = Copy(id=1, user="ada", group=GroupKey("boats", 0), name="hull", path=str(source))
     with ThreadPoolExecutor(2) as executor, closing(StateDatabase(tmp_path / "state.db")) as database:
-        store = Store(Home(tmp_path / "home"), Index(database), {1: copy}, lambda _, path: on_doubt(path))
+        store = Store(Home(tmp_path / "home"), Index(database), {1: copy}, lambda _, path: on_suspect(path))
         found = scan(source, ScanOptions())
         hasher = Hasher(found, found.files, copy.group, store.index)
         await hasher.run(executor, 1)

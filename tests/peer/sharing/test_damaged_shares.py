@@ -15,7 +15,7 @@ from testkit.files import corrupt, random_file
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import until
-from trimaran.reports import PsRow, State
+from trimaran.reports import Transfer, State
 
 PIECE = 256 << 10
 
@@ -28,7 +28,7 @@ def make_folder(root: Path, files: int = 8) -> Path:
     return root
 
 
-async def row_in_state(device: Device, state: State) -> PsRow:
+async def row_in_state(device: Device, state: State) -> Transfer:
     (row,) = await device.until_transfers(lambda rows: [row.state for row in rows] == [state])
     return row
 

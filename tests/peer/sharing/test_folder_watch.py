@@ -18,7 +18,7 @@ from peer.storage import hasher
 from testkit.files import names, paused_hashing
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import eventually, until
-from trimaran.reports import PsRow, ShareReport, State
+from trimaran.reports import Transfer, ShareResult, State
 
 
 def make_folder(root: Path) -> Path:
@@ -27,21 +27,21 @@ def make_folder(root: Path) -> Path:
     return root
 
 
-async def watch(device: Device, folder: Path) -> ShareReport:
+async def watch(device: Device, folder: Path) -> ShareResult:
     return await device.share(folder, "boats", watch=True)
 
 
-async def until_row(device: Device, condition: Callable[[PsRow], object]) -> PsRow:
+async def until_row(device: Device, condition: Callable[[Transfer], object]) -> Transfer:
     """Wait until the only transfer satisfies a condition, and return it."""
     (row,) = await device.until_transfers(lambda rows: any(map(condition, rows)))
     return row
 
 
-async def until_blocked(device: Device, code: str) -> PsRow:
+async def until_blocked(device: Device, code: str) -> Transfer:
     return await until_row(device, lambda row: row.reason_code == code)
 
 
-async def until_replaced(device: Device, old: ShareReport) -> PsRow:
+async def until_replaced(device: Device, old: ShareResult) -> Transfer:
     return await until_row(
         device, lambda row: row.manifest_id != old.manifest_id and row.state is State.COMPLETE
     )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from testkit.peers.devices import Device, Devices, fails
-from trimaran.reports import ShareReport
+from trimaran.reports import ShareResult
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def course(tmp_path: Path) -> Path:
     return tmp_path / "course"
 
 
-async def publish(device: Device, path: Path, name: str | None = None, **options: Any) -> ShareReport:
+async def publish(device: Device, path: Path, name: str | None = None, **options: Any) -> ShareResult:
     return await device.share(path, "boats", name=name, replace=True, **options)
 
 

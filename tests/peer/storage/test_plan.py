@@ -9,7 +9,7 @@ from peer.chunks import hash_of
 from peer.home.records import Mode, Selection
 from peer.paths import PART_BYTES_MAX
 from peer.storage.index import FOLDER, Reason, Row, Signature
-from peer.storage.plan import OTHER, Found, LocalChanges, Plan, Selector, Wanted, beside, make_plan, wanted_of
+from peer.storage.plan import OTHER, Found, LocalChanges, Plan, Selector, Wanted, conflict_copy_path, make_plan, wanted_of
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())
@@ -131,5 +131,5 @@ def test_a_selection_leaves_all_other_paths_alone() -> None:
 @given(st.text("aü.🐙", min_size=1, max_size=255).filter(lambda name: len(name.encode()) <= PART_BYTES_MAX))
 def test_conflict_copy_name_fits_the_length_limit(name: str) -> None:
     for original in (name, (name * 255).encode()[:PART_BYTES_MAX].decode(errors="ignore")):
-        folder, _, other = beside(f"top/{original}").rpartition("/")
+        folder, _, other = conflict_copy_path(f"top/{original}").rpartition("/")
         assert folder == "top" and other != original and len(other.encode()) <= PART_BYTES_MAX

@@ -12,7 +12,7 @@ import pytest
 from peer.bitfield import indices_of
 from peer.chunks import chunk_bytes_max
 from peer.home.records import GroupKey, Mode
-from peer.storage.staging import Staging, WrongChunkError
+from peer.storage.staging import Staging, CorruptChunkError
 from testkit.peers.manifests import Shared, read_content
 from testkit.peers.receiver import CREW, Receiver
 
@@ -27,7 +27,7 @@ def begin(ben: Receiver, shared: Shared) -> Staging:
 def test_piece_with_a_corrupt_chunk_is_not_written(ben: Receiver) -> None:
     shared = Shared({"a": b"right", "b": b"right too"})
     staging = begin(ben, shared)
-    with pytest.raises(WrongChunkError):
+    with pytest.raises(CorruptChunkError):
         staging.receive(0, [(0, memoryview(b"rightwrong too"))])
     assert (read_content(ben.staging_path), staging.missing_bytes) == ({}, 14)
 

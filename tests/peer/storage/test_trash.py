@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from peer.home.records import Mode
 from peer.storage.index import BLOCK_BYTES, Reason
-from peer.storage.trash import KEPT_SECONDS, location
+from peer.storage.trash import TRASH_RETENTION_SECONDS, location
 from testkit.peers.manifests import read_content, write_content
 from testkit.peers.receiver import CREW, Receiver
 
@@ -32,8 +32,8 @@ def test_entry_expires_only_when_both_clocks_agree(
 ) -> None:
     get_versions(ben, b"old", b"new")
     (row,) = ben.trash.rows()
-    monkeypatch.setattr(time, "time", lambda: ben.now + KEPT_SECONDS + here)
-    ben.trash.delete_expired(ben.now + KEPT_SECONDS + trackers)
+    monkeypatch.setattr(time, "time", lambda: ben.now + TRASH_RETENTION_SECONDS + here)
+    ben.trash.delete_expired(ben.now + TRASH_RETENTION_SECONDS + trackers)
     assert (location(row).exists(), ben.deleted) == (stays, [] if stays else [row])
     assert ben.content() == {"file": b"new"}
 
@@ -44,14 +44,14 @@ def test_write_to_a_trashed_open_file_restarts_its_retention(ben: Receiver) -> N
         get_versions(ben, b"new")
         file.write(b" and mine")
     ben.trash.delete_expired(time.time())
-    assert ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES) == 0
     assert ben.trashed() == [b"old and mine"]
 
 
 def test_eviction_order_is_intermediate_then_oldest_then_newest(ben: Receiver) -> None:
     get_versions(ben, b"1", b"2", b"3", b"4", b"5")
     for left in ([b"1", b"3", b"4"], [b"1", b"4"], [b"4"], []):
-        assert ben.trash.make_room(CREW, ben.trash.rows(), 1) == BLOCK_BYTES
+        assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), 1) == BLOCK_BYTES
         assert ben.trashed() == left
 
 
@@ -66,7 +66,7 @@ def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
         Mode.REPLACE,
     )
     (ben.target / "deleted").unlink()
-    ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES)
+    ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES)
     assert set(ben.trashed()) == {b"dropped", b"my edit", b"emptied", b"shared", b"deleted"}
 
 
@@ -75,7 +75,7 @@ def test_edit_with_unchanged_size_and_mtime_is_detected_before_eviction(ben: Rec
     (ben.target / "file").write_bytes(b"own")
     os.utime(ben.target / "file", ns=(10**18, 10**18))
     get_versions(ben, b"new")
-    assert ben.trash.make_room(CREW, ben.trash.rows(), ALL_BYTES) == 0
+    assert ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES) == 0
     assert (ben.trashed(), ben.trash.rows()[0].reason) == ([b"own"], Reason.CHANGED)
 
 

@@ -389,7 +389,7 @@ class Swarm:
         self.tracker_up = up
         for peer in self.peers.values():
             if peer.alive:
-                self._feed(peer, ev.TrackersBack() if up else ev.TrackersAway())
+                self._feed(peer, ev.TrackersReachable() if up else ev.TrackersUnreachable())
 
     def kill(self, peer: SimPeer, *, graceful: bool = False) -> None:
         """Stop a peer. Its connections and transfers end at once."""
@@ -587,7 +587,7 @@ class Swarm:
         if flow.line is not None and isinstance(event, ev.PieceFailed | ev.PieceArrived):
             line, flow.line = flow.line, None
             self._keep(line)
-        if isinstance(event, ev.PieceFailed | ev.PieceVerified | ev.PieceWrong):
+        if isinstance(event, ev.PieceFailed | ev.PieceVerified | ev.PieceCorrupt):
             flow.asker.asked.pop(flow.request, None)
         self._feed(flow.asker, event)
 
@@ -729,7 +729,7 @@ class Swarm:
         self._leave(flow)
         self._answer(flow, ev.PieceArrived(flow.request))
         wrong = flow.server.liar
-        verdict = ev.PieceWrong(flow.request) if wrong else ev.PieceVerified(flow.request, flow.index)
+        verdict = ev.PieceCorrupt(flow.request) if wrong else ev.PieceVerified(flow.request, flow.index)
         flow.asker.wrong_received += wrong
         delay = self._one_way(flow.asker, flow.server) + self.piece_bytes / HASH_BYTES_PER_SECOND
         self.at(self.now + delay, self._answered, flow, verdict)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.strategy.bandwidth import Delivery, Latency, RateLimiter, RateMeter, ShownRate, take_all
+from peer.strategy.bandwidth import Delivery, Latency, RateLimiter, RateMeter, DisplayRate, take_all
 
 
 def test_a_limiter_keeps_its_rate_and_divides_it_evenly() -> None:
@@ -58,7 +58,7 @@ def test_latency_is_the_recent_minimum_and_delivery_the_recent_maximum() -> None
 
 
 def test_displayed_rate_drops_to_zero_and_resets_after_a_pause() -> None:
-    sent = ShownRate()
+    sent = DisplayRate()
     assert sent.bytes_per_second(0) == 0
     for start in (0, 100):
         for step in range(1, 101):

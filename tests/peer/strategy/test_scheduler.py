@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from peer.bitfield import full_mask, indices_of
 from peer.strategy import events as ev
 from peer.strategy.events import Failure, Fault, WaitReason
-from peer.strategy.peer_list import CONNECTIONS_MAX, CROWD_PEERS, UNVERIFIED_PEERS_MAX
+from peer.strategy.peer_list import CONNECTIONS_MAX, LARGE_SWARM_PEERS, UNVERIFIED_PEERS_MAX
 from peer.strategy.scheduler import PieceScheduler
 
 PIECE = 1 << 18
@@ -141,7 +141,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
                 failure = list(Failure)[value % len(Failure)]
                 download.feed(ev.PieceFailed(number, failure, (value % 50) / 10), now)
             case 12:
-                download.feed(ev.PieceWrong(number), now)
+                download.feed(ev.PieceCorrupt(number), now)
             case 13 if known is not None and known.index is not None:
                 download.feed(ev.PieceArrived(number), now)
             case 14:
@@ -153,7 +153,7 @@ def test_after_any_events_no_piece_is_lost_or_counted_twice_and_the_download_com
             case 20:
                 download.feed(ev.TokenExpired() if value & 1 else ev.TokenRenewed(), now)
             case 21:
-                download.feed(ev.TrackersAway() if value & 1 else ev.TrackersBack(), now)
+                download.feed(ev.TrackersUnreachable() if value & 1 else ev.TrackersReachable(), now)
             case 23 if pieces:
                 download.feed(ev.PieceStarted(number, value % pieces), now)
             case _:
@@ -226,7 +226,7 @@ def test_peer_that_sends_a_corrupt_piece_is_banned_and_the_piece_is_reassigned()
     (asked,) = of(ev.RequestPiece, download.actions(0.0))
     download.feed(ev.Connected("b", 1), 0.1)
     download.feed(ev.PieceArrived(asked.request), 0.1)
-    download.feed(ev.PieceWrong(asked.request), 0.1)
+    download.feed(ev.PieceCorrupt(asked.request), 0.1)
     actions = download.actions(0.1)
     assert [(drop.peer_id, drop.banned) for drop in of(ev.DropPeer, actions)] == [("a", True)]
     assert of(ev.ReportPeer, actions) == [ev.ReportPeer("a", Fault.BAD_PIECE)]
@@ -411,8 +411,8 @@ def test_under_a_low_download_limit_one_piece_is_requested_at_a_time() -> None:
 def test_a_waiting_download_has_a_reason_and_continues_when_the_reason_ends() -> None:
     download = scheduler(1)
     for now, event, reason in (
-        (0.0, ev.TrackersBack(), WaitReason.NO_PEERS),
-        (1.0, ev.TrackersAway(), WaitReason.NO_PEERS_NO_TRACKER),
+        (0.0, ev.TrackersReachable(), WaitReason.NO_PEERS),
+        (1.0, ev.TrackersUnreachable(), WaitReason.NO_PEERS_NO_TRACKER),
         (2.0, ev.Connected("a", 0), WaitReason.PIECES_MISSING),
         (3.0, ev.TokenExpired(), WaitReason.TOKEN_EXPIRED),
     ):
@@ -427,7 +427,7 @@ def test_a_waiting_download_has_a_reason_and_continues_when_the_reason_ends() ->
 
 def test_unreachable_peer_is_not_reported_in_a_large_swarm() -> None:
     download = scheduler()
-    for number in range(CROWD_PEERS):
+    for number in range(LARGE_SWARM_PEERS):
         download.feed(ev.PeerJoined(f"peer{number}", ("x",), complete=not number), 0.0)
     for now in range(0, 300, 60):
         actions = download.actions(now)

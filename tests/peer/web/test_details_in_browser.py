@@ -11,7 +11,7 @@ import pytest
 
 from peer.storage.trash import TRASH
 from testkit import video
-from testkit.browser import WANTS_PICTURES, Browser, assert_accessible, take_picture
+from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
 from testkit.peers.devices import Devices
 from testkit.waiting import until
 from trimaran.errors import UnfinishedError
@@ -216,7 +216,7 @@ async def test_restore_versions_and_resolve_conflicts(
     await page.get_by_role("button", name="Restore", exact=True).click()
     await shown.get_by_text("Restored version 1").wait_for()
     await until(lambda: has("notes.txt", "the good text"), 60)
-    if WANTS_PICTURES:
+    if WANTS_SCREENSHOTS:
         for boats, message in ((1, "First light"), (3, "With the whole fleet")):
             picture = base64.b64decode(await page.evaluate(DRAW_DAWN, boats))
             (own / "harbour at dawn.jpg").write_bytes(picture)
@@ -228,7 +228,7 @@ async def test_restore_versions_and_resolve_conflicts(
         await shown.get_by_role("img").wait_for()
         await shown.get_by_role("button", name="Restore: version 1").wait_for()
         await page.locator(".toast").wait_for(state="hidden")
-        await take_picture(page, "page-file")
+        await take_screenshot(page, "page-file")
 
     await close(page)
     await ben.replicas.add("boats", tmp_path / "kept")

@@ -16,14 +16,14 @@ from urllib.parse import urlsplit
 import aiohttp
 import pytest
 
-from peer.web.access import is_of_this_user
+from peer.web.access import is_same_user
 from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.web.welcome import welcome
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
 from testkit.waiting import until
 from trimaran.errors import DeniedError, NotFoundError, TrimaranError
-from trimaran.rpc.method import VERBS
+from trimaran.rpc.method import RPC_METHODS
 
 
 @pytest.fixture
@@ -95,9 +95,9 @@ def test_a_connection_with_an_unknown_owner_is_rejected() -> None:
         server = listener.getsockname()
         with socket.create_connection(server) as opened:
             client = opened.getsockname()
-            assert is_of_this_user(client, server)
-            assert not is_of_this_user(("127.0.0.2", client[1]), server)
-        assert not is_of_this_user(client, server), "it was closed"
+            assert is_same_user(client, server)
+            assert not is_same_user(("127.0.0.2", client[1]), server)
+        assert not is_same_user(client, server), "it was closed"
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ async def test_unlisted_methods_and_path_traversal_are_rejected(
 ) -> None:
     page = WebUiClient(http, await ana.ui())
     await page.enter()
-    for action in ("close", *(name for name, method in VERBS.items() if not method.is_for_page)):
+    for action in ("close", *(name for name, method in RPC_METHODS.items() if not method.is_for_web_ui)):
         status, response = await page.ask("POST", f"/api/do/{action}", json={})
         assert (status, response["error"]["code"]) == (400, "no-such-action")
     for path in ("/server.py", "/..%2fserver.py", "/%2e%2e/server.py", "/static/app.js"):
@@ -183,7 +183,7 @@ def test_the_file_picker_lists_a_bounded_number_of_shareable_entries(home_folder
 
 
 def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
-    assert {name for name, method in VERBS.items() if method.is_for_page} == {
+    assert {name for name, method in RPC_METHODS.items() if method.is_for_web_ui} == {
         *("sync.add", "client.join", "client.limits", "client.share", "sync.remove"),
         *("transfers.cancel", "transfers.pause", "transfers.resume"),
         *("files.info", "files.stat", "client.unshare", "invites.create"),
@@ -195,8 +195,8 @@ def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
         *("invites.list", "invites.revoke", "links.revoke", "links.list"),
         *("groups.config", "groups.consequences", "groups.delete", "groups.leave"),
-        *("members.reject_all", "members.role", "members.unaware_peers"),
-        *("devices.after_removal", "devices.consequences", "devices.list", "devices.remove"),
+        *("members.reject_all", "members.role", "members.unconfirmed_peers"),
+        *("devices.residual_access", "devices.consequences", "devices.list", "devices.remove"),
         *("keys.create", "keys.list", "keys.revoke"),
     }
 

@@ -14,7 +14,7 @@ from cluster.api.tasks import cancel_and_wait
 from peer.rpc.admin import members, replication
 from peer.rpc.host import Host
 from state_machine.schema.invites import GroupGrant
-from testkit.browser import Browser, assert_accessible, take_picture
+from testkit.browser import Browser, assert_accessible, take_screenshot
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.peers.devices import Devices
@@ -111,7 +111,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         await keys_page.close()
         await invite(page)
         await section(page, "Invites").get_by_text("Member, by ana").wait_for()
-        await take_picture(page, "page-people")
+        await take_screenshot(page, "page-people")
         await assert_accessible(page)
         await choose(page, "key servers", "Revoke")
         await confirm(page, "Revoke")
@@ -287,7 +287,7 @@ async def test_assigning_the_reader_role_again_revokes_no_invite(devices: Device
     trackers = (await raw_member(devices, "ana")).trackers
     for digit, revoked in (("1", 1), ("2", 0)):
         await trackers.create_invite(GroupGrant("boats"), digit * 64)
-        impact = await ana.call(lambda client: client.groups.consequences("boats", "reader", "ben"))
+        impact = await ana.call(lambda client: client.groups.impact("boats", "reader", "ben"))
         await ana.call(lambda client: client.members.role("boats", "ben", "reader"))
         left = await ana.call(lambda client: client.invites.list("boats"))
         assert (impact.links, len(left)) == (revoked, 1 - revoked)

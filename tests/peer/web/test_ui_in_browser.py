@@ -18,7 +18,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.rpc.admin.groups import list_groups
 from peer.storage.trash import TRASH
 from peer.web import browsing
-from testkit.browser import WANTS_PICTURES, Browser, assert_accessible, take_picture
+from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
 from testkit.waiting import until
@@ -143,27 +143,27 @@ async def test_file_table_supports_download_rename_and_removal(
             make_file(tmp_path, name, size_bytes)
             await members[-1].share(tmp_path / name.partition("/")[0], "boats")
     ana, ben = members
-    if WANTS_PICTURES:
+    if WANTS_SCREENSHOTS:
         await add_two_replicas(devices, ana)
         for name in ("Graphics", "call sheet.pdf", "crew list.ods", "logo.svg"):
             await ben.get(f"boats/{name}", tmp_path / "ben's")
-    await ben.limit(download=2_000_000 if WANTS_PICTURES else 200_000)
+    await ben.limit(download=2_000_000 if WANTS_SCREENSHOTS else 200_000)
 
     page = await browser.open(await ben.ui())
     await page.get_by_text("20 items").wait_for()
     await (
         page.get_by_role("group", name="Redundancy")
-        .get_by_text("one" if WANTS_PICTURES else "No redundancy")
+        .get_by_text("one" if WANTS_SCREENSHOTS else "No redundancy")
         .wait_for()
     )
     assert await page.evaluate(COUNT_VISIBLE_ROWS) >= 14
     await wait_until_first_row(page, "Contracts")
     await button(page, "Download regatta.mkv").click()
     await page.get_by_text(re.compile(r"\d % · ")).wait_for()
-    if WANTS_PICTURES:
+    if WANTS_SCREENSHOTS:
         await page.get_by_text(re.compile(r"[2-9]\d % · ")).wait_for()
         await page.mouse.move(0, 0)
-        await take_picture(page, "page")
+        await take_screenshot(page, "page")
     await choose(page, "regatta.mkv", "Pause")
     await page.get_by_text("Paused at").wait_for()
     await button(page, "Actions for call sheet.pdf").click()
@@ -171,7 +171,7 @@ async def test_file_table_supports_download_rename_and_removal(
     assert "Rename" not in await page.get_by_role("menuitem").all_inner_texts(), "it is Ana's"
     await assert_accessible(page)
     await page.emulate_media(color_scheme="dark")
-    await take_picture(page, "page-dark")
+    await take_screenshot(page, "page-dark")
     await page.keyboard.press("Escape")
     await ben.limit(download=0)
     await choose(page, "regatta.mkv", "Resume")
@@ -207,7 +207,7 @@ async def test_file_table_supports_download_rename_and_removal(
     await page.locator(".name:focus", has_text="wind.csv").press("Space")
     await page.get_by_text("2 selected").wait_for()
     await button(page, "Remove").click()
-    await page.get_by_text("for 30 days" if WANTS_PICTURES else "there is no undo").wait_for()
+    await page.get_by_text("for 30 days" if WANTS_SCREENSHOTS else "there is no undo").wait_for()
     await assert_accessible(page)
     await button(page.get_by_role("dialog"), "Remove").click()
     await page.get_by_text("18 items").wait_for()
@@ -215,7 +215,7 @@ async def test_file_table_supports_download_rename_and_removal(
     await page.set_viewport_size(PHONE)
     await page.locator(".scroller").evaluate("(list) => { list.scrollTop = 0; }")
     await wait_until_first_row(page, "Contracts")
-    await take_picture(page, "page-phone")
+    await take_screenshot(page, "page-phone")
     for view in ("boats", "Transfers", "Trackers", "Settings", "New group"):
         await page.get_by_role("link", name=view).click()
         await page.get_by_role("heading", name=view, level=1).wait_for()

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from testkit.browser import Browser, assert_accessible, take_picture
-from testkit.cli_users import Person, first_answer
+from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.cli_users import Person, first_json_output
 
 pytestmark = pytest.mark.slow
 
@@ -28,13 +28,13 @@ async def test_two_new_users_share_a_file_through_the_web_ui(
         await page.get_by_role("button", name="Get started").click()
 
     try:
-        attacker = await browser.open(first_answer(commands[0])["address"] + "x")
+        attacker = await browser.open(first_json_output(commands[0])["address"] + "x")
         await begin(attacker, "mal")
         await attacker.get_by_text("This browser is not logged in.").wait_for()
 
-        anas, bens = [await browser.open(first_answer(command)["address"]) for command in commands]
+        anas, bens = [await browser.open(first_json_output(command)["address"]) for command in commands]
         await assert_accessible(attacker)
-        await take_picture(anas, "welcome")
+        await take_screenshot(anas, "welcome")
         await begin(anas, "ana")
         await anas.get_by_label("Name of the new group").fill("crew")
         await anas.get_by_role("button", name="Create").click()

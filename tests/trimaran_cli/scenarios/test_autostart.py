@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.daemon.autostart import do_not_start_at_login, start_at_login
+from trimaran.daemon.autostart import disable_autostart, enable_autostart
 
 
 @pytest.fixture(autouse=True)
@@ -22,7 +22,7 @@ def user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     home = tmp_path / 'a "home" with 100%'
-    unit = start_at_login(home)
+    unit = enable_autostart(home)
     assert (unit.parent / "default.target.wants" / unit.name).resolve() == unit
     checked = subprocess.run(
         ["systemd-analyze", "verify", "--name", "--man=no", str(unit)],
@@ -31,12 +31,12 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
         check=False,
     )
     assert unit.name not in checked.stderr, checked.stderr
-    do_not_start_at_login(home)
+    disable_autostart(home)
     assert [path for path in (tmp_path / "config").rglob("*") if not path.is_dir()] == []
 
 
 def test_launchd_gets_a_plist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
-    agent = plistlib.loads(start_at_login(tmp_path / "home").read_bytes())
+    agent = plistlib.loads(enable_autostart(tmp_path / "home").read_bytes())
     assert agent["EnvironmentVariables"] == {"TRIMARAN_HOME": str(tmp_path / "home")}
     assert agent["RunAtLoad"]

@@ -15,8 +15,8 @@ from cluster.api.invite_links import new_secret, parse_link
 from cluster.api.types import JoinBody
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError, UnknownOutcome
-from peer.rpc.admin.redemption import use_link
-from testkit.cli_users import FILES_OF_AN_UNUSED_HOME, Person
+from peer.rpc.admin.redemption import redeem_invite
+from testkit.cli_users import UNUSED_HOME_FILES, Person
 from trimaran.settings import options_of_home
 from trimaran_cli.common_options import CommonOptions
 
@@ -73,9 +73,9 @@ async def test_member_saves_a_new_tracker_address_only_from_a_valid_invite(ben: 
     settings = ben.home / "config.toml"
     before, common = settings.read_text(), options_of_home(ben.home)
     moved = parse_link(link)._replace(tracker=re.sub(r"//[^:]+", "//localhost", parse_link(link).tracker))
-    assert (await use_link(common, moved._replace(secret=new_secret()), None, None, print))[0] == common
+    assert (await redeem_invite(common, moved._replace(secret=new_secret()), None, None, print))[0] == common
     assert settings.read_text() == before
-    await use_link(common, moved, None, None, print)
+    await redeem_invite(common, moved, None, None, print)
     assert moved.tracker in settings.read_text()
 
 
@@ -93,7 +93,7 @@ async def test_taken_name_does_not_consume_the_tracker_invite_or_leave_a_key(
 ) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
     assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
-    assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
+    assert {path.name for path in (tmp_path / "home").rglob("*")} <= UNUSED_HOME_FILES
     await request_ca_key(ana, sent)
     assert [(entry["action"], entry["outcome"]) for entry in ana.answer("cluster", "log")["acts"][:2]] == [
         ("join_node", "done"),
@@ -130,9 +130,9 @@ async def test_invite_can_be_retried_after_a_lost_response(
     with monkeypatch.context() as patch:
         patch.setattr(TrackerClient, call, lose_response)
         with pytest.raises(UnknownOutcome):
-            await use_link(common, sent, name, None, print)
+            await redeem_invite(common, sent, name, None, print)
     assert not (tmp_path / "config.toml").exists()
-    _, asked = await use_link(common, sent, name, None, print)
+    _, asked = await redeem_invite(common, sent, name, None, print)
     assert asked == ("--ask" in words)
     assert (tmp_path / "session.json").exists()
     assert not list(tmp_path.glob("joining-*"))
@@ -147,7 +147,7 @@ async def test_tracker_invite_is_short_lived_listed_and_revocable(ana: Person, t
         await request_ca_key(ana, made["link"])
     refused = Person(tmp_path / "home").run("join", made["link"])
     assert refused.returncode == 4 and "--device" not in refused.stderr
-    assert {path.name for path in (tmp_path / "home").rglob("*")} <= FILES_OF_AN_UNUSED_HOME
+    assert {path.name for path in (tmp_path / "home").rglob("*")} <= UNUSED_HOME_FILES
 
 
 def test_tracker_init_accepts_an_invite_for_any_node(ana: Person, tmp_path: Path) -> None:

@@ -8,10 +8,10 @@ import pytest
 
 from cluster.api.certificates import load_certificate
 from cluster.client.link_addresses import addresses_for_link
-from cluster.node.certificates.authority import names_hosts
+from cluster.node.certificates.authority import covers_hosts
 from peer.embedded_tracker.node import create_tracker, outside_url, running_tracker, tracker_report
 from peer.home.account import tracker_client
-from peer.home.saved_credentials import keep_new_account
+from peer.home.saved_credentials import generate_credentials
 from peer.router.protocols import Mapping
 from testkit.network.ports import free_base_port
 from testkit.waiting import until
@@ -36,7 +36,7 @@ async def test_invites_track_the_external_address_of_the_router(
     }.items():
         monkeypatch.setattr(f"peer.router.port_mapping.{name}", value)
     common = create_tracker(CommonOptions(home=tmp_path), free_base_port(1))
-    keep_new_account(tmp_path, "ana")
+    generate_credentials(tmp_path, "ana")
 
     async with running_tracker(tmp_path, map_port=True), tracker_client(common) as client:
 
@@ -47,7 +47,7 @@ async def test_invites_track_the_external_address_of_the_router(
         assert await is_in_links()
         host = "11.0.0.2"
         await until(is_in_links)
-        assert names_hosts(load_certificate(tmp_path / "tracker/tls/node.pem"), [host])
+        assert covers_hosts(load_certificate(tmp_path / "tracker/tls/node.pem"), [host])
 
         host = ""
         await until(lambda: not outside_url(tmp_path))

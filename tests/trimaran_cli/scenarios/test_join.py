@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.api.invite_links import InviteLink, new_secret, parse_link
-from testkit.cli_users import FILES_OF_AN_UNUSED_HOME, Person
+from testkit.cli_users import UNUSED_HOME_FILES, Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.waiting import until
 
@@ -83,7 +83,7 @@ def test_invalid_invite_leaves_the_home_unchanged(
     got_code, message = newcomer.refusal("join", change(parse_link(invite_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
-    assert {path.name for path in newcomer.home.rglob("*")} <= FILES_OF_AN_UNUSED_HOME
+    assert {path.name for path in newcomer.home.rglob("*")} <= UNUSED_HOME_FILES
 
 
 def test_invite_is_not_sent_to_trackers_named_by_an_option(invite_to_crew: str, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ import pytest
 
 from chaos_tests.trackers import wall_clock
 from cluster.api.invite_links import parse_link
-from peer.home.home import learnt_trackers
+from peer.home.home import discovered_trackers
 from testkit import network_namespaces
 from testkit.cli_users import Person
 from trimaran.settings import options_of_home
@@ -70,7 +70,7 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 
 def knows(person: Person, host: str) -> bool:
     """Whether the home has saved the address."""
-    return f"https://{host}:7000" in learnt_trackers(person.home, options_of_home(person.home).tracker_urls)
+    return f"https://{host}:7000" in discovered_trackers(person.home, options_of_home(person.home).tracker_urls)
 
 
 def addresses_in(made: dict[str, str]) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from cluster.api.invite_links import parse_link
-from peer.home.home import learnt_trackers
+from peer.home.home import discovered_trackers
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port
 from testkit.waiting import until
@@ -22,7 +22,7 @@ async def test_surviving_home_restores_the_cluster_and_members_continue(
     link = ana.answer("invite", "create", "--tracker")["link"]
     left = ben.answer("join", link, "--name", "ben", "--base-port", str(free_base_port(1)))["address"]
     await until(
-        lambda: left in learnt_trackers(cho.home, [lost]), 30, "a running member knows the new tracker"
+        lambda: left in discovered_trackers(cho.home, [lost]), 30, "a running member knows the new tracker"
     )
     ana.answer("stop")
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from cluster.api.invite_links import parse_link
-from cluster.api.tracker_health import health_in_words
+from cluster.api.tracker_health import describe_tracker_health
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 
@@ -69,4 +69,4 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
     ],
 )
 def test_tracker_health_summary(answers: list[bool], says: str) -> None:
-    assert says in health_in_words({f"n{number}": answer for number, answer in enumerate(answers, 1)})
+    assert says in describe_tracker_health({f"n{number}": answer for number, answer in enumerate(answers, 1)})

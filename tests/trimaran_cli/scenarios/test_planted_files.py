@@ -15,7 +15,7 @@ from peer.send_links.homes import home_for_sending
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from trimaran import settings
-from trimaran.daemon.connection import connect_to_peer
+from trimaran.daemon.connection import connect_to_daemon
 from trimaran_cli.cli.main import dispatch
 
 INSTALLED = str(Path(sys.executable).with_name("trimaran"))
@@ -125,11 +125,11 @@ async def test_nothing_is_sent_to_the_socket_of_another_user(
 ) -> None:
     path = tmp_path_factory.mktemp("s") / "control.sock"
     async with await asyncio.start_unix_server(lambda _, writer: writer.close(), path):
-        own = connect_to_peer(path.parent)
+        own = connect_to_daemon(path.parent)
         assert own is not None
         own.close()
         os.chown(path, 65534, 65534)
-        assert connect_to_peer(path.parent) is None
+        assert connect_to_daemon(path.parent) is None
 
 
 def test_sent_file_metadata_is_private_to_the_user(tmp_path: Path) -> None:

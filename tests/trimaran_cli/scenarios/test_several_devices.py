@@ -16,7 +16,7 @@ import pytest
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from testkit.cli_users import FILES_OF_AN_UNUSED_HOME, Person
+from testkit.cli_users import UNUSED_HOME_FILES, Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
 
@@ -97,7 +97,7 @@ def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
         DENIED,
         "That invite has expired, was revoked or was already used.",
     )
-    assert {file.name for file in third.home.iterdir()} <= FILES_OF_AN_UNUSED_HOME
+    assert {file.name for file in third.home.iterdir()} <= UNUSED_HOME_FILES
     assert re.search(r"desktop .* online .*\nlaptop .* this device", laptop.run("device", "list").stdout)
 
     desktop.answer("stop")
@@ -148,7 +148,7 @@ def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, computer:
 
     async def take_over(at: TrackerClient) -> None:
         grant = t.DeviceGrantBody(peer_id=peer_id)
-        await at.as_session(session).create_invite(grant, "0" * 64, kept_password="not the password")
+        await at.as_session(session).create_invite(grant, "0" * 64, load_saved_password="not the password")
         await at.as_session(session).change_password(own, "chosen by a thief")
 
     with pytest.raises(ApiProblem, match="current password is wrong"):

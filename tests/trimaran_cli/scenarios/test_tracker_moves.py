@@ -13,7 +13,7 @@ from aiohttp import web
 
 from cluster.api import certificates
 from cluster.api.invite_links import parse_link
-from cluster.client.address_updates import TrackerUrls, call_peer
+from cluster.client.address_updates import TrackerUrls, call_daemon
 from cluster.client.client import TrackerClient
 from cluster.node.certificates.authority import load_cluster_authority
 from cluster.node.data_folder import DataFolder
@@ -76,7 +76,7 @@ async def notify(ben: Person, credential: Credential, url: str) -> list[str] | N
     status = ben.answer("status")
     tls = certificates.peer_client_context(ben.home / "ca.pem", *credential)
     address = f"https://127.0.0.1:{status['listen'].rpartition(':')[2]}"
-    return await call_peer(tls, status["peer_id"], [address], TrackerUrls([url]))
+    return await call_daemon(tls, status["peer_id"], [address], TrackerUrls([url]))
 
 
 async def test_only_a_current_node_can_announce_a_move(

@@ -8,7 +8,7 @@ from cyclopts import Parameter
 
 from peer.settings import peer_settings
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.hints import NEXT_COMPUTER
+from trimaran.hints import DEVICE_INVITE_HINT
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import PasswordFromStdin, UserName, Yes
 from trimaran_cli.commands.common.impact import dry_run, revoking_keys
@@ -62,7 +62,7 @@ def login(
     out, report = Output.of(common), None
     if not common.tracker_urls:
         raise usage_error(
-            "No tracker is known.", f"A new device logs in with a device invite. {NEXT_COMPUTER}"
+            "No tracker is known.", f"A new device logs in with a device invite. {DEVICE_INVITE_HINT}"
         )
     with CommandClient(common) as client:
         try:
@@ -71,7 +71,7 @@ def login(
         except TrimaranError as error:
             if error.code == "bad-credentials":
                 out.note(f"The password that is stored for {user} no longer works.")
-                out.note(f"If you have no other password, use a device invite. {NEXT_COMPUTER}")
+                out.note(f"If you have no other password, use a device invite. {DEVICE_INVITE_HINT}")
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
@@ -107,11 +107,11 @@ def passwd(
     out = Output.of(common)
     with (
         CommandClient(common) as client,
-        revoking_keys(out, dry_run(out, client.devices.consequences, yes=yes).keys, yes=yes),
+        revoking_keys(out, dry_run(out, client.devices.impact, yes=yes).keys, yes=yes),
     ):
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # Fail with a login hint before the password prompt.
-        password = None if saved.keeps_password else current_password(password_stdin, "Current password: ")
+        password = None if saved.has_stored_password else current_password(password_stdin, "Current password: ")
         new = new_password(password_stdin)
         try:
             done = client.account.change_password(new, password=password)

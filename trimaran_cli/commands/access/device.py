@@ -10,10 +10,10 @@ from cyclopts import App, Parameter
 from trimaran.errors import TrimaranError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.reports import OwnPeer
+from trimaran.reports import OwnDevice
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import Yes
-from trimaran_cli.commands.common.impact import dry_run, note_unaware_peers, revoking_keys
+from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers, revoking_keys
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -42,7 +42,7 @@ def list_devices(*, common: CommonOptions = DEFAULTS) -> None:
         rows.append(
             (name, format_time(device.since), state, _origin(device, names), ", ".join(device.addresses))
         )
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         devices, ("DEVICE", "SINCE", "STATE", "ADDED BY", "ADDRESSES"), rows, empty="You have no devices."
     )
 
@@ -72,19 +72,19 @@ def remove(
         with suppress(TrimaranError):  # The removal fails with a more useful error.
             removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
         impact = dry_run(
-            out, lambda: client.devices.consequences(removed.peer_id if removed else ""), yes=yes
+            out, lambda: client.devices.impact(removed.peer_id if removed else ""), yes=yes
         )
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             done = client.devices.remove(device)
         with suppress(TrimaranError):  # The device is removed even if these checks fail.
             added = _possibly_added_by(removed, client.devices.list()) if removed else None
-            after = client.devices.after_removal()
+            after = client.devices.residual_access()
     unaware, trackers = (after.unaware, after.trackers) if after else (None, None)
     out.answer(
         {"revision": done.revision, "unaware": unaware, "trackers": trackers, "added": added},
         f"Removed the device {device}.",
     )
-    note_unaware_peers(out, unaware, device)
+    note_unconfirmed_peers(out, unaware, device)
     if added is None:
         out.note(
             f"Devices that {device} added still have access. To list them: {command_line('device list')}"
@@ -101,7 +101,7 @@ def remove(
         _note_trackers(out, device, trackers)
 
 
-def _origin(device: OwnPeer, names: dict[str, str]) -> str:
+def _origin(device: OwnDevice, names: dict[str, str]) -> str:
     """Describe which devices added this one, for the column ADDED BY."""
     origins = []
     if device.added_through:
@@ -111,7 +111,7 @@ def _origin(device: OwnPeer, names: dict[str, str]) -> str:
     return ", from ".join(origins) or "-"
 
 
-def _possibly_added_by(removed: OwnPeer, devices: list[OwnPeer]) -> list[OwnPeer]:
+def _possibly_added_by(removed: OwnDevice, devices: list[OwnDevice]) -> list[OwnDevice]:
     """Return the devices that a thief of `removed` may have added, with an invite or with its password."""
     found = {
         device.peer_id

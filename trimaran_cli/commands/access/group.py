@@ -50,7 +50,7 @@ def list_groups(
     out = Output.of(common)
 
     def show(groups: list[Group]) -> None:
-        out.answer_table(
+        out.result_table(
             groups,
             ("GROUP", "OWNER", "MEMBERS", "YOUR ROLE"),
             [
@@ -105,7 +105,7 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
     out = Output.of(common)
     question = f"You will need an admin's approval to rejoin, and an empty group is deleted. Leave {group}?"
     with CommandClient(common) as client:
-        impact = dry_run(out, lambda: client.groups.consequences(group, "leave"), yes=yes)
+        impact = dry_run(out, lambda: client.groups.impact(group, "leave"), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             left = client.groups.leave(group)
             out.answer(
@@ -124,7 +124,7 @@ def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
     out = Output.of(common)
     question = f"Delete the group {group} and its file list for all members?"
     with CommandClient(common) as client:
-        impact = dry_run(out, lambda: client.groups.consequences(group, "delete"), yes=yes)
+        impact = dry_run(out, lambda: client.groups.impact(group, "delete"), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             out.answer(client.groups.delete(group), f"Deleted the group {group}.")
 
@@ -149,7 +149,7 @@ def log(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         )
         for entry in entries
     ]
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         entries, ("REVISION", "TIME", "BY", "ACTION", "DETAILS"), rows, empty="The log is empty."
     )
 
@@ -191,4 +191,4 @@ def config(
             )
         settings = {key: settings[key]}
     rows = [(name, str(current).lower()) for name, current in settings.items()]
-    Output.of(common).answer_table(settings, ("SETTING", "VALUE"), rows, empty="")
+    Output.of(common).result_table(settings, ("SETTING", "VALUE"), rows, empty="")

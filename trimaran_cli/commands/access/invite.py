@@ -239,7 +239,7 @@ def _print_qr_code(link: str) -> None:
 
 
 def _print_invites(out: Output, invites: list[Invite]) -> None:
-    out.answer_table(
+    out.result_table(
         invites,
         ("ID", "CREATED BY", "USES LEFT", "EXPIRES", "GRANTS"),
         [

@@ -9,7 +9,7 @@ from cyclopts import App, Parameter
 from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, Consequences, SourceReport, SwarmPeer
+from trimaran.reports import AccessKey, Impact, DownloadSource, SwarmPeer
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
@@ -75,7 +75,7 @@ def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         keys = client.keys.list(group)
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         keys,
         ("NAME", "ACCESS", "CREATED BY", "CREATED", "EXPIRES", "ONLINE", "LAST HOUR"),
         [
@@ -112,13 +112,13 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        impact = dry_run(out, lambda: Consequences(keys=client.keys.list(group)), yes=yes)
+        impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)
         in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
         with revoking_keys(out, in_use, yes=yes):
             out.answer(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
 
 
-def peer_label(peer: SourceReport | SwarmPeer) -> str:
+def peer_label(peer: DownloadSource | SwarmPeer) -> str:
     """Return a peer's display name. Many devices share an access key, so their labels include the device."""
     if is_key_user(peer.user):
         return f"{peer.user}/{peer.computer or peer.peer_id[:12]}"

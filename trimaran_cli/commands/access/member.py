@@ -12,10 +12,10 @@ from trimaran.client import Client
 from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Consequences, Role
+from trimaran.reports import Impact, Role
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import AsOperator, GroupName, OperatorFolder, UserName, Yes
-from trimaran_cli.commands.common.impact import dry_run, note_unaware_peers, revoking_keys
+from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers, revoking_keys
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -45,7 +45,7 @@ def list_members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> No
     for device in listed.banned:
         reporters = f", reported by {', '.join(device.witnesses)}" if device.witnesses else ""
         rows.append((device.user, "-", "-", f"banned device {device.peer_id}{reporters}"))
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         listed,
         ("USER", "ROLE", "SINCE", "STATE"),
         rows,
@@ -103,7 +103,7 @@ def remove(
     out = Output.of(common)
 
     def remove_user(client: Client, user: str) -> None:
-        impact = dry_run(out, lambda: client.groups.consequences(group, "kick", user), yes=yes)
+        impact = dry_run(out, lambda: client.groups.impact(group, "kick", user), yes=yes)
         with revoking_keys(
             out, impact.keys, yes=yes, question=f"Remove {user}?" if impact.last_copies else ""
         ):
@@ -113,9 +113,9 @@ def remove(
             return
         unaware = None
         with suppress(TrimaranError):  # The member is removed even if this check fails.
-            unaware = client.members.unaware_peers(group, user)
+            unaware = client.members.unconfirmed_peers(group, user)
         out.answer({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
-        note_unaware_peers(out, unaware, user)
+        note_unconfirmed_peers(out, unaware, user)
         if removal.invites_revoked:
             invites = format_count(removal.invites_revoked, "invite")
             out.note(
@@ -189,12 +189,12 @@ def set_role(
         if role != "owner":
             raise usage_error("An operator can assign only the role owner.", "Nothing was done.")
         return appoint_owner()
-    impact = Consequences()
+    impact = Impact()
     with CommandClient(common) as client:
         if role == "owner":
             confirm(f"Only {user} can undo this. Make {user} the owner of {group}?", yes=yes)
         elif role != "admin":
-            impact = dry_run(out, lambda: client.groups.consequences(group, role, user), yes=yes)
+            impact = dry_run(out, lambda: client.groups.impact(group, role, user), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes):
             out.answer(client.members.role(group, user, role), message)
     if impact.links:

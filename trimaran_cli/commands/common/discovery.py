@@ -7,14 +7,14 @@ from typing import Annotated
 
 from cyclopts import Group, Parameter
 
-from trimaran.reports import Meeting
+from trimaran.reports import Discovery
 
 _GROUP = Group("Peer discovery for send links", sort_key=70)
 
 
 @Parameter(name="*")
 @dataclass(frozen=True, kw_only=True)
-class MeetingOptions:
+class DiscoveryOptions:
     """The command-line form of `Discovery`."""
 
     lan: Annotated[bool, Parameter(group=_GROUP, help="Also discover peers on the local network.")] = False
@@ -31,10 +31,10 @@ class MeetingOptions:
     ] = ""
 
     @property
-    def places(self) -> Meeting:
-        return Meeting(
+    def places(self) -> Discovery:
+        return Discovery(
             lan=self.lan, dht=self.dht, dht_nodes=[node for node in self.dht_nodes.split(",") if node]
         )
 
 
-NO_MEETING_OPTIONS = MeetingOptions()
+NO_DISCOVERY_OPTIONS = DiscoveryOptions()

@@ -9,15 +9,15 @@ from contextlib import contextmanager
 from trimaran.errors import TrimaranError, UnavailableError, usage_error
 from trimaran.formatting import format_count, format_names, format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, Consequences, UnawarePeers
+from trimaran.reports import AccessKey, Impact, UnconfirmedPeers
 from trimaran_cli.output import Output
 
 from .prompts import confirm
 
 
-def dry_run(out: Output, fetch_impact: Callable[[], Consequences], *, yes: bool) -> Consequences:
+def dry_run(out: Output, fetch_impact: Callable[[], Impact], *, yes: bool) -> Impact:
     """Return the impact of a change, and warn about the files that would lose their last copy."""
-    impact = Consequences()
+    impact = Impact()
     try:
         impact = fetch_impact()
     except UnavailableError:
@@ -58,7 +58,7 @@ def revoking_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: st
         out.note(f"Disconnected {format_count(online, 'device')}, which `rollout` no longer counts.")
 
 
-def note_unaware_peers(out: Output, unaware: UnawarePeers | None, removed: str) -> None:
+def note_unconfirmed_peers(out: Output, unaware: UnconfirmedPeers | None, removed: str) -> None:
     """Warn about the devices that may still serve a removed member or device. `unaware` is None if that is unknown."""
     if unaware is None:
         out.note("Could not check which devices have confirmed the removal.")

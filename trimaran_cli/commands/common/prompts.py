@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from trimaran.errors import TrimaranError, UsageError, usage_error
 from trimaran.formatting import printable
-from trimaran.hints import NEXT_COMPUTER
+from trimaran.hints import DEVICE_INVITE_HINT
 from trimaran_cli.common_options import login_name
 from trimaran_cli.signals import while_typing
 
@@ -59,7 +59,7 @@ def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
                 name = ask_name("Your name", login_name())
             elif error.code == "conflict" and name is not None and not is_given and sys.stdin.isatty():
                 sys.stderr.write(
-                    f"If {printable(name)} is you, press Ctrl-C: you need a device invite. {NEXT_COMPUTER}\n"
+                    f"If {printable(name)} is you, press Ctrl-C: you need a device invite. {DEVICE_INVITE_HINT}\n"
                 )
                 name = ask_name(f"{name} is taken here. Another name", f"{name}2")
             else:

@@ -19,10 +19,10 @@ from cyclopts import Parameter
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
-from trimaran.reports import Entry, Meeting, Progress, State
+from trimaran.reports import Entry, Discovery, Progress, State
 from trimaran.values import Source, source_of
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.common.discovery import NO_MEETING_OPTIONS, MeetingOptions
+from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
@@ -46,7 +46,7 @@ def cat(
             "from `trimaran send`.",
         ),
     ],
-    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Write shared files to stdout, without downloading them first. Every byte is verified.
@@ -63,10 +63,10 @@ def cat(
     with CommandClient(common) as client:
         # In a pipeline, a progress bar would interfere with programs such as `less` that write to the terminal.
         is_to_file = stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode)
-        write_to_stdout(client, shared, meeting.places, has_bar=is_to_file and not common.quiet)
+        write_to_stdout(client, shared, discovery.places, has_bar=is_to_file and not common.quiet)
 
 
-def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeting, *, has_bar: bool) -> None:
+def write_to_stdout(client: CommandClient, shared: Sequence[str], discovery: Discovery, *, has_bar: bool) -> None:
     """Stream shares or send links to stdout in order. A closed pipe counts as success."""
     sources = [source_of(name) for name in shared]
     if Source.TORRENT in sources:
@@ -75,7 +75,7 @@ def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeti
         )
     # Resolve all names first, so that a typo produces no output.
     entries = [
-        name if source is Source.FILE_LINK else client.files.find_file(name)
+        name if source is Source.SEND_LINK else client.files.find_file(name)
         for name, source in zip(shared, sources, strict=True)
     ]
     with ProgressDisplay(Output(quiet=not has_bar or sys.stdout.isatty())) as display:
@@ -86,7 +86,7 @@ def write_to_stdout(client: CommandClient, shared: Sequence[str], meeting: Meeti
                     output.begin(entry)
                     client.files.read(entry, on_data=output.write)
                 else:
-                    client.read_link(entry, meeting=meeting, on_ready=output.begin, on_data=output.write)
+                    client.read_link(entry, discovery=discovery, on_ready=output.begin, on_data=output.write)
         except BrokenPipeError:
             pass  # The reader has all the data that it needs.
         except OSError as error:

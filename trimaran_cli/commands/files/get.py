@@ -15,12 +15,12 @@ from trimaran.client import own_umask
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
-from trimaran.reports import GetChoices, GetReport, Meeting
+from trimaran.reports import DownloadOptions, DownloadResult, Discovery
 from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.access.key import peer_label
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
-from trimaran_cli.commands.common.discovery import NO_MEETING_OPTIONS, MeetingOptions
+from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 from trimaran_cli.progress import ProgressDisplay
@@ -72,7 +72,7 @@ def get(
         Parameter(help="Update an existing copy. Local changes go to the trash."),
     ] = False,
     checksum: Annotated[bool, Parameter(help="Print the SHA-256 of the whole file, too.")] = False,
-    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> int:
     """Download shares from all their peers at once, verifying every byte.
@@ -106,17 +106,17 @@ def get(
             }
             if option := next(filter(unsupported.get, unsupported), None):
                 raise usage_error(f"{option} cannot be used with `-o -`.", "Remove it.")
-            write_to_stdout(client, shared, meeting.places, has_bar=not out.quiet)
+            write_to_stdout(client, shared, discovery.places, has_bar=not out.quiet)
             return Exit.DONE
-        if source is Source.FILE_LINK:
-            choices = GetChoices(
+        if source is Source.SEND_LINK:
+            choices = DownloadOptions(
                 only=include,
                 replace=replace,
                 checksum=checksum,
                 down_bytes_per_second=rate,
                 umask=own_umask(),
             )
-            _receive(client, shared[0], output, choices, meeting.places, out, seed=seed)
+            _receive(client, shared[0], output, choices, discovery.places, out, seed=seed)
             return Exit.DONE
         if source is Source.TORRENT:
             unsupported = {
@@ -142,7 +142,7 @@ def get(
                     down_bytes_per_second=rate,
                     on_progress=display.update,
                 )
-                calls: list[Callable[[], GetReport]] = [
+                calls: list[Callable[[], DownloadResult]] = [
                     partial(get_one, name, include=patterns) for name, patterns in selected.items()
                 ]
                 exit_code = _get_all(client, calls, out, display)
@@ -167,7 +167,7 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
 
 
 def _get_all(
-    client: CommandClient, downloads: list[Callable[[], GetReport]], out: Output, display: ProgressDisplay
+    client: CommandClient, downloads: list[Callable[[], DownloadResult]], out: Output, display: ProgressDisplay
 ) -> int:
     """Run the downloads concurrently, and print their results in order. Return the exit code of the first failure."""
     exit_code = Exit.DONE
@@ -192,16 +192,16 @@ def _receive(
     client: CommandClient,
     link: str,
     to: Path,
-    choices: GetChoices,
-    meeting: Meeting,
+    choices: DownloadOptions,
+    discovery: Discovery,
     out: Output,
     *,
     seed: bool,
 ) -> None:
     """Download a send link, print the result as soon as it is complete, and keep uploading to other recipients."""
-    reports: list[GetReport] = []
+    reports: list[DownloadResult] = []
 
-    def on_ready(report: GetReport) -> None:
+    def on_ready(report: DownloadResult) -> None:
         display.close()
         _print_report(out, report)
         reports.append(report)
@@ -213,7 +213,7 @@ def _receive(
                 to,
                 choices,
                 seed=seed,
-                meeting=meeting,
+                discovery=discovery,
                 on_ready=on_ready,
                 on_progress=display.update,
                 on_note=out.note,
@@ -248,7 +248,7 @@ def _get_torrent(
     out.answer(document, lambda: out.lines(*lines))
 
 
-def _print_report(out: Output, report: GetReport) -> None:
+def _print_report(out: Output, report: DownloadResult) -> None:
     document = msgspec.to_builtins(report)
     for field in ("sha256", "is_own_copy", "kept_path"):
         if not getattr(report, field):

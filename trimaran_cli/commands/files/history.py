@@ -54,7 +54,7 @@ def log(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         for version in versions
     ]
     columns = ("VERSION", "SHARED BY", "WHEN", "SIZE", "AVAILABLE", "COPIES", "MESSAGE")
-    Output.of(common).answer_table(versions, columns, rows, empty=f"{shared} has no versions.")
+    Output.of(common).result_table(versions, columns, rows, empty=f"{shared} has no versions.")
 
 
 def diff(
@@ -85,7 +85,7 @@ def diff(
         )
         for change in found
     ]
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         found, ("CHANGE", "PATH", "SIZE"), rows, empty="Both have the same content."
     )
 
@@ -227,7 +227,7 @@ def restore(
     for warning in share.warnings:
         out.note(warning)
     for entry in deleted:
-        if entry.file_id == share.file_id and all(replica.off_since for replica in entry.keepers):
+        if entry.file_id == share.file_id and all(replica.offline_since for replica in entry.keepers):
             out.note(
                 f"It is available when a replica is online: {', '.join(map(format_device, entry.keepers))}."
             )

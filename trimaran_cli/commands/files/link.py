@@ -10,7 +10,7 @@ from cyclopts import App, Parameter
 
 from trimaran.formatting import format_size, format_time
 from trimaran.hints import command_line
-from trimaran.reports import GuestLinkReport
+from trimaran.reports import PublicLinkInfo
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import SharedName, check_not_empty
@@ -61,7 +61,7 @@ def create(
             out.note(f"{link.torrent} contains the link. You can send that file instead.")
 
 
-def _print_link(out: Output, link: GuestLinkReport) -> None:
+def _print_link(out: Output, link: PublicLinkInfo) -> None:
     until = format_time(link.expires_at)
     out.lines(link.url, "", f"Anybody with this link can download {link.group}/{link.name} until {until}.")
     if not link.encrypted:
@@ -89,7 +89,7 @@ def list_links(*, common: CommonOptions = DEFAULTS) -> int:
     """
     out = Output.of(common)
 
-    def show(found: list[GuestLinkReport]) -> None:
+    def show(found: list[PublicLinkInfo]) -> None:
         rows = [
             (
                 link.link_id,

@@ -95,7 +95,7 @@ def _list_shares(client: Client, out: Output, group: str) -> None:
         for share in shares
     ]
     columns = ("NAME", "KIND", "SIZE", "PIECES", "SEEDERS", "LEECHERS", "COPIES", "SHARED BY")
-    out.answer_table(shares, columns, rows, empty=f"{group} has no files yet.{hint}")
+    out.result_table(shares, columns, rows, empty=f"{group} has no files yet.{hint}")
     _note_if_cached(out, shares[0].as_of if shares else None)
 
 
@@ -103,7 +103,7 @@ def _list_files(client: Client, out: Output, path: str) -> None:
     top = client.files.stat(path)
     entries = client.files.entries(top, recursive=True) if top.kind == "folder" else [top]
     files = sorted((entry.path or entry.name, entry.size_bytes) for entry in entries if entry.kind == "file")
-    out.answer_table(
+    out.result_table(
         [{"path": name, "size_bytes": size_bytes} for name, size_bytes in files],
         ("SIZE", "NAME"),
         [(format_size(size_bytes), name) for name, size_bytes in files],
@@ -123,13 +123,13 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
             format_size(share.size_bytes),
             share.versions,
             share.removed_by,
-            format_time(share.kept_until),
+            format_time(share.retained_until),
             ", ".join(map(format_device, share.keepers)) or "none",
         )
         for share in shares
     ]
     columns = ("NAME", "ID", "SIZE", "VERSIONS", "DELETED BY", "RETAINED UNTIL", "REPLICAS")
-    out.answer_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
+    out.result_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
     if any(share.keepers for share in shares) and not out.json:
         out.note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
 
@@ -172,5 +172,5 @@ def format_copies(copies: CopyCount | None) -> str:
 
 def format_device(device: Computer) -> str:
     """Return USER/DEVICE, and since when the device has been offline, if it is."""
-    offline = f" (offline since {format_time(device.off_since)})" if device.off_since else ""
+    offline = f" (offline since {format_time(device.offline_since)})" if device.offline_since else ""
     return f"{device.user}/{device.computer}{offline}"

@@ -12,7 +12,7 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
-from trimaran.reports import JoinReport, Keeper, KeepReport
+from trimaran.reports import JoinResult, Keeper, LocalReplica
 from trimaran.values import parse_size
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name, check_not_empty
@@ -81,7 +81,7 @@ def remove(
     """
     out, name = Output.of(common), device or "this device"
     with CommandClient(common) as client:
-        impact = dry_run(out, lambda: client.groups.consequences(group, "unkeep", device or ""), yes=True)
+        impact = dry_run(out, lambda: client.groups.impact(group, "unkeep", device or ""), yes=True)
         if impact.last_copies:
             confirm(f"Remove the replica of {group} on {name}?", yes=yes)
         client.replicas.remove(group, device)
@@ -112,7 +112,7 @@ def list_replicas(
         )
     with CommandClient(common) as client:
         listed = client.replicas.list(group)
-    out.answer_table(
+    out.result_table(
         listed,
         ("REPLICA", "FILES", "STATE"),
         [
@@ -148,15 +148,15 @@ def approve(
 def _state(replica: Keeper) -> str:
     if not replica.accepted:
         return "awaiting approval"
-    if replica.off_since:
-        offline = f"offline since {format_time(replica.off_since)}"
+    if replica.offline_since:
+        offline = f"offline since {format_time(replica.offline_since)}"
         return offline if replica.counts else f"{offline}, no longer counted"
     if not replica.counts:
         return "banned"
     return "full" if replica.full else "online"
 
 
-def _print_local(out: Output, reports: list[KeepReport]) -> None:
+def _print_local(out: Output, reports: list[LocalReplica]) -> None:
     if not reports:
         out.note(f"This device has no replicas. To add one: {command_line('replica add', 'GROUP')}")
     for report in reports:
@@ -170,7 +170,7 @@ def _print_local(out: Output, reports: list[KeepReport]) -> None:
             out.lines("  and more; --json lists all")
 
 
-def replica_summary(report: KeepReport) -> str:
+def replica_summary(report: LocalReplica) -> str:
     """Return one line with the location, contents and size of a replica on this device."""
     quota = f" of {format_size(report.room_bytes)}" if report.room_bytes else ""
     pending = f", {report.coming} pending" if report.coming else ""
@@ -178,7 +178,7 @@ def replica_summary(report: KeepReport) -> str:
     return f"{report.group} in {report.folder}: {shares}{pending}, {format_size(report.used_bytes)}{quota}"
 
 
-def replica_problems(report: KeepReport) -> list[str]:
+def replica_problems(report: LocalReplica) -> list[str]:
     """Return a line for each problem of a replica on this device that needs the user."""
     group = report.group
     lines = [f"{group}: stopped: {report.reason}"] if report.reason else []
@@ -196,7 +196,7 @@ def replica_problems(report: KeepReport) -> list[str]:
     return lines
 
 
-def offer_replica(client: CommandClient, out: Output, report: JoinReport) -> None:
+def offer_replica(client: CommandClient, out: Output, report: JoinResult) -> None:
     """Suggest a replica after `join`. A device with a tracker is usually on, so its user is asked directly."""
     if out.json or report.asked or report.role == "reader":
         return

@@ -69,11 +69,11 @@ def _print_report(out: Output, report: Rollout) -> None:
     out.lines(report.sentence)
     shown = report.followers[:SHOWN_MAX]
     for device in shown:
-        since = f" since {format_time(device.off_since)}" if device.off_since else ""
+        since = f" since {format_time(device.offline_since)}" if device.offline_since else ""
         out.lines(f"  {device.label}: {device.words}{since}")
     total = report.done + report.fetching + report.failed + report.off + report.unwanted
     more = total - len(shown)
     if more:
         out.lines(f"  and {more} more")
     if not shown:
-        out.note(report.how_to_follow)
+        out.note(report.sync_hint)

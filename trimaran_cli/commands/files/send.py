@@ -11,12 +11,12 @@ from cyclopts import Parameter
 
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line, shell_line
-from trimaran.reports import SendReport
-from trimaran.spool import NOTHING_KEPT, Spool
+from trimaran.reports import SendResult
+from trimaran.spool import INPUT_DISCARDED, Spool
 from trimaran.values import parse_host_port, parse_rate, parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import LocalPath, MapPort, UploadLimit, check_not_empty
-from trimaran_cli.commands.common.discovery import NO_MEETING_OPTIONS, MeetingOptions
+from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.commands.common.piped_input import is_stream, opened_stream
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
@@ -65,7 +65,7 @@ def send(
     ] = (),
     limit_upload: UploadLimit = "",
     map_port: MapPort = False,
-    meeting: MeetingOptions = NO_MEETING_OPTIONS,
+    discovery: DiscoveryOptions = NO_DISCOVERY_OPTIONS,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Send a file or a folder to anyone with its link. No account or tracker is needed.
@@ -90,7 +90,7 @@ def send(
     for host_port in address:
         parse_host_port(host_port, "--address")
 
-    def on_ready(report: SendReport) -> None:
+    def on_ready(report: SendResult) -> None:
         reports.append(report)
         display.close()
         _print_link(out, report)
@@ -120,7 +120,7 @@ def send(
                 addresses=address,
                 map_port=map_port,
                 up_bytes_per_second=parse_rate(limit_upload or "0"),
-                meeting=meeting.places,
+                discovery=discovery.places,
                 on_ready=on_ready,
                 on_progress=display.update,
                 on_note=on_note,
@@ -144,11 +144,11 @@ def _as_file(path: Path, name: str | None, home: Path, display: ProgressDisplay)
                 spool.fill(source, name, display.update)
                 yield spool.path
             except KeyboardInterrupt as error:
-                error.add_note(NOTHING_KEPT)
+                error.add_note(INPUT_DISCARDED)
                 raise
 
 
-def _print_link(out: Output, report: SendReport) -> None:
+def _print_link(out: Output, report: SendResult) -> None:
     if report.kept:
         out.note(f"Options inherited from the previous send: {shell_line(*report.kept)}")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"

@@ -12,7 +12,7 @@ from peer.settings import peer_settings
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import shell_line
-from trimaran.reports import ShareReport
+from trimaran.reports import ShareResult
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import LocalPath, SharedName, Yes, check_name, check_not_empty
@@ -116,7 +116,7 @@ def share(
     with CommandClient(common) as client:
         group = group or client.only_group()
 
-        def share_one(path: Path, *, creates_group: bool) -> ShareReport:
+        def share_one(path: Path, *, creates_group: bool) -> ShareResult:
             if is_stream(path):  # Never prompt here, because the reply would be read from the piped data.
                 with opened_stream(path, name) as (source, given_name), ProgressDisplay(out) as display:
                     return client.share_stream(
@@ -173,7 +173,7 @@ def share(
     return errors[0].exit_code if errors else Exit.DONE
 
 
-def _print_share(out: Output, report: ShareReport) -> None:
+def _print_share(out: Output, report: ShareResult) -> None:
     if report.is_group_new:
         out.note(f"Created the group {report.group}. You are its owner.")
     size = f"{format_count(report.files, 'file')}, {format_size(report.size_bytes)}"

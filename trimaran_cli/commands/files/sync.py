@@ -9,7 +9,7 @@ from cyclopts import App, Parameter
 
 from trimaran.formatting import format_count, format_size
 from trimaran.hints import command_line
-from trimaran.reports import FollowReport, SyncMode
+from trimaran.reports import SyncFolder, SyncMode
 from trimaran.values import parse_size
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import check_name
@@ -150,7 +150,7 @@ def list_folders(*, common: CommonOptions = DEFAULTS) -> int:
     )
 
 
-def folder_summary(report: FollowReport) -> str:
+def folder_summary(report: SyncFolder) -> str:
     """Return one line with the location, mode and state of a synced folder."""
     if report.mode == "send-only":
         return f"{report.group}/{report.name} in {report.folder} (send-only): {report.reason or 'watching'}"
@@ -164,7 +164,7 @@ def folder_summary(report: FollowReport) -> str:
     return f"{report.group} in {report.folder} ({report.mode}): {', '.join(parts)}"
 
 
-def _print_folders(out: Output, reports: list[FollowReport]) -> None:
+def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
     if not reports:
         out.note(f"This device syncs no folders. To add one: {command_line('sync add', 'GROUP')}")
     for report in reports:
@@ -173,8 +173,8 @@ def _print_folders(out: Output, reports: list[FollowReport]) -> None:
         if report.command:
             running = f" (running for {report.command_runs_for})" if report.command_runs_for else ""
             details.append(f"exec: {report.command}{running}")
-        if report.why_unlisted:
-            details.append(f"not listed by `rollout`: {report.why_unlisted}")
+        if report.unlisted_reason:
+            details.append(f"not listed by `rollout`: {report.unlisted_reason}")
         if report.old_versions:
             size = format_size(report.old_versions_bytes)
             details.append(f"trash: {format_count(report.old_versions, 'file')}, {size}")

@@ -14,7 +14,7 @@ from cyclopts import App, Parameter
 
 from trimaran.formatting import format_rate, format_size
 from trimaran.hints import command_line
-from trimaran.reports import PsRow, State
+from trimaran.reports import Transfer, State
 from trimaran.values import parse_shared_name
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import SharedName, Yes
@@ -51,7 +51,7 @@ def list_transfers(
         return show_each_cluster(
             common, out, lambda client: client.transfers.list(), lambda rows: print_rows(out, rows)
         )
-    printed: list[PsRow] | None = None
+    printed: list[Transfer] | None = None
     with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop watching.
         while True:
             with CommandClient(common) as client:
@@ -119,12 +119,12 @@ def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     )
 
 
-def print_rows(out: Output, rows: list[PsRow]) -> None:
+def print_rows(out: Output, rows: list[Transfer]) -> None:
     """Print the table of transfers, followed by the reasons for any unusual states."""
     versions = Counter((row.group, row.name) for row in rows)
     repeated = [row for row in rows if versions[row.group, row.name] > 1]
 
-    def name_of(row: PsRow) -> str:
+    def name_of(row: Transfer) -> str:
         return f"{row.group}/{row.name}" + (f"@{row.version}" if row in repeated else "")
 
     out.table(
@@ -162,7 +162,7 @@ def print_rows(out: Output, rows: list[PsRow]) -> None:
         out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
 
 
-def new_version_line(row: PsRow) -> str:
+def new_version_line(row: Transfer) -> str:
     """Return a notice that the share is outdated, with the command that updates this working copy."""
     shared = f"{row.group}/{row.name}"
     path = Path(row.path)

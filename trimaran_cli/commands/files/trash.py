@@ -45,7 +45,7 @@ def list_trash(below: Below = None, /, *, common: CommonOptions = DEFAULTS) -> N
         for item in listed
     ]
     out = Output.of(common)
-    out.answer_table(
+    out.result_table(
         listed, ("ID", "WHEN", "WHY", "VERSION", "SIZE", "PATH"), rows, empty="The trash is empty."
     )
     if listed and not out.json:

@@ -27,7 +27,7 @@ from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_noted_cluster
+from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_remembered_cluster
 from trimaran_cli.output import Output
 
 from . import cluster_operator, cluster_user
@@ -61,7 +61,7 @@ async def status(
     out = Output.of(common)
     last_seen: object = None
     printed = 0
-    async with tracker_client(with_noted_cluster(common)) as client:
+    async with tracker_client(with_remembered_cluster(common)) as client:
         while True:
             try:
                 current = await fetch_status(client, node_seconds_max=1.0 if watch else 2.0)
@@ -128,7 +128,7 @@ async def config(
     settings = {"registration": shown.registration, **shown.quotas}
     if key is not None:
         settings = {key: settings[key]}
-    Output.of(common).answer_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
+    Output.of(common).result_table(settings, ("SETTING", "VALUE"), settings.items(), empty="")
 
 
 async def _change_setting(client: TrackerClient, key: Literal["registration", Quota], value: str) -> None:
@@ -161,7 +161,7 @@ async def log(
     """
     async with operator_client(common, operator) as client:
         entries = (await client.operators_log(limit=max(1, limit))).acts
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         {"acts": entries},
         ("TIME", "OPERATOR", "ADDRESS", "ACTION", "DETAILS", "OUTCOME"),
         [

@@ -9,7 +9,7 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from cluster.api.types import OperatorView
-from peer.embedded_tracker.node import note_folder
+from peer.embedded_tracker.node import record_data_folder
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
@@ -17,7 +17,7 @@ from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
-from trimaran_cli.operator_access import WARNING, given_or_own_node_folder, make_operator, operator_client
+from trimaran_cli.operator_access import WARNING, given_or_own_node_folder, issue_operator_certificate, operator_client
 from trimaran_cli.output import Output
 
 app = App(name="operator", help="Add, list and revoke the operators of the cluster.")
@@ -48,9 +48,9 @@ async def add(
     name = name or login_name()
     node_folder = given_or_own_node_folder(common, data_dir)
     output_folder = Path(output).expanduser().absolute() if output else None
-    issued = await make_operator(common, node_folder, name, output_folder)
+    issued = await issue_operator_certificate(common, node_folder, name, output_folder)
     if output_folder is None:
-        note_folder(common.home_folder, node_folder)
+        record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
     Output.of(common).answer(
         {"name": name, "key": issued.key, "folder": str(folder), "expires_at_ms": issued.expires_at_ms},
@@ -68,7 +68,7 @@ async def list_operators(*, operator: OperatorFolder = "", common: CommonOptions
     """
     async with operator_client(common, operator) as client:
         operators = (await client.list_operators()).operators
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         {"operators": operators},
         ("OPERATOR", "KEY", "STATE", "EXPIRES", "STORED ON"),
         [

@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from cluster.api.types import NodeView, StatusAnswer
+from cluster.api.types import NodeView, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from trimaran.hints import command_line
@@ -39,7 +39,7 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    latest: StatusAnswer  # The response of the most up-to-date node.
+    latest: StatusResponse  # The response of the most up-to-date node.
     nodes: list[NodeStatus]
     # The nodes whose state digest differs from the most common one.
     different: list[str] = field(default_factory=list)
@@ -59,7 +59,7 @@ class ClusterStatus:
         return [node for node in self.nodes if node.view.role != "learner"]
 
     @property
-    def can_lose_one(self) -> bool:
+    def tolerates_one_failure(self) -> bool:
         """Whether the cluster keeps a quorum if one more node fails, whichever it is."""
         ready = sum(not node.unready_reason for node in self.voters)
         return self.has_quorum and ready - 1 > len(self.voters) // 2
@@ -72,7 +72,7 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
     """
     latest = await client.within(max(node_seconds_max, FIRST_RESPONSE_SECONDS_MIN)).status()
     cluster_id = latest.cluster_id
-    responses: dict[str, StatusAnswer] = {latest.node: latest}
+    responses: dict[str, StatusResponse] = {latest.node: latest}
     failures: dict[str, str] = {}
 
     async def query(node: NodeView) -> None:
@@ -100,13 +100,13 @@ async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> Clu
     )
 
 
-def _diverged_nodes(responses: Iterable[StatusAnswer]) -> list[str]:
+def _diverged_nodes(responses: Iterable[StatusResponse]) -> list[str]:
     """Return the nodes whose state has diverged.
 
     Digests are comparable only for the same time and software version, because versions may serialize state
     differently.
     """
-    comparable: defaultdict[tuple[int, str], list[StatusAnswer]] = defaultdict(list)
+    comparable: defaultdict[tuple[int, str], list[StatusResponse]] = defaultdict(list)
     for response in responses:
         comparable[response.state_digest_at_ms, response.version].append(response)
     different = []
@@ -116,7 +116,7 @@ def _diverged_nodes(responses: Iterable[StatusAnswer]) -> list[str]:
     return sorted(different)
 
 
-def _node_status(node: NodeView, response: StatusAnswer | None, failures: dict[str, str]) -> NodeStatus:
+def _node_status(node: NodeView, response: StatusResponse | None, failures: dict[str, str]) -> NodeStatus:
     if response is None:
         return NodeStatus(node, failures[node.id])
     own_view = next((view for view in response.nodes if view.id == node.id), node)
@@ -129,7 +129,7 @@ def status_document(status: ClusterStatus) -> dict[str, object]:
     latest = status.latest
     return {
         "quorum": status.has_quorum,
-        "one_more_may_fail": status.can_lose_one,
+        "tolerates_one_failure": status.tolerates_one_failure,
         "equal_states": not status.different,
         "leader": status.leader,
         "term": latest.term,
@@ -138,7 +138,7 @@ def status_document(status: ClusterStatus) -> dict[str, object]:
         "node": latest.node,
         "cluster_id": latest.cluster_id,
         "version": latest.version,
-        "log_level": latest.log_level,
+        "cluster_version": latest.cluster_version,
     }
 
 
@@ -169,7 +169,7 @@ def print_status(out: Output, status: ClusterStatus) -> None:
     latest = status.latest
     out.lines(
         f"The cluster {quorum}. Leader {status.leader or '-'}, term {latest.term}, revision {latest.revision}.",
-        f"One more node may fail: {'yes' if status.can_lose_one else 'NO'}.{_advice(status)}",
+        f"One more node may fail: {'yes' if status.tolerates_one_failure else 'NO'}.{_advice(status)}",
     )
     if status.different:
         names = ", ".join(status.different)

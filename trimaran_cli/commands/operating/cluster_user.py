@@ -49,7 +49,7 @@ async def list_users(
         for user in users
     ]
     heads = ("USER", "REGISTERED", "STATE", "DEVICES ONLINE", "GROUPS")
-    Output.of(common).answer_table(exported or users, heads, rows, empty="The cluster has no users.")
+    Output.of(common).result_table(exported or users, heads, rows, empty="The cluster has no users.")
 
 
 @app.command

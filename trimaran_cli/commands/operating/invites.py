@@ -23,7 +23,7 @@ from peer.errors import sentence
 from peer.home.account import tracker_client
 from peer.rpc.admin.accounts import add_device_grant
 from state_machine.schema.invites import ALL, AccountGrant
-from trimaran.daemon.lifecycle import restart_peer
+from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, tracker_folder
@@ -35,7 +35,7 @@ from trimaran_cli.output import Output
 
 def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
     """Return a client with an operator's certificate. A home's tracker that has none uses its node certificate."""
-    restart_peer(common)
+    restart_daemon(common)
     if operator or not has_tracker(common.home_folder):
         return operator_client(common, operator)
     node = DataFolder(tracker_folder(common.home_folder))

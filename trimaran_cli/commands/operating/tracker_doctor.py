@@ -20,13 +20,13 @@ from cluster.node.folder_checks import OPERATOR_DAYS, Finding, State, certificat
 from cluster.node.recovery.saved_snapshots import find_snapshot
 from cluster.node.recovery.saved_state import SavedState, read_node, read_snapshot, snapshot_summary
 from peer.home.account import tracker_client
-from state_machine.cluster_version import LEVEL
+from state_machine.cluster_version import CLUSTER_VERSION_MAX
 from state_machine.queries import counts
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_count, format_time
 from trimaran.hints import command_line
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import noted_folder, with_cluster_of
+from trimaran_cli.operator_access import remembered_data_dir, with_cluster_of
 from trimaran_cli.output import Output
 
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
@@ -63,18 +63,18 @@ async def doctor(
         trimaran tracker doctor /var/lib/trimaran
         trimaran tracker doctor /var/lib/trimaran-snapshots
     """
-    target = Path(path).expanduser().absolute() if path else noted_folder(common)
+    target = Path(path).expanduser().absolute() if path else remembered_data_dir(common)
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
         findings, saved = await _check_node(common, load_config(target, environment={}))
-    Output.of(common).answer_table(
+    Output.of(common).result_table(
         {"checks": findings} | saved,
         ("CHECK", "STATE", "FOUND"),
         [
             (
                 finding.name,
-                finding.state if finding.state is State.FINE else finding.state.upper(),
+                finding.state if finding.state is State.OK else finding.state.upper(),
                 f"{finding.detail.removesuffix('.')}. {finding.hint}" if finding.hint else finding.detail,
             )
             for finding in findings
@@ -89,8 +89,8 @@ def _check_snapshot(path: Path) -> tuple[list[Finding], dict[str, object]]:
     about, state = read_snapshot(path)
     saved = f"{path}, saved {format_time(rfc3339(about.created_at_ms))} by node {about.node}, version {about.version}"
     findings = [
-        Finding("snapshot", State.FINE, saved),
-        Finding("CA key", State.FINE, "included, encrypted" if about.sealed_ca_key else "not included"),
+        Finding("snapshot", State.OK, saved),
+        Finding("CA key", State.OK, "included, encrypted" if about.sealed_ca_key else "not included"),
         _check_state(state),
     ]
     return findings, snapshot_summary(path, about, state)
@@ -119,15 +119,15 @@ async def _check_node(common: CommonOptions, config: NodeConfig) -> tuple[list[F
     if state.damage:
         findings.append(Finding("log", State.BROKEN, f"{log}. {state.damage}", REPLACE))
     else:
-        findings.append(Finding("log", State.FINE, log))
+        findings.append(Finding("log", State.OK, log))
     return [*findings, _check_state(state)], state.summary()
 
 
 def _check_state(state: SavedState) -> Finding:
     rows = counts(state.machine.state)
     content = ", ".join(format_count(rows[f"{noun}s"], noun) for noun in ("user", "group", "file"))
-    cluster = f"cluster {state.cluster_id} at version {state.machine.log_level} (this build supports {LEVEL})"
-    return Finding("state", State.FINE, f"revision {state.machine.revision} of {cluster}: {content}")
+    cluster = f"cluster {state.cluster_id} at version {state.machine.cluster_version} (this build supports {CLUSTER_VERSION_MAX})"
+    return Finding("state", State.OK, f"revision {state.machine.revision} of {cluster}: {content}")
 
 
 async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetime) -> AsyncIterator[Finding]:
@@ -151,7 +151,7 @@ async def _check_cluster(common: CommonOptions, config: NodeConfig, now: datetim
             for finding in await _check_operators_and_snapshot(client, now):
                 yield finding
         except TrackerError as error:
-            yield Finding("last snapshot", State.SOON, f"unknown: {error.message}", error.hint)
+            yield Finding("last snapshot", State.WARNING, f"unknown: {error.message}", error.hint)
 
 
 def _check_status(status: ClusterStatus) -> Iterator[Finding]:
@@ -160,10 +160,10 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
     if not status.has_quorum:
         state = State.BROKEN
     else:
-        state = State.SOON if unready or not status.can_lose_one else State.FINE
+        state = State.WARNING if unready or not status.tolerates_one_failure else State.OK
     all_ready = "the only node is ready" if len(status.nodes) == 1 else f"all {len(status.nodes)} are ready"
     found = "; ".join(unready) or all_ready
-    if status.can_lose_one:
+    if status.tolerates_one_failure:
         found += "; one more may fail"
     advice = "Repair or replace the failed nodes." if unready or not status.has_quorum else ""
     if len(status.nodes) < 3:
@@ -178,15 +178,15 @@ def _check_status(status: ClusterStatus) -> Iterator[Finding]:
         yield Finding("clocks", State.BROKEN, found, "Synchronize it with NTP.")
     elif unreachable := [node.view.id for node in status.nodes if not node.is_reachable]:
         advice = f"A node whose clock is far off rejects certificates. See: {command_line('cluster status')}"
-        yield Finding("clocks", State.SOON, f"unknown for {', '.join(unreachable)}", advice)
+        yield Finding("clocks", State.WARNING, f"unknown for {', '.join(unreachable)}", advice)
     else:
-        yield Finding("clocks", State.FINE, f"they differ by less than {_CLOCK_MS // 1000} s")
+        yield Finding("clocks", State.OK, f"they differ by less than {_CLOCK_MS // 1000} s")
 
     if status.different:
         found = f"{', '.join(status.different)} does not hold the same data as the other nodes"
         yield Finding("equal data", State.BROKEN, found, REPLACE)
     else:
-        yield Finding("equal data", State.FINE, "no difference was found")
+        yield Finding("equal data", State.OK, "no difference was found")
 
 
 async def _check_addresses(status: ClusterStatus) -> Finding:
@@ -216,7 +216,7 @@ async def _check_addresses(status: ClusterStatus) -> Finding:
         f"{node.view.id} has no connection to {other}" for node in status.nodes for other in node.cut_off_from
     ]
     if not broken:
-        return Finding("addresses", State.FINE, "all nodes reach each other")
+        return Finding("addresses", State.OK, "all nodes reach each other")
     advice = "Check that these nodes run, their addresses in node.toml, and the firewalls."
     return Finding("addresses", State.BROKEN, "; ".join(broken), advice)
 
@@ -239,7 +239,7 @@ async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) ->
         findings.append(
             Finding(
                 "operators",
-                State.SOON,
+                State.WARNING,
                 "there is none",
                 f"Add one: {command_line('cluster operator add', data_dir='DIR')}",
             )
@@ -251,7 +251,7 @@ async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) ->
     findings.append(
         Finding(
             "last snapshot",
-            State.FINE if is_fine else State.SOON,
+            State.OK if is_fine else State.WARNING,
             "none was saved" if days is None else f"{format_count(round(days), 'day')} ago",
             "" if is_fine else f"Save one every night: {command_line('cluster snapshot', 'FILE')}",
         )

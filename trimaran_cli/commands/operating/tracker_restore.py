@@ -11,9 +11,9 @@ from cyclopts import Parameter
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery import new_cluster
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, find_snapshot
-from peer.embedded_tracker.node import note_folder
+from peer.embedded_tracker.node import record_data_folder
 from state_machine.schema.timestamps import rfc3339
-from trimaran.daemon.connection import has_background_peer
+from trimaran.daemon.connection import has_daemon
 from trimaran.errors import ConflictError, usage_error
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
@@ -78,7 +78,7 @@ async def restore(
                 f"{path} is a node's data directory, which is restored in place. Nothing was done.",
                 "--data-dir, --node-id, --ca-key and --new-ca apply only to a snapshot.",
             )
-        if is_home_tracker and has_background_peer(home):
+        if is_home_tracker and has_daemon(home):
             raise ConflictError(
                 "This home's tracker is running. Nothing was done.",
                 code="conflict",
@@ -103,7 +103,7 @@ async def restore(
         )
 
     config, state = cluster.config, cluster.state
-    note_folder(home, config.data_dir)
+    record_data_folder(home, config.data_dir)
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
     out = Output.of(common)
     out.answer(
