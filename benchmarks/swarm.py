@@ -27,7 +27,7 @@ from typing import Any
 
 from benchmarks import results
 from benchmarks.contenders.bittorrent import Libtorrent
-from benchmarks.contenders.contender import Contender, WanLink, Run, Work
+from benchmarks.contenders.contender import Contender, Run, WanLink, Work
 from benchmarks.contenders.one_by_one import RsyncOneByOne, TrimaranOneByOne
 from benchmarks.contenders.ssh import Rsync, Scp
 from benchmarks.contenders.syncthing import Syncthing

@@ -58,7 +58,10 @@ class Fault(msgspec.Struct, kw_only=True):
     end_ns: int
     had_effect: bool = False  # An effect was observed.
     detail: str = ""
-    outage_ns: tuple[int, int] = (0, 0)  # The interval in which the targets were down, if the fault records it.
+    outage_ns: tuple[int, int] = (
+        0,
+        0,
+    )  # The interval in which the targets were down, if the fault records it.
     violation: str = ""  # Describes incorrect behaviour that the fault exposed.
 
 

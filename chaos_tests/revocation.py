@@ -63,7 +63,7 @@ class Trial(Struct, kw_only=True):
     bar_seconds: float  # The limit for `seconds`.
     served_bytes: int
     cut: int  # Responses that were cut off midway.
-    refused: int
+    rejected: int
     bystander_bytes: int  # Bytes that the second member received after the revocation.
     held: bool  # The trial passed.
 
@@ -254,7 +254,7 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
         else:
             await owner.delete_group(group)
         acknowledged = time.monotonic()
-        refused_before = requester.refused
+        rejected_before = requester.rejected
         bystander_bytes_before = bystander.bytes if bystander else 0
         if fault:
             limit_seconds = FAULTY_LIMIT_SECONDS
@@ -266,14 +266,14 @@ async def trial(setup: Setup, number: int, method: str, fault: str) -> Trial:
         seconds = requester.last_byte_at - acknowledged
         bystander_bytes = bystander.bytes - bystander_bytes_before if bystander else 0
         is_bystander_unaffected = bystander is None or (
-            bystander_bytes > 0 and not bystander.refused and not bystander.cut
+            bystander_bytes > 0 and not bystander.rejected and not bystander.cut
         )
-        refused = requester.refused - refused_before
+        rejected = requester.rejected - rejected_before
         return Trial(
             number=number, method=method, fault=fault, led=led, acknowledged_seconds=round(acknowledged - requested_at, 3),
             seconds=round(seconds, 3), bar_seconds=limit_seconds,
-            served_bytes=requester.bytes - before, cut=requester.cut, refused=refused, bystander_bytes=bystander_bytes,
-            held=seconds < limit_seconds and refused > 0 and is_bystander_unaffected,
+            served_bytes=requester.bytes - before, cut=requester.cut, rejected=rejected, bystander_bytes=bystander_bytes,
+            held=seconds < limit_seconds and rejected > 0 and is_bystander_unaffected,
         )  # fmt: skip
     finally:
         await requester.stop()
@@ -303,7 +303,7 @@ async def run_trials(trials: list[tuple[str, str]], seed: int, out: Path) -> lis
             print(
                 f"{number:3}  {method:14}  {fault or '-':8} {'led' if last.led else '':4}"
                 f"acknowledged in {last.acknowledged_seconds:6.3f} s, last byte {last.seconds:+7.3f} s  limit {last.bar_seconds:.0f} s"
-                f"  cut {last.cut}  rejected {last.refused}{mark}",
+                f"  cut {last.cut}  rejected {last.rejected}{mark}",
                 flush=True,
             )
     return done
@@ -330,8 +330,8 @@ async def blackout(token_seconds: float, seed: int, out: Path) -> dict[str, Any]
                 late_ms = requester.last_byte_wall_ms - member.expires_at_ms
                 return {
                     "token_seconds": token_seconds, "served_dark_bytes": requester.bytes - bytes_before, "late_ms": late_ms,
-                    "rejected": requester.refused,
-                    "held": requester.bytes > bytes_before and -2000 < late_ms < DELIVERY_MS and requester.refused > 0,
+                    "rejected": requester.rejected,
+                    "held": requester.bytes > bytes_before and -2000 < late_ms < DELIVERY_MS and requester.rejected > 0,
                 }  # fmt: skip
             finally:
                 await requester.stop()

@@ -222,7 +222,9 @@ async def _under_faults(
     if swarm:
         cluster.is_download_running = swarm.has_running_download
         kinds = peer_faults.usable(swarm, profile.peer_kinds)
-        peer_fault_task = asyncio.create_task(peer_faults.inject_faults(swarm, kinds, until, cluster.peer_fault_lock))
+        peer_fault_task = asyncio.create_task(
+            peer_faults.inject_faults(swarm, kinds, until, cluster.peer_fault_lock)
+        )
         # Short runs do one round of downloads, and long runs repeat them.
         rounds_until = until if profile.raft_settings else 0
         downloads.append(asyncio.create_task(swarm.rounds(profile.file_bytes, rounds_until)))
@@ -286,7 +288,10 @@ def check(history: History, profile: Profile, nodes: set[str], kinds: set[str]) 
         product.check_deadlines(operations, history.loads),
         availability.check_minority_outage(history, tracker_faults.MINORITY_OUTAGE),
         availability.check_majority_outage(
-            history, tracker_faults.MAJORITY_OUTAGE, profile.peer_kinds, must_see_downloads=profile.is_full_length
+            history,
+            tracker_faults.MAJORITY_OUTAGE,
+            profile.peer_kinds,
+            must_see_downloads=profile.is_full_length,
         ),
         product.check_nodes(history.faults),
     ]

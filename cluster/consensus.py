@@ -18,7 +18,7 @@ from enum import StrEnum
 from typing import Any, Protocol
 
 
-class Refusal(StrEnum):
+class RejectionReason(StrEnum):
     """Why a proposal was rejected."""
 
     NO_LEADER = "no_leader"
@@ -43,7 +43,7 @@ class Applied:
 class Rejected:
     """The command did not take effect, and never will."""
 
-    refusal: Refusal
+    rejection: RejectionReason
     message: str = ""
 
 

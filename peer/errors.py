@@ -115,7 +115,7 @@ def sentence(text: str) -> str:
     return text if not text or text[-1] in ".!?" or ends_in_command else f"{text}."
 
 
-def is_refusal(error: TrackerError) -> bool:
+def is_rejection(error: TrackerError) -> bool:
     """Whether the trackers rejected a request definitively, so that a retry is pointless."""
     return (
         isinstance(error, ApiProblem)
@@ -160,7 +160,7 @@ def banned_error(group: str, peer_id: str) -> TrimaranError:
     return DeniedError(
         f"This peer is banned in {group}: several members reported that it sent corrupt pieces. It cannot "
         "download or upload there.",
-        code="quarantined",
+        code="banned",
         hint="Downloaded data is kept. Check this device's disk and memory, then ask a group admin to run: "
         f"{command_line('member unban', group, peer_id)}",
     )

@@ -29,7 +29,7 @@ class SyncOptions(Struct, frozen=True, kw_only=True):
     only: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0  # Larger shares are skipped.
-    room_bytes: int = 0  # The quota for all of the group's files, including their trash.
+    quota_bytes: int = 0  # The quota for all of the group's files, including their trash.
     from_now: bool = False  # Sync only what is shared after the folder was added.
     command: str = ""  # A shell command to run after each new version.
     mirror: bool = False  # The group's version always wins, and local changes go to the trash.
@@ -90,7 +90,7 @@ class PeerSettings(Struct, frozen=True, kw_only=True):
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
     map_port: bool = False  # Whether to ask the router for a port mapping.
-    guests: PublicLinkAddress = PublicLinkAddress()
+    public_links: PublicLinkAddress = PublicLinkAddress()
     downloads_max: int = 8  # The most concurrent downloads, not counting stalled ones.
     timings: Timings = field(default_factory=lambda: DEFAULT_TIMINGS)
 
@@ -125,7 +125,7 @@ def peer_settings(options: HomeOptions) -> PeerSettings:
         down_bytes_per_second=values["limit_download"],
         compress=values["compress"],
         map_port=values["map_port"],
-        guests=PublicLinkAddress(
+        public_links=PublicLinkAddress(
             listen=values["link_listen"],
             url=next(iter(values["link_url"]), ""),
             certificate=values["link_cert"],

@@ -13,7 +13,7 @@ from . import limits
 from .cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
 from .commands import AnyCommand, Entry
 from .errors import Error
-from .outcomes import Refused
+from .outcomes import RuleRejection
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(Entry)
@@ -26,7 +26,7 @@ def encode(
     return _encoder.encode(Entry(command, caller, request_id, request_hash, command.min_cluster_version))
 
 
-def decode(data: bytes) -> Entry | Refused:
+def decode(data: bytes) -> Entry | RuleRejection:
     """Decode a committed log entry.
 
     Malformed bytes yield a rejection rather than an exception, which would stop every node that applies the
@@ -34,13 +34,15 @@ def decode(data: bytes) -> Entry | Refused:
     then stop.
     """
     if len(data) > limits.COMMAND_BYTES_MAX:
-        return Refused(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
+        return RuleRejection(Error.COMMAND_TOO_LARGE, {"limit": limits.COMMAND_BYTES_MAX})
     try:
         entry = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        if (cluster_version := _cluster_version_in(data)) is not None and cluster_version > CLUSTER_VERSION_MAX:
+        if (
+            cluster_version := _cluster_version_in(data)
+        ) is not None and cluster_version > CLUSTER_VERSION_MAX:
             raise UnsupportedClusterVersionError(cluster_version) from None
-        return Refused(Error.MALFORMED_COMMAND)
+        return RuleRejection(Error.MALFORMED_COMMAND)
     if entry.cluster_version > CLUSTER_VERSION_MAX:
         raise UnsupportedClusterVersionError(entry.cluster_version)
     return entry
@@ -49,7 +51,9 @@ def decode(data: bytes) -> Entry | Refused:
 def _cluster_version_in(data: bytes) -> int | None:
     """Return the cluster version of an entry that could not be decoded, or None if it has none."""
     try:
-        _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(data, type=list)
+        _command, _caller, _request_id, _request_hash, cluster_version, *_ = msgspec.msgpack.decode(
+            data, type=list
+        )
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError):
         return None
     return cluster_version if type(cluster_version) is int else None

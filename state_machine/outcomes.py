@@ -25,7 +25,7 @@ class Applied(msgspec.Struct, frozen=True, array_like=True, tag="applied"):
     replayed: bool = False  # The outcome comes from the idempotency cache.
 
 
-class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
+class RuleRejection(msgspec.Struct, frozen=True, array_like=True, tag="rejected"):
     """The command was rejected and rolled back. `revision` is the revision of the unchanged state."""
 
     error: Error
@@ -37,7 +37,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
         return describe(self.error, self.parameters)
 
 
-Outcome = Applied | Refused
+Outcome = Applied | RuleRejection
 
 
 class DropReason(StrEnum):

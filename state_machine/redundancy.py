@@ -14,23 +14,23 @@ from . import limits
 from .copies import CopyCounter
 from .rules.content.removed_files import may_see
 from .schema.timestamps import rfc3339
-from .schema.views import ComputerView, KeeperView, RemovedView, WeakVersion
-from .state.rows import File, RemovedFile, keeper_key
+from .schema.views import DeviceView, RemovedView, ReplicaView, WeakVersion
+from .state.rows import File, RemovedFile, replica_key
 from .state.state import State
 
 NAMES_SHOWN_MAX: Final = 5
 
 
-def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[KeeperView]:
+def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[ReplicaView]:
     return [
-        KeeperView(
+        ReplicaView(
             **copy_counter.device_fields(peer_id),
             accepted=replica.is_accepted,
-            counts=peer_id in copy_counter.keepers,
+            counts=peer_id in copy_counter.replicas,
             full=replica.is_full,
-            files=len(state.claims.rows(keeper_key(group, peer_id))),
+            files=len(state.claims.rows(replica_key(group, peer_id))),
         )
-        for peer_id, replica in state.keepers.rows(group).items()
+        for peer_id, replica in state.replicas.rows(group).items()
     ]
 
 
@@ -50,16 +50,19 @@ def removed_view(
         expired=kept_until_ms < now_ms,
         purged=row.is_purged,
         removal=int(key),
-        keepers=[
-            ComputerView(**copy_counter.device_fields(peer_id)) for peer_id in state.keepers_of_removed(group, row)
+        replicas=[
+            DeviceView(**copy_counter.device_fields(peer_id))
+            for peer_id in state.replicas_of_removed(group, row)
         ],
     )
 
 
-def count_removed_only_on(state: State, copy_counter: CopyCounter, group: str, user: str, peer_ids: set[str]) -> int:
+def count_removed_only_on(
+    state: State, copy_counter: CopyCounter, group: str, user: str, peer_ids: set[str]
+) -> int:
     """Count the removed files that the user may see, and that only the given peers store."""
     return sum(
-        copy_counter.are_last(peer_ids, set(state.keepers_of_removed(group, row)))
+        copy_counter.are_last(peer_ids, set(state.replicas_of_removed(group, row)))
         for key, row in state.removed_files.rows(group).items()
         if not row.is_purged and may_see(state, group, user, key, row)
     )
@@ -112,7 +115,9 @@ def _weak_versions(
     """Yield the weak versions of a file with their severity. `held` are the versions that some peer has."""
     # A missing current version is reported if nothing else is left, or if an earlier version is online to
     # revert to. Otherwise an offline earlier version is reported first.
-    if current not in held[-1:] and (not held or any(copy_counter.is_online(name, version) for version in held)):
+    if current not in held[-1:] and (
+        not held or any(copy_counter.is_online(name, version) for version in held)
+    ):
         yield _Severity(is_gone=True, is_current=True), current
     for version in reversed(held):
         if len(copy_counter.online_replica_devices(name, version)) < 2:
@@ -125,7 +130,9 @@ def _weak_versions(
 def _weak_view(
     copy_counter: CopyCounter, name: str, version: File, severity: _Severity, held: list[File]
 ) -> WeakVersion:
-    last_held = max((candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0)
+    last_held = max(
+        (candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0
+    )
     if severity.is_gone:
         return WeakVersion(
             name=name,
@@ -136,7 +143,9 @@ def _weak_view(
             is_claimed=copy_counter.is_offered(name, version),
         )
     holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
-    offline = sorted(filter(copy_counter.offline_ms, holders), key=lambda peer_id: peer_id not in copy_counter.keepers)
+    offline = sorted(
+        filter(copy_counter.offline_ms, holders), key=lambda peer_id: peer_id not in copy_counter.replicas
+    )
     return WeakVersion(
         name=name,
         version=version.number,

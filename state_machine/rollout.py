@@ -17,10 +17,10 @@ from typing import Final, Literal
 from . import limits
 from .copies import CopyCounter
 from .rules.content.files import find_file
-from .rules.devices.access_keys import eviction_candidates, evictable_peers
+from .rules.devices.access_keys import evictable_peers, eviction_candidates
 from .schema.invites import KeyGrant
 from .schema.sync_reports import SyncReport, SyncStatus
-from .schema.views import SyncStatusView, RolloutResponse
+from .schema.views import RolloutResponse, SyncStatusView
 from .state.rows import File, swarm_key
 from .state.state import State
 
@@ -126,9 +126,7 @@ def sync_statuses(
             yield peer_id, "fetching", ""
 
 
-def _reported_status(
-    report: SyncReport, name: str, file_id: int, *, is_held: bool
-) -> tuple[SyncStatus, str]:
+def _reported_status(report: SyncReport, name: str, file_id: int, *, is_held: bool) -> tuple[SyncStatus, str]:
     for note in report.notes:
         if note.name == name:
             return note.sync_status, note.why

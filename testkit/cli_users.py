@@ -86,7 +86,7 @@ class Person:
         assert result.returncode == 0, f"{words}: exit {result.returncode}\n{result.stderr}"
         return orjson.loads(result.stdout)
 
-    def refusal(self, *words: str) -> tuple[int, str]:
+    def rejection(self, *words: str) -> tuple[int, str]:
         """Run a command that must fail, and return its exit code and error message."""
         result = self.run(*words, "--json")
         assert result.returncode != 0, f"{words} succeeded: {result.stdout}"

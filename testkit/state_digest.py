@@ -14,7 +14,9 @@ from state_machine.state.tables import NestedTable
 def state_digest(machine: StateMachine) -> bytes:
     """Return a SHA-256 of all rows in key order. Indexes are left out, because they are derived from the rows."""
     state = machine.state
-    sha = hashlib.sha256(encode((state.revision, state.registration, state.requests.floor_ms, state.cluster_version)))
+    sha = hashlib.sha256(
+        encode((state.revision, state.registration, state.requests.floor_ms, state.cluster_version))
+    )
     for name in TABLES:
         table = getattr(state, name)
         sha.update(name.encode() + b"\n")

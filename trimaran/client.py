@@ -32,7 +32,7 @@ from trimaran.rpc.devices import Devices
 from trimaran.rpc.files import Files, Links, Transfers, Trash
 from trimaran.rpc.groups import Groups, Invites, Keys
 from trimaran.rpc.members import Members
-from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
 from trimaran.rpc.replicas import Replicas
 from trimaran.rpc.sync import Sync
 from trimaran.settings import PATH_KEYS, ConfigEntry, HomeOptions, absolute_path, key_in_environment
@@ -86,7 +86,7 @@ class Client(RpcNamespace):
 
     # --- files ----------------------------------------------------------------------------------
 
-    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def share(
         self,
         path: AnyPath,
@@ -193,13 +193,13 @@ class Client(RpcNamespace):
                     error.details += (note,)
             raise
 
-    @verb(routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(routing=Routing.UNAMBIGUOUS_GROUP)
     def _prepare_stream(
         self, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
     ) -> str:
         """Validate everything that does not depend on the content, and return the folder in which to spool it."""
 
-    @verb(routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(routing=Routing.UNAMBIGUOUS_GROUP)
     def _share_spooled(
         self,
         path: AnyPath,
@@ -261,7 +261,7 @@ class Client(RpcNamespace):
             choices = msgspec.structs.replace(choices, only=(pattern_of(path),))
         return self._get(group, name, to, choices, on_progress)
 
-    @verb()
+    @rpc()
     def _get(
         self, group: str, name: str, to: AnyPath, choices: r.DownloadOptions, on_progress: r.OnProgress | None
     ) -> r.DownloadResult:
@@ -276,47 +276,47 @@ class Client(RpcNamespace):
         """
         return OpenFile(self.files, self.files.find_file(shared))
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def unshare(self, shared: str, *, force: bool = False) -> r.Done:
         """Stop serving GROUP/NAME from this device. No file is deleted.
 
         Without `force`, raises `ConflictError` (`last-copy`) if the trackers know of no other copy.
         """
 
-    @verb()
+    @rpc()
     def ls(self, group: str | None = None) -> list[r.SharedFile]:
         """List the shares of a group, which may be left out if you are in only one."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def log(self, shared: str) -> list[r.SharedFile]:
         """List the versions of GROUP/NAME, oldest first."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def diff(self, shared: str, other: str | None = None) -> list[r.Difference]:
         """List the files that differ between two versions (GROUP/NAME@N). `other` defaults to the current version."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def mv(self, shared: str, new_name: str) -> r.RenamedFile:
         """Rename a share within its group (its owner, and admins). Synced folders follow the rename.
 
         Version numbers are never reused under one name, so the versions may get new numbers; see `renumbered`.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def rm(self, shared: str) -> r.Done:
         """Delete a share from its group (its owner, and admins), or withdraw the earlier version GROUP/NAME@N.
 
         Working copies stay. Replicas retain a deleted share for 30 days; without a replica it cannot be restored.
         """
 
-    @verb()
+    @rpc()
     def purge(self, shared: str, *, file_id: int | None = None, orphaned: bool = False) -> r.Done:
         """Let the replicas erase a deleted share now (admins). If several had this name, pass its `file_id`.
 
         With `orphaned`, erase the versions on this device's replica that the trackers lost in a restore.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def restore(
         self, shared: str, *, message: str = "", file_id: int | None = None, orphaned: bool = False
     ) -> r.RestoredFile:
@@ -329,11 +329,11 @@ class Client(RpcNamespace):
         `file_id`. With `orphaned`, it publishes the versions on this device's replica that the trackers lost in a restore.
         """
 
-    @verb()
+    @rpc()
     def verify(self, shared: str) -> r.Transfer:
         """Check every byte of this device's copy of GROUP/NAME. Raises `IntegrityError` if it has changed."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def rollout(
         self,
         shared: str,
@@ -355,7 +355,7 @@ class Client(RpcNamespace):
 
     # --- send links and torrents, which need no account -----------------------------------------
 
-    @verb()
+    @rpc()
     def send(
         self,
         path: AnyPath,
@@ -384,7 +384,7 @@ class Client(RpcNamespace):
         `up_bytes_per_second` overrides the setting `limit_upload`.
         """
 
-    @verb()
+    @rpc()
     def receive(
         self,
         link: str,
@@ -402,7 +402,7 @@ class Client(RpcNamespace):
         The call then keeps uploading while other recipients are downloading or, with `seed`, until Ctrl-C.
         """
 
-    @verb()
+    @rpc()
     def read_link(
         self,
         link: str,
@@ -430,7 +430,7 @@ class Client(RpcNamespace):
             text = str(Path(text).expanduser().absolute())
         return self._get_torrent(text, to, down_bytes_per_second, on_progress)
 
-    @verb()
+    @rpc()
     def _get_torrent(
         self, source: str, to: AnyPath, down_bytes_per_second: int, on_progress: r.OnProgress | None
     ) -> r.TorrentResult:
@@ -461,7 +461,7 @@ class Client(RpcNamespace):
             enable_autostart(home)
         return msgspec.structs.replace(report, login_file=str(enable_autostart(self.home)))
 
-    @verb()
+    @rpc()
     def _start(
         self,
         overrides: dict[str, ConfigEntry],
@@ -479,7 +479,7 @@ class Client(RpcNamespace):
             was_running |= stop_daemon(home)
         return was_running
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def join(
         self,
         link: str,
@@ -496,11 +496,11 @@ class Client(RpcNamespace):
         (`group-name-taken`) unless `takes_group_name` is set.
         """
 
-    @verb()
+    @rpc()
     def status(self) -> r.Status:
         """Return the status of this device, its trackers and its groups."""
 
-    @verb()
+    @rpc()
     def trackers(self) -> r.Trackers:
         """Return the status of the cluster's trackers. Needs no account."""
 
@@ -512,21 +512,21 @@ class Client(RpcNamespace):
         """
         return self._config(key, absolute_path(value) if value and key in PATH_KEYS else value)
 
-    @verb()
+    @rpc()
     def _config(self, key: str | None, value: str | None) -> list[ConfigEntry]:
         """Read or change a setting. A path in `value` must be absolute."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def limits(
         self, *, up_bytes_per_second: int | None = None, down_bytes_per_second: int | None = None
     ) -> r.Limits:
         """Return the settings `limit_upload` and `limit_download` as numbers, after changing those that are not None."""
 
-    @verb()
+    @rpc()
     def ui(self) -> str:
         """Return a single-use URL that opens the web UI in a browser on this device."""
 
-    @verb()
+    @rpc()
     def _keep_serving(self) -> None:
         """Keep the engine running until this call is cancelled."""
 

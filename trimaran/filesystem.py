@@ -29,7 +29,7 @@ from trimaran.client import Client, connect
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.open_file import FETCH_BYTES_MIN, OpenFile
-from trimaran.reports import Entry, ResolvedTree, ResolvedEntry
+from trimaran.reports import Entry, ResolvedEntry, ResolvedTree
 from trimaran.rpc.files import ENTRIES_MAX, LINKS_MAX, Files
 from trimaran.rpc.method import AnyPath
 from trimaran.values import split_version
@@ -424,7 +424,9 @@ def _describe(name: str, step: ResolvedEntry) -> Info:
     }
 
 
-def _expand_links(top_name: str, top_path: str, steps: list[ResolvedEntry], depth: int | None) -> Iterator[Info]:
+def _expand_links(
+    top_name: str, top_path: str, steps: list[ResolvedEntry], depth: int | None
+) -> Iterator[Info]:
     """Yield the info of each entry below a folder, under every name by which symbolic links reach it.
 
     Raises ConflictError (`link-loop`) rather than return an incomplete listing.

@@ -72,7 +72,7 @@ def reject_planted(path: Path) -> None:
                 raise _not_safe(component, "Choose a directory that only you can write to.")
 
 
-def refuse_foreign_home(home: Path) -> None:
+def reject_foreign_home(home: Path) -> None:
     """Raise UsageError if another user owns the home, or has put something into it, such as settings or a socket."""
     reject_planted(home)
     with suppress(OSError):  # A missing or unreadable home is reported when it is used.

@@ -35,7 +35,7 @@ _PATH_BYTES_MAX: Final = 100  # Linux limits a socket's path to 107 bytes, and m
 
 
 class Call(Struct, frozen=True):
-    verb: str
+    method: str
     arguments: dict[str, Any]
     build: str
     options: Any = None  # The caller's `HomeOptions`. They are decoded only if the builds are equal.

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import CONFIG_FILE, STATE_FILE, check_home_format, home_folder, saved_ca_path
-from trimaran.ownership import refuse_foreign_home, reject_planted
+from trimaran.ownership import reject_foreign_home, reject_planted
 from trimaran.values import (
     parse_address,
     parse_boolean,
@@ -224,7 +224,7 @@ def key_in_environment() -> str:
 
 def saved_settings(home: Path) -> dict[str, ConfigEntry]:
     """Return the entries of the home's `config.toml`, which may be missing. Raises `UsageError`."""
-    refuse_foreign_home(home)
+    reject_foreign_home(home)
     check_home_format(home / STATE_FILE)
     return _read_file(home / CONFIG_FILE)
 

@@ -73,7 +73,7 @@ def show_each_cluster(
     if out.json and reports:
         first, *others = msgspec.to_builtins(reports)
         if isinstance(first, list):
-            out.answer([row for rows in (first, *others) for row in rows], "")
+            out.result([row for rows in (first, *others) for row in rows], "")
         else:
-            out.answer(first | {"other_clusters": others} if others else first, "")
+            out.result(first | {"other_clusters": others} if others else first, "")
     return exit_code

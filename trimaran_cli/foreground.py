@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from peer.daemon.lifecycle import RETRY_SECONDS, running_daemon
 from peer.daemon.log import showing_log
+from peer.web.welcome import welcome as welcome
 from trimaran.errors import UnavailableError
 from trimaran.settings import HomeOptions
 

@@ -41,7 +41,7 @@ class Output:
     def of(cls, common: CommonOptions) -> Output:
         return cls(json=common.json, quiet=common.quiet)
 
-    def answer(self, document: object, text: Callable[[], None] | str) -> None:
+    def result(self, document: object, text: Callable[[], None] | str) -> None:
         """Print the result: `document` with `--json`, and otherwise `text`, a line or a function that prints."""
         if self.json:
             _write(_json_line(document))
@@ -54,7 +54,7 @@ class Output:
         self, document: object, heads: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str
     ) -> None:
         """Print the result: `document` with `--json`, and otherwise a table."""
-        self.answer(document, lambda: self.table(heads, rows, empty=empty))
+        self.result(document, lambda: self.table(heads, rows, empty=empty))
 
     def lines(self, *lines: str) -> None:
         """Print human-readable lines on stdout."""

@@ -52,7 +52,9 @@ class Libtorrent(Contender):
         hosts = [*work.seeders, *work.leechers]
         ports = free_ports(len(hosts))
         addresses = [f"{host.address}:{port}" for host, port in zip(hosts, ports, strict=True)]
-        proxied_seeder = f"{hosts[0].address}:{self.start_wan_emulator(hosts[0], ports[0])}" if work.distance else ""
+        proxied_seeder = (
+            f"{hosts[0].address}:{self.start_wan_emulator(hosts[0], ports[0])}" if work.distance else ""
+        )
         self._go = work.folder / "go"
         self._done = []
         for number, host in enumerate(hosts):

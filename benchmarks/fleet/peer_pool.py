@@ -38,7 +38,7 @@ class PeerWorker:
     def __init__(self, homes: list[PeerSettings]) -> None:
         self._homes = homes
         self._turn = asyncio.Semaphore(CONCURRENT_DOWNLOAD_CALLS)
-        self._computers: list[SimulatedPeer] = []
+        self._devices: list[SimulatedPeer] = []
         self._starting: list[asyncio.Task[None]] = []
 
     async def start_in_background(self, access_key: str, download_seconds_max: float | None) -> None:
@@ -47,12 +47,12 @@ class PeerWorker:
 
         async def start(settings: PeerSettings) -> None:
             async with turn:
-                computer = SimulatedPeer(settings, self._turn)
-                await computer.sign_in(access_key)
-                await computer.start()
+                device = SimulatedPeer(settings, self._turn)
+                await device.sign_in(access_key)
+                await device.start()
                 if download_seconds_max is not None:
-                    computer.follow(download_seconds_max)
-                self._computers.append(computer)
+                    device.follow(download_seconds_max)
+                self._devices.append(device)
 
         self._starting = [asyncio.create_task(start(settings)) for settings in self._homes]
 
@@ -62,40 +62,40 @@ class PeerWorker:
             if task.done():
                 task.result()
         gc.freeze()  # A full collection over a thousand peers would pause them all for a second.
-        return len(self._computers)
+        return len(self._devices)
 
     async def follow(self, download_seconds_max: float) -> None:
-        for computer in self._computers:
-            computer.follow(download_seconds_max)
+        for device in self._devices:
+            device.follow(download_seconds_max)
 
     async def count_acknowledged(self, manifest_id: str) -> int:
         """Return how many peers have announced the version. Raises the error of a peer that has failed."""
-        for computer in self._computers:
-            if computer.failure is not None:
-                raise computer.failure
-        return sum(manifest_id in computer.acknowledged for computer in self._computers)
+        for device in self._devices:
+            if device.failure is not None:
+                raise device.failure
+        return sum(manifest_id in device.acknowledged for device in self._devices)
 
     async def take_counts(self) -> list[Counter[str]]:
         """Return each peer's counters, and reset them."""
-        counts = [computer.counts.copy() for computer in self._computers]
-        for computer in self._computers:
-            computer.counts.clear()
+        counts = [device.counts.copy() for device in self._devices]
+        for device in self._devices:
+            device.counts.clear()
         return counts
 
     async def revoked_at(self) -> float:
-        return max(computer.revoked_at for computer in self._computers)
+        return max(device.revoked_at for device in self._devices)
 
     async def cpu_seconds(self) -> float:
         return time.process_time()
 
     async def offer(self, keys: list[ShareKey]) -> None:
-        await asyncio.gather(*(computer.offer(keys) for computer in self._computers))
+        await asyncio.gather(*(device.offer(keys) for device in self._devices))
 
     async def stop(self) -> None:
-        await asyncio.gather(*(computer.stop() for computer in self._computers))
+        await asyncio.gather(*(device.stop() for device in self._devices))
 
     async def start_again(self) -> None:
-        await asyncio.gather(*(computer.start() for computer in self._computers))
+        await asyncio.gather(*(device.start() for device in self._devices))
 
 
 def _serve(homes: list[Path], trackers: tuple[str, ...], ca: Path | None, calls: Connection) -> None:

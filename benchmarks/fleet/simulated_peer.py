@@ -27,7 +27,7 @@ from cluster.client.errors import TrackerError
 from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.download.peer_discovery import PeerDiscovery
-from peer.errors import is_refusal
+from peer.errors import is_rejection
 from peer.follow.reporter import FileStanding, Findings, Reporter
 from peer.home.home import Home
 from peer.home.records import ShareKey
@@ -78,7 +78,7 @@ async def retry_until_available(call: Callable[[], Awaitable[T]]) -> T:
         try:
             return await call()
         except TrackerError as error:
-            if is_refusal(error):
+            if is_rejection(error):
                 raise
         except UnavailableError:
             pass
@@ -96,7 +96,7 @@ class _Driver:
         self.is_held = False
         self.has_peers = False
 
-    def note_computer(self, peer: t.SwarmPeer) -> None:
+    def note_device(self, peer: t.SwarmPeer) -> None:
         pass
 
     def feed(self, event: object) -> None:

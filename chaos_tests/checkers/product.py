@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from chaos_tests.checkers.verdict import Verdict, held, violated
-from chaos_tests.history import Fault, History, Uptime, Load, Operation, Presence, Transfer
+from chaos_tests.history import Fault, History, Load, Operation, Presence, Transfer, Uptime
 from chaos_tests.machine_load import LOAD_SAMPLE_SECONDS
 
 DEADLINE_SLACK_SECONDS = 1.0

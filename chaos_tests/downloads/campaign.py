@@ -73,7 +73,9 @@ class Run:
             offset = rng.randint(0, len(source))
             content[path] = source[:offset] + rng.randbytes(rng.choice((0, 9))) + source[offset:]
         self._shared = Shared(content)
-        self._allowed |= {(name, data) for path, data in content.items() for name in (path, conflict_copy_path(path))}
+        self._allowed |= {
+            (name, data) for path, data in content.items() for name in (path, conflict_copy_path(path))
+        }
         self._synced: set[tuple[bytes, int]] = set()  # Chunks, as (file hash, chunk number).
         self._plan = None
 

@@ -112,7 +112,9 @@ async def _new_cluster(cluster: TrackerCluster, effect: FaultEffect) -> AsyncIte
             operator.empty_folder(cluster, node_id)
             await operator.invite(cluster, node_id)
         await cluster.until_all_vote()
-    effect.had_effect = (await _until_status(cluster, lambda status: status.quorum)).cluster_id != old.cluster_id
+    effect.had_effect = (
+        await _until_status(cluster, lambda status: status.quorum)
+    ).cluster_id != old.cluster_id
 
 
 async def _kill_all(cluster: TrackerCluster) -> None:
@@ -120,7 +122,9 @@ async def _kill_all(cluster: TrackerCluster) -> None:
         await cluster.kill(node_id)
 
 
-async def _until_status(cluster: TrackerCluster, condition: Callable[[StatusResponse], bool]) -> StatusResponse:
+async def _until_status(
+    cluster: TrackerCluster, condition: Callable[[StatusResponse], bool]
+) -> StatusResponse:
     """Poll the first tracker until its status satisfies `condition`, and return that status."""
     seen: list[StatusResponse] = []
 

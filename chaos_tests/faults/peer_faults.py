@@ -82,7 +82,11 @@ async def _download(swarm: Swarm, peer: ChaosPeer, name: str, seconds: float = 3
 async def disk_full(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Download to a full disk, which must fail with exit code 9. The download must succeed once space is freed."""
     seeder = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
+        [
+            candidate
+            for candidate in swarm.peers.values()
+            if candidate is not peer and not candidate.is_malicious
+        ]
     )
     name = f"full-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
@@ -106,7 +110,9 @@ async def source_damaged(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effe
     # Always pair a seeder with the same downloader. Reports from three different users would get the seeder banned.
     peers = list(swarm.peers.values())
     rotated = peers[peers.index(peer) - 1 :] + peers[: peers.index(peer) - 1]
-    seeder, honest, *_ = [candidate for candidate in rotated if candidate is not peer and not candidate.is_malicious]
+    seeder, honest, *_ = [
+        candidate for candidate in rotated if candidate is not peer and not candidate.is_malicious
+    ]
     name = f"rotten-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
     path = swarm.files[name].path
@@ -152,7 +158,11 @@ async def _transfer_field(swarm: Swarm, peer: ChaosPeer, name: str, field: str) 
 async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Let several new peers of one user download a file at the same time."""
     seeder = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
+        [
+            candidate
+            for candidate in swarm.peers.values()
+            if candidate is not peer and not candidate.is_malicious
+        ]
     )
     name = f"crowd-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [seeder.name])
@@ -178,7 +188,11 @@ async def flash_crowd(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect:
 async def slowloris(swarm: Swarm, rng: random.Random, peer: ChaosPeer, effect: FaultEffect) -> None:
     """Run a Slowloris attack against the peer. A member must still be able to download from the peer."""
     member = rng.choice(
-        [candidate for candidate in swarm.peers.values() if candidate is not peer and not candidate.is_malicious]
+        [
+            candidate
+            for candidate in swarm.peers.values()
+            if candidate is not peer and not candidate.is_malicious
+        ]
     )
     name = f"besieged-{swarm.recorder.now_ns()}.bin"
     await swarm.share_new(name, SMALL_FILE_BYTES, [peer.name])

@@ -14,12 +14,12 @@ from chaos_tests.faults.combined_faults import (
 from chaos_tests.faults.fault import Kind
 from chaos_tests.faults.link_faults import (
     bridge,
+    degrade_all_links,
     halves,
     isolate_leader,
     majorities_ring,
     resets,
     slow_links,
-    degrade_all_links,
     users_cut_off,
 )
 from chaos_tests.faults.machine_faults import (

@@ -271,7 +271,7 @@ class Folders(RuleBasedStateMachine):
             why = self.why_behind(report)
             if not why:
                 break
-            if self.is_full and any(skipped.why for skipped in report.held_back):
+            if self.is_full and any(skipped.why for skipped in report.skipped):
                 return
             assert time.monotonic() < deadline, f"{why}; {report}; {self.ben.transfers.list()}"
             time.sleep(0.05)

@@ -122,11 +122,13 @@ class Arguments:
         swarm = state.swarm_entries.rows(swarm_key(group, self.earlier("name"), self.earlier("manifest_id")))
         if swarm and self.rng.random() < 0.8:
             return str(self.pick(swarm))
-        replicas, banned = state.keepers.rows(group), state.quarantines.rows(group)
+        replicas, banned = state.replicas.rows(group), state.bans.rows(group)
         if self.rng.random() < 0.4:
             return self.peer_of_member()
         return str(
-            self.pick(replicas, replicas, banned, banned, state.sync_reports.rows(group), state.peers or _PEERS)
+            self.pick(
+                replicas, replicas, banned, banned, state.sync_reports.rows(group), state.peers or _PEERS
+            )
         )
 
     def peer_of_member(self) -> str:
@@ -257,7 +259,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "address addresses raft http": _one_of(*_ADDRESSES),
     "message why who added_through": _one_of("", "text"),
     "action": _one_of("set_policy", "other"),
-    "with_witnesses": _one_of(True, False),
+    "with_reporters": _one_of(True, False),
     "cluster_version": _one_of(CLUSTER_VERSION_MAX),
     "uses replication_factor count_max": _one_of(1, 2, 3),
     "value": _one_of(3, 8, 100, 1000),
@@ -281,9 +283,9 @@ _SOURCES: Final[dict[str, Source]] = {
     "PublishVersion.manifest_id": _one_of(*_MANIFESTS),
     "PutKeyPeer.user": lambda draw: draw.pick(draw.key_users(draw.group()) or _USERS),
     "PutKeyPeer.peer_id": _one_of(*_PEERS),
-    "Announcement.peer_id PutKeeper.peer_id": Arguments.peer_of_member,
-    "Announcement.user PutKeeper.actor ChangeClaims.actor": Arguments.owner_of_peer,
-    "ChangeClaims.peer_id AcceptKeeper.peer_id": _key_in_group("keepers", _PEERS),
+    "Announcement.peer_id PutReplica.peer_id": Arguments.peer_of_member,
+    "Announcement.user PutReplica.actor ChangeClaims.actor": Arguments.owner_of_peer,
+    "ChangeClaims.peer_id AcceptReplica.peer_id": _key_in_group("replicas", _PEERS),
     "Fact.name ReportPeer.name RevertFile.name": _key_in_group("files", _NAMES),
     "RestoreFile.name PurgeFile.name": lambda draw: draw.pick(draw.removed_names() or _NAMES),
     "Fact.kept": _one_of(True, True, False),

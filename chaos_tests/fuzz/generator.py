@@ -31,7 +31,7 @@ _WEIGHTS: Final[dict[type[c.Command], float]] = {
     c.RevertFile: 2,
     c.ClaimTracker: 0.3,
     c.KickMember: 0.5,
-    c.RemoveKeeper: 0.5,
+    c.RemoveReplica: 0.5,
     c.DeleteUser: 0.2,
     c.DeleteGroup: 0.3,
     c.LeaveGroup: 0.3,
@@ -53,7 +53,7 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("credential_counts", 1, c.CreateInvite),
     ("key_peers", 1, c.PutKeyPeer),
     ("swarm_entries", 10, c.AnnouncePeers),
-    ("keepers", 2, c.PutKeeper),
+    ("replicas", 2, c.PutReplica),
     ("claims", 2, c.ChangeClaims),
 )
 _FOCUS_WEIGHT: Final = 15
@@ -150,7 +150,9 @@ class Generator:
         if rng.random() < 0.7:
             return Proposal(command, codec.encode(command))
         # Few random bits and a coarse time make different requests share an id now and then.
-        created_ms = self.arguments.now_ms // 10_000 * 10_000 + rng.choice((0, 0, 0, 0, 0, 0, -DAY_MS, DAY_MS))
+        created_ms = self.arguments.now_ms // 10_000 * 10_000 + rng.choice(
+            (0, 0, 0, 0, 0, 0, -DAY_MS, DAY_MS)
+        )
         request_id = str(UUID(int=created_ms << 80 | 7 << 76 | 2 << 62 | rng.randrange(16)))
         caller, request_hash = getattr(command, "actor", ""), sha256(codec.encode(command)).digest()
         if rng.random() < 0.03:

@@ -97,7 +97,7 @@ def _check_keys(state: State, tables: str, parent: str) -> None:
 def check_references(state: State) -> None:
     """Check that no row refers to a missing row, unless a pending sweep covers it."""
     _check_keys(state, "members join_requests invited_readers rejections audit_logs", "groups")
-    _check_keys(state, "last_numbers keepers followers removed_files quarantines witnesses", "groups")
+    _check_keys(state, "last_numbers replicas followers removed_files bans reporters", "groups")
     _check_keys(state, "earlier_token_expiries", "groups")
     _check_keys(state, "session_floors invited_users", "users")
     _check_keys(state, "leases key_peers acknowledged_epochs", "peers")
@@ -143,7 +143,7 @@ def _check_files(state: State) -> None:
         assert int(number) == version.number < current.number, f"version {number} of {key} is misnumbered"
     for key, name, _ in _rows(state.claims):
         group, peer_id = key.split("/")
-        assert state.keepers.get(group, peer_id), f"a claim of the missing replica {key}"
+        assert state.replicas.get(group, peer_id), f"a claim of the missing replica {key}"
         assert state.files.get(group, name), f"a claim to the missing file {group}/{name}"
 
 
@@ -160,7 +160,7 @@ def _check_peers(state: State) -> None:
         assert peer.user in state.users or peer_id in state.key_peers, (
             f"a peer of the missing user {peer.user}"
         )
-    for group, peer_id, _ in _rows(state.keepers):
+    for group, peer_id, _ in _rows(state.replicas):
         check_member("a replica", group, peer_id)
     for group, peer_id, _ in _rows(state.sync_reports):
         check_member("a sync status", group, peer_id)

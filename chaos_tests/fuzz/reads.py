@@ -18,7 +18,11 @@ def _replica_counts(state: State, group: str, peer_id: str, name: str, at_ms: in
         return None
     copy_counter = CopyCounter(state, group, at_ms, DAY_MS)
     counts = [copy_counter.count(name, version) for version in state.history(group, name)]
-    assignment = queries.assignment(state, copy_counter, group, peer_id, name) if peer_id in copy_counter.keepers else None
+    assignment = (
+        queries.assignment(state, copy_counter, group, peer_id, name)
+        if peer_id in copy_counter.replicas
+        else None
+    )
     return counts, assignment
 
 

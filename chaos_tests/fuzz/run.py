@@ -16,7 +16,7 @@ from state_machine.cluster_version import UnsupportedClusterVersionError
 from state_machine.errors import Code, Error
 from state_machine.events import Change
 from state_machine.machine import RULES, StateMachine
-from state_machine.outcomes import Applied, Outcome, Refused
+from state_machine.outcomes import Applied, Outcome, RuleRejection
 from state_machine.rules.sweeps import next_sweep
 from state_machine.schema.invites import GRANTS, Grant
 
@@ -167,7 +167,7 @@ class _Run:
             check_caches(self._primary.state)
         else:
             assert self._fingerprint == before and not changes, f"the state changed despite {outcome}"
-        if isinstance(outcome, Refused):
+        if isinstance(outcome, RuleRejection):
             self._count_rejection(proposal.command, outcome)
 
     def _apply_to(self, machine: StateMachine, data: bytes) -> tuple[Outcome | None, list[Change]]:
@@ -182,7 +182,7 @@ class _Run:
             raise self._internal_errors[0]
         return outcome, list(self._changes)
 
-    def _count_rejection(self, command: c.Command, outcome: Refused) -> None:
+    def _count_rejection(self, command: c.Command, outcome: RuleRejection) -> None:
         description = outcome.describe()
         assert description.message
         self._coverage.errors[outcome.error] += 1
@@ -213,7 +213,10 @@ class _Run:
 
         def rows_left() -> int:
             return (
-                len(state.swarm_entries) + len(state.files) + len(state.swarm_tombstones) + len(state.deleted_groups)
+                len(state.swarm_entries)
+                + len(state.files)
+                + len(state.swarm_tombstones)
+                + len(state.deleted_groups)
             )
 
         while (sweep := next_sweep(self._secondary.state)) is not None:
@@ -234,4 +237,6 @@ class _Run:
         for peer_id in state.swarms_by_peer:
             peer = state.peers.get(peer_id)
             # A corrupted timestamp can put the end of a lease beyond the reach of `Prune`.
-            assert peer is not None and not 0 < peer.offline_since_ms <= now_ms, f"swarm entries of {peer} remain"
+            assert peer is not None and not 0 < peer.offline_since_ms <= now_ms, (
+                f"swarm entries of {peer} remain"
+            )

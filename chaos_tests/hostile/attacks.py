@@ -163,7 +163,7 @@ class LateRejection(Attack):
         device = await Device().register(await self.context.new_account("late"))
         grant = t.DeviceGrantBody(peer_id=device.peer_id)
         await retry_throttled(device.client.create_invite, grant, hash_of_secret("secret"), 3600)
-        self.body = t.NewComputerBody(
+        self.body = t.NewDeviceBody(
             user="late",
             secret="secret",
             peer_id=device.peer_id,
@@ -190,7 +190,7 @@ class DeleteGroupWithBan(Attack):
     SEEDERS: Final = 20
 
     async def prepare(self) -> None:
-        names = [f"reporter-{number}" for number in range(limits.QUARANTINE_WITNESSES)]
+        names = [f"reporter-{number}" for number in range(limits.BAN_REPORTERS)]
         self.reporters = {name: await self.context.new_account(name) for name in names}
 
     async def attack_once(self) -> int:
@@ -218,7 +218,7 @@ class DeleteGroupWithBan(Attack):
             await retry_throttled(
                 reporter.report_peer, group, "a", version.manifest_id, banned.peer_id, "bad_piece"
             )
-        assert [peer.peer_id for peer in (await owner.list_quarantine(group)).peers] == [banned.peer_id]
+        assert [peer.peer_id for peer in (await owner.list_bans(group)).peers] == [banned.peer_id]
         await retry_throttled(owner.rename_file, group, "a", "b")  # This makes every node count the swarm.
         await retry_throttled(owner.delete_group, group)
         while True:  # The name becomes available when the sweep has finished.
@@ -244,7 +244,7 @@ class RepeatedReleases(Attack):
 
         async def add_replica(held: list[tuple[str, str]]) -> Device:
             device = await retry_throttled(Device().register, owner)
-            await retry_throttled(owner.put_keeper, "releases", device.peer_id)
+            await retry_throttled(owner.put_replica, "releases", device.peer_id)
             await retry_throttled(device.announce, "releases", held, kept=True)
             assert (
                 await retry_throttled(owner.change_claims, "releases", device.peer_id, claim)
@@ -253,7 +253,7 @@ class RepeatedReleases(Attack):
 
         # Only the first replica has the second-to-last version, so the check fails as late as possible.
         versions_by_replica = [versions, versions[:-2] + versions[-1:]]
-        versions_by_replica += [versions[-1:]] * (limits.KEEPERS_PER_GROUP_MAX - 2)
+        versions_by_replica += [versions[-1:]] * (limits.REPLICAS_PER_GROUP_MAX - 2)
         replicas = await concurrently(partial(add_replica, held) for held in versions_by_replica)
         self.replica, self.versions = replicas[0], versions
 

@@ -201,7 +201,7 @@ class Scenario:
 
         async def has_skipped_both() -> bool:
             (report,) = await asyncio.to_thread(self._users.server.sync.list)
-            prefixes = {skipped.name.partition("-")[0] for skipped in report.held_back}
+            prefixes = {skipped.name.partition("-")[0] for skipped in report.skipped}
             return prefixes >= {ExpandingManifests.prefix, IncompressibleManifests.prefix}
 
         await until(has_skipped_both, STUCK_SECONDS, "the server skips the hostile shares")

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterable, Sequence
 
 from peer.chunks import Chunk
-from peer.storage.index import Place
+from peer.storage.index import ContentLocation
 from peer.storage.store import Store
 
 
@@ -25,7 +25,7 @@ def corrupt_reads(probability: float) -> None:
 
     def read(
         self: Store,
-        places: Iterable[Place],
+        places: Iterable[ContentLocation],
         chunks: Sequence[Chunk],
         buffer: memoryview,
         *,

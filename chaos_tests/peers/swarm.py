@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from chaos_tests.history import FOREVER_NS, Fault, Uptime, Presence, Recorder, Transfer
+from chaos_tests.history import FOREVER_NS, Fault, Presence, Recorder, Transfer, Uptime
 from chaos_tests.peers.chaos_peer import ChaosPeer
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers.api_client import Api

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import trimaran
-from cluster.api.computer import VARIABLE
+from cluster.api.device import VARIABLE
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import NodeConfig, parse_config
@@ -42,7 +42,7 @@ TRACKER_SETTINGS: Final = {
 }
 
 
-class Computer:
+class Device:
     """One device and its daemon.
 
     `client` blocks, so call it in a thread. Call it only while the daemon runs, or it starts an on-demand daemon.
@@ -55,7 +55,7 @@ class Computer:
         self.peer = Peer(user, self.disk / "home", site.urls, site.ca, log=log, program=program)
         self.client = trimaran.connect(self.peer.home)
 
-    async def set_up(self) -> Computer:
+    async def set_up(self) -> Device:
         await self.peer.run("login", self.peer.name, seconds=SECONDS_MAX)
         await self.start()
         return self
@@ -93,8 +93,8 @@ class Deployment:
     `replica_program` holds the Python arguments that run the replicas' daemons.
     """
 
-    def __init__(self, folder: Path, keeper_program: tuple[str, ...]) -> None:
-        self.folder, self._keeper_program = folder, keeper_program
+    def __init__(self, folder: Path, replica_program: tuple[str, ...]) -> None:
+        self.folder, self._replica_program = folder, replica_program
         self.ca, self._snapshot = folder / "ca.pem", folder / "old.snapshot"
         self._certificate = folder / "operator.pem", folder / "operator.key"
         ports = free_ports(6)
@@ -103,8 +103,8 @@ class Deployment:
         ]
         self.urls = [f"https://{addresses['http']}" for addresses in self._addresses]
         self.trackers: dict[int, Tracker] = {}  # By slot.
-        self.keepers: dict[int, Computer] = {}  # By slot.
-        self._computers: list[Computer] = []
+        self.replicas: dict[int, Device] = {}  # By slot.
+        self._devices: list[Device] = []
         self._tracker_count = 0
         self._client: TrackerClient | None = None
 
@@ -127,32 +127,32 @@ class Deployment:
         for user in (SHARER, READER):
             await client.as_session((await client.login(user, PASSWORD)).session).request_join(GROUP)
             await self.admin.accept_request(GROUP, user)
-        self.sharer, self.reader = self.computer(SHARER), self.computer(READER)
+        self.sharer, self.reader = self.device(SHARER), self.device(READER)
         async with asyncio.TaskGroup() as tasks:
-            for work in (self.sharer.set_up(), self.reader.set_up(), *map(self._add_keeper, range(3))):
+            for work in (self.sharer.set_up(), self.reader.set_up(), *map(self._add_replica, range(3))):
                 tasks.create_task(work)
 
     async def close(self) -> None:
-        for computer in self._computers:
-            computer.kill()
+        for device in self._devices:
+            device.kill()
         for tracker in self.trackers.values():
             tracker.kill()
         if self._client is not None:
             await self._client.close()
 
-    def computer(self, user: str, program: tuple[str, ...] = PROGRAM) -> Computer:
-        self._computers.append(Computer(self, f"{user}-{len(self._computers) + 1}", user, program))
-        return self._computers[-1]
+    def device(self, user: str, program: tuple[str, ...] = PROGRAM) -> Device:
+        self._devices.append(Device(self, f"{user}-{len(self._devices) + 1}", user, program))
+        return self._devices[-1]
 
-    async def _add_keeper(self, slot: int) -> None:
-        keeper = await self.computer(ADMIN, self._keeper_program).set_up()
-        await keeper.keep()
-        self.keepers[slot] = keeper
+    async def _add_replica(self, slot: int) -> None:
+        replica = await self.device(ADMIN, self._replica_program).set_up()
+        await replica.keep()
+        self.replicas[slot] = replica
 
     def destroy(self, slot: int) -> None:
         """Destroy the tracker, the replica and the disk in one slot."""
         self._destroy_tracker(slot)
-        self.keepers.pop(slot).destroy()
+        self.replicas.pop(slot).destroy()
 
     async def replace(self, slot: int) -> None:
         """Fill a destroyed slot with a new tracker and replica.
@@ -164,7 +164,7 @@ class Deployment:
                 lambda: _remove_tracker(operator, self.trackers[slot].node_id), SECONDS_MAX, "the removal"
             )
         await self._add_tracker(slot)
-        await self._add_keeper(slot)
+        await self._add_replica(slot)
 
     # --- trackers -------------------------------------------------------------------------------
 
@@ -229,8 +229,8 @@ class Deployment:
         await self._until_voting()
         for slot in (1, 2):
             await self._add_tracker(slot)
-        for computer in (self.sharer, self.reader, *self.keepers.values()):
-            await computer.sign_in_if_needed()
+        for device in (self.sharer, self.reader, *self.replicas.values()):
+            await device.sign_in_if_needed()
 
 
 async def _remove_tracker(operator: TrackerClient, node_id: str) -> bool:

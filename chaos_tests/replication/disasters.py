@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from chaos_tests import shutdown
-from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Computer, Deployment
+from chaos_tests.replication.deployment import GROUP, SECONDS_MAX, SHARER, Deployment, Device
 from chaos_tests.replication.faulty_replica import FAULTS
 from cluster.client.errors import TrackerError
 from testkit.peers.processes import PROGRAM
@@ -67,10 +67,10 @@ class Disks:
     def __init__(self) -> None:
         self._digests: dict[tuple[Path, int, int], bytes] = {}
 
-    def files(self, keeper: Computer) -> dict[Path, bytes]:
+    def files(self, replica: Device) -> dict[Path, bytes]:
         """Return the hash of each file. This can miss a file that a running replica is renaming."""
         found = {}
-        for folder, folders, names in os.walk(keeper.kept):
+        for folder, folders, names in os.walk(replica.kept):
             folders[:] = [name for name in folders if not name.endswith(".part")]
             for path in (Path(folder, name) for name in names):
                 with suppress(FileNotFoundError):
@@ -81,8 +81,8 @@ class Disks:
                     found[path] = self._digests[key]
         return found
 
-    def holds(self, keeper: Computer, version: DurableVersion) -> bool:
-        return set(version.digests.values()) <= set(self.files(keeper).values())
+    def holds(self, replica: Device, version: DurableVersion) -> bool:
+        return set(version.digests.values()) <= set(self.files(replica).values())
 
 
 class Run:
@@ -119,7 +119,9 @@ class Run:
 
     def _lost_versions(self) -> list[str]:
         stored = {
-            digest for keeper in self._site.keepers.values() for digest in self._disks.files(keeper).values()
+            digest
+            for replica in self._site.replicas.values()
+            for digest in self._disks.files(replica).values()
         }
         return [str(version) for version in self._durable if not stored.issuperset(version.digests.values())]
 
@@ -127,7 +129,7 @@ class Run:
         """Raise `Violation` if a version is on no disk. A suspicion is confirmed with the replicas paused."""
         if not self._lost_versions():
             return
-        processes = [keeper.peer.process for keeper in self._site.keepers.values() if keeper.peer.process]
+        processes = [replica.peer.process for replica in self._site.replicas.values() if replica.peer.process]
         for process in processes:
             process.pause()
         if gone := self._lost_versions():
@@ -151,9 +153,10 @@ class Run:
             if not problem:
                 return
             if time.monotonic() > deadline:
-                running = [keeper for keeper in self._site.keepers.values() if keeper.peer.is_alive]
+                running = [replica for replica in self._site.replicas.values() if replica.peer.is_alive]
                 reports = {
-                    keeper.name: await asyncio.to_thread(keeper.client.replicas.local) for keeper in running
+                    replica.name: await asyncio.to_thread(replica.client.replicas.local)
+                    for replica in running
                 }
                 raise Violation(f"after {SECONDS_MAX:.0f} s, {problem}. The replicas report: {reports}")
             await asyncio.sleep(POLL_SECONDS)
@@ -165,16 +168,16 @@ class Run:
         listed = (await self._site.admin.list_versions(GROUP, version.name)).versions
         return next((entry.version for entry in listed if entry.manifest_id == version.manifest_id), None)
 
-    async def _counted_replicas(self, version: DurableVersion) -> list[Computer]:
+    async def _counted_replicas(self, version: DurableVersion) -> list[Device]:
         """Return the running replicas that, according to the trackers, store a version."""
         response = await self._site.admin.list_copies(
             GROUP, version.name, version=await self._version_number(version)
         )
         ids = {holder.peer_id for holder in response.holders if holder.kept}
         return [
-            keeper
-            for keeper in self._site.keepers.values()
-            if keeper.peer.is_alive and keeper.peer.peer_id in ids
+            replica
+            for replica in self._site.replicas.values()
+            if replica.peer.is_alive and replica.peer.peer_id in ids
         ]
 
     async def _until_replicated(self) -> None:
@@ -184,8 +187,8 @@ class Run:
                     return f"the trackers do not list {version}"
                 counted = await self._counted_replicas(version)
                 if len(counted) < REPLICATION_FACTOR:
-                    return f"the trackers count only {[keeper.name for keeper in counted]} for {version}"
-                lacking = [keeper.name for keeper in counted if not self._disks.holds(keeper, version)]
+                    return f"the trackers count only {[replica.name for replica in counted]} for {version}"
+                lacking = [replica.name for replica in counted if not self._disks.holds(replica, version)]
                 if lacking:
                     return f"the trackers count {lacking} for {version}, which is not on that disk"
             return ""
@@ -256,7 +259,7 @@ class Run:
 
     # --- disasters ------------------------------------------------------------------------------
 
-    async def _victim(self) -> tuple[int, Computer, DurableVersion]:
+    async def _victim(self) -> tuple[int, Device, DurableVersion]:
         """Choose a version and one of its replicas at random. Return (slot, replica, version)."""
         while True:
             version = self._rng.choice(self._durable)
@@ -264,17 +267,17 @@ class Run:
             if counted:
                 break
             await self._until_replicated()
-        keeper = self._rng.choice(counted)
-        slot = next(slot for slot, occupant in self._site.keepers.items() if occupant is keeper)
-        return slot, keeper, version
+        replica = self._rng.choice(counted)
+        slot = next(slot for slot, occupant in self._site.replicas.items() if occupant is replica)
+        return slot, replica, version
 
     async def destroy_the_sharer(self) -> None:
         await self._share_and_wait(self._rng.choice(NAMES))
         self._site.sharer.destroy()
         await self._fetch_all()
-        self._site.sharer = await self._site.computer(SHARER).set_up()
+        self._site.sharer = await self._site.device(SHARER).set_up()
 
-    async def destroy_a_keeper_and_its_tracker(self) -> None:
+    async def destroy_a_replica_and_its_tracker(self) -> None:
         slot, _, _ = await self._victim()
         self._site.destroy(slot)
         await self._fetch_all()
@@ -283,9 +286,9 @@ class Run:
 
     async def rot_a_byte(self) -> None:
         """Flip a bit in a replica's file, keeping its size and modification time. `verify` triggers the scrub."""
-        _, keeper, version = await self._victim()
+        _, replica, version = await self._victim()
         digest = self._rng.choice(sorted(version.digests.values()))
-        paths = [path for path, found in self._disks.files(keeper).items() if found == digest]
+        paths = [path for path, found in self._disks.files(replica).items() if found == digest]
         try:
             _flip_bit(paths[0], self._rng)
         except (IndexError, FileNotFoundError):
@@ -293,9 +296,9 @@ class Run:
             await self.rot_a_byte()
             return
         with suppress(IntegrityError):
-            await asyncio.to_thread(keeper.client.verify, f"{GROUP}/{version.name}")
+            await asyncio.to_thread(replica.client.verify, f"{GROUP}/{version.name}")
 
-    async def kill_a_keeper_at_work(self) -> None:
+    async def kill_a_replica_at_work(self) -> None:
         """Kill a replica while it downloads a new version or moves it into place."""
         sharer = self._site.sharer.client
         await asyncio.to_thread(sharer.limits, up_bytes_per_second=1_000_000)
@@ -304,7 +307,7 @@ class Run:
             await self._kill_during_download(sharing)
         await asyncio.to_thread(sharer.limits, up_bytes_per_second=0)
 
-    async def kill_a_keeper_that_repairs(self) -> None:
+    async def kill_a_replica_that_repairs(self) -> None:
         """Let one replica go stale, and kill another during the repair. The extra copies must be deleted afterwards."""
         _, absent, _ = await self._victim()
         absent.kill()
@@ -314,12 +317,12 @@ class Run:
 
         async def find_problem() -> str:
             # Other names are left out: a share that was orphaned entirely also stays in its pre-restore location.
-            keepers = self._site.keepers.values()
+            replicas = self._site.replicas.values()
             versions = (version for version in self._durable if version.name in NAMES)
             over_replicated = [
                 version
                 for version in versions
-                if all(self._disks.holds(keeper, version) for keeper in keepers)
+                if all(self._disks.holds(replica, version) for replica in replicas)
             ]
             return f"all replicas still have {over_replicated[0]}" if over_replicated else ""
 
@@ -327,11 +330,11 @@ class Run:
 
     async def _kill_during_download(self, work: asyncio.Task[None]) -> None:
         """Kill and restart a replica that has a staging directory. Gives up if `work` finishes before one appears."""
-        keepers = [keeper for keeper in self._site.keepers.values() if keeper.peer.is_alive]
-        self._rng.shuffle(keepers)
+        replicas = [replica for replica in self._site.replicas.values() if replica.peer.is_alive]
+        self._rng.shuffle(replicas)
         is_late, delay_seconds = self._rng.random() < 0.5, self._rng.uniform(0, 0.05)
         while True:
-            downloads = ((keeper, part) for keeper in keepers for part in keeper.kept.glob("*.part"))
+            downloads = ((replica, part) for replica in replicas for part in replica.kept.glob("*.part"))
             staging = next(downloads, None)
             if staging is not None:
                 break
@@ -339,13 +342,13 @@ class Run:
                 print("         no replica was caught downloading", flush=True)
                 return
             await asyncio.sleep(0.003)
-        keeper, part = staging
+        replica, part = staging
         # A late kill waits until the replica starts to move files into place.
-        while is_late and part.exists() and keeper.kept.stat().st_mtime_ns <= part.stat().st_mtime_ns:
+        while is_late and part.exists() and replica.kept.stat().st_mtime_ns <= part.stat().st_mtime_ns:
             await asyncio.sleep(0.001)
         await asyncio.sleep(delay_seconds)
-        keeper.kill()
-        await keeper.start()
+        replica.kill()
+        await replica.start()
 
     async def restore_the_snapshot(self) -> None:
         """Restore the snapshot, check that the replicas report the orphaned versions, and publish those again."""
@@ -357,20 +360,21 @@ class Run:
             del orphaned[version.manifest_id]
         await site.restore_snapshot()
         # Add the replicas again, because the snapshot lacks the newer ones.
-        for keeper in site.keepers.values():
-            await keeper.keep()
-        reported: dict[tuple[str, int | None], list[Computer]] = {}
+        for replica in site.replicas.values():
+            await replica.keep()
+        reported: dict[tuple[str, int | None], list[Device]] = {}
 
         async def find_problem() -> str:
             reported.clear()
-            for keeper in site.keepers.values():
-                (report,) = await keeper.peer.run("replica", "list")
+            for replica in site.replicas.values():
+                (report,) = await replica.peer.run("replica", "list")
                 for file in report["forgotten"]:
                     for number in file["versions"]:
-                        reported.setdefault((file["name"], number), []).append(keeper)
+                        reported.setdefault((file["name"], number), []).append(replica)
             for version, number in orphaned.values():
                 if not any(
-                    self._disks.holds(keeper, version) for keeper in reported.get((version.name, number), ())
+                    self._disks.holds(replica, version)
+                    for replica in reported.get((version.name, number), ())
                 ):
                     return f"no replica that stores {version} reports it as orphaned"
             return ""
@@ -378,26 +382,26 @@ class Run:
         await self._until(find_problem)
         for version, number in orphaned.values():
             if await self._version_number(version) is None:
-                keeper = next(
+                replica = next(
                     holder for holder in reported[version.name, number] if self._disks.holds(holder, version)
                 )
-                await asyncio.to_thread(keeper.client.restore, f"{GROUP}/{version.name}", orphaned=True)
+                await asyncio.to_thread(replica.client.restore, f"{GROUP}/{version.name}", orphaned=True)
 
 
 Step = Callable[[Run], Awaitable[Any]]
 DISASTERS: Final[tuple[Step, ...]] = (
     Run.destroy_the_sharer,
-    Run.destroy_a_keeper_and_its_tracker,
+    Run.destroy_a_replica_and_its_tracker,
     Run.rot_a_byte,
-    Run.kill_a_keeper_at_work,
-    Run.kill_a_keeper_that_repairs,
+    Run.kill_a_replica_at_work,
+    Run.kill_a_replica_that_repairs,
 )
 SHORT: Final[tuple[Step, ...]] = (
     Run.share_two_versions,
     Run.rot_a_byte,
-    Run.kill_a_keeper_at_work,
+    Run.kill_a_replica_at_work,
     Run.save_a_snapshot,
-    Run.destroy_a_keeper_and_its_tracker,
+    Run.destroy_a_replica_and_its_tracker,
     Run.restore_the_snapshot,
 )
 
@@ -435,7 +439,9 @@ def long_steps(seed: int) -> list[Step]:
 
 async def run(folder: Path, seed: int, steps: Sequence[Step], planted: str = "") -> None:
     """Run the steps, with the named bug injected into the replicas. Raises `Violation`, or a failed command's error."""
-    site = Deployment(folder, ("-m", "chaos_tests.replication.faulty_replica", planted) if planted else PROGRAM)
+    site = Deployment(
+        folder, ("-m", "chaos_tests.replication.faulty_replica", planted) if planted else PROGRAM
+    )
     try:
         await Run(site, seed).run(steps)
     except ExceptionGroup as group:

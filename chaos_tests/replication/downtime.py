@@ -53,11 +53,11 @@ def laptop(rng: random.Random) -> OfflineIntervals:
 class Team(Struct, frozen=True):
     """A team of twenty devices. Devices without a replica follow the laptop pattern."""
 
-    keepers: int  # The number of devices with a replica.
+    replicas: int  # The number of devices with a replica.
     downtime: DowntimePattern  # The downtime pattern of those devices.
 
 
-COMPUTERS: Final = 20
+DEVICES: Final = 20
 TEAMS: Final = {
     "servers": Team(5, server),
     "neglected-servers": Team(5, neglected_server),

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
-from chaos_tests.replication.downtime import COMPUTERS, DAY, HOUR, TEAMS, TICK_MS, YEAR, Team, laptop
+from chaos_tests.replication.downtime import DAY, DEVICES, HOUR, TEAMS, TICK_MS, YEAR, Team, laptop
 from cluster.api import types as t
 from peer.replica.rules import Held, Leave, Take, decide
 from state_machine import codec, queries
@@ -31,7 +31,7 @@ from state_machine import commands as c
 from state_machine.copies import CopyCounter
 from state_machine.machine import StateMachine
 from state_machine.outcomes import Applied
-from state_machine.state.rows import keeper_key
+from state_machine.state.rows import replica_key
 
 GROUP, USER = "crew", "ana"
 REPLICATION_FACTOR: Final = 2  # A group's default.
@@ -90,10 +90,10 @@ class StoredShare:
 
 
 @dataclass(eq=False)
-class Computer:
+class Device:
     slot: int  # A replacement device takes over its predecessor's slot and downtime.
     peer_id: str
-    is_keeper: bool
+    is_replica: bool
     is_on: bool = False
     # The working copy of each share that its user published.
     working: dict[str, Version] = field(default_factory=dict)
@@ -122,10 +122,10 @@ class Year:
         self._machine = StateMachine()
         self._now = 0
         self._scheduled: dict[int, list[Callable[[], None]]] = defaultdict(list)  # Scheduled events, by tick.
-        self._computers: dict[int, Computer] = {}  # Devices that have not failed, by slot.
-        self._absences = [0] * COMPUTERS  # The number of active offline intervals, by slot.
+        self._devices: dict[int, Device] = {}  # Devices that have not failed, by slot.
+        self._absences = [0] * DEVICES  # The number of active offline intervals, by slot.
         self._versions: dict[str, Version] = {}  # By manifest id.
-        self._waits: dict[Version, Computer] = {}  # The publisher of each pending `share --wait`.
+        self._waits: dict[Version, Device] = {}  # The publisher of each pending `share --wait`.
         self._stats = YearStats()
         self._apply(c.RegisterUser(USER, "$argon2id$simulated", self._ms))
         self._apply(c.CreateGroup(GROUP, USER, self._ms))
@@ -136,11 +136,11 @@ class Year:
         for self._now in range(self._end + self._stale_ticks + SETTLE_TIME):  # noqa: B020
             for event in self._scheduled.pop(self._now, ()):
                 event()
-            running = [computer for computer in self._computers.values() if computer.is_on]
-            reconciling = [computer for computer in running if computer.dirty]
+            running = [device for device in self._devices.values() if device.is_on]
+            reconciling = [device for device in running if device.dirty]
             if reconciling:
                 self._round(reconciling)
-            if any(computer.fetching for computer in running):
+            if any(device.fetching for device in running):
                 self._transfer(running)
             if self._waits:
                 self._end_waits()
@@ -161,20 +161,20 @@ class Year:
     def _replica_counts(self) -> CopyCounter:
         return CopyCounter(self._machine.state, GROUP, self._ms, self._stale_ticks * TICK_MS)
 
-    def _announce(self, computer: Computer, versions: Iterable[Version], *, whole: bool = False) -> None:
+    def _announce(self, device: Device, versions: Iterable[Version], *, whole: bool = False) -> None:
         facts = tuple(
             c.Fact(
                 GROUP,
                 version.name,
                 version.manifest_id,
                 True,
-                not computer.has(version),
-                computer.keeps(version),
+                not device.has(version),
+                device.keeps(version),
             )
             for version in versions
         )
-        machine = computer.peer_id.encode().hex()[:32]
-        announcement = c.Announcement(computer.peer_id, USER, ("host:1",), facts, whole, machine=machine)
+        machine = device.peer_id.encode().hex()[:32]
+        announcement = c.Announcement(device.peer_id, USER, ("host:1",), facts, whole, machine=machine)
         self._apply(c.AnnouncePeers((announcement,), self._ms))
         names = {fact.name for fact in facts}
         self._mark_dirty(self._unsettled(names) if whole else names)
@@ -184,7 +184,7 @@ class Year:
         state, counts, found = self._machine.state, self._replica_counts(), []
         for name in names:
             claiming = [
-                peer_id for peer_id in counts.keepers if state.claims.get(keeper_key(GROUP, peer_id), name)
+                peer_id for peer_id in counts.replicas if state.claims.get(replica_key(GROUP, peer_id), name)
             ]
             history = state.history(GROUP, name)
             is_settled = len(claiming) == REPLICATION_FACTOR and all(
@@ -195,9 +195,9 @@ class Year:
         return found
 
     def _mark_dirty(self, names: Iterable[str]) -> None:
-        for computer in self._computers.values():
-            if computer.is_keeper:
-                computer.dirty.update(names)
+        for device in self._devices.values():
+            if device.is_replica:
+                device.dirty.update(names)
 
     def _mark_all_dirty(self) -> None:
         self._mark_dirty(self._machine.state.files.rows(GROUP))
@@ -205,11 +205,18 @@ class Year:
     def _mark_dirty_after(self, ticks: int, names: Iterable[str]) -> None:
         self._scheduled[self._now + ticks].append(partial(self._mark_dirty, list(names)))
 
-    def _change_assignments(self, keeper: Computer, claims: dict[str, int], releases: list[str]) -> Any:
+    def _change_assignments(self, replica: Device, claims: dict[str, int], releases: list[str]) -> Any:
         stale_after_ms = self._stale_ticks * TICK_MS
         return self._apply(
             c.ChangeClaims(
-                GROUP, keeper.peer_id, (*claims.items(),), (*releases,), False, stale_after_ms, USER, self._ms
+                GROUP,
+                replica.peer_id,
+                (*claims.items(),),
+                (*releases,),
+                False,
+                stale_after_ms,
+                USER,
+                self._ms,
             )
         )
 
@@ -217,9 +224,9 @@ class Year:
 
     def _plan_year(self, rng: random.Random) -> None:
         """Schedule all downtime, failures and publications up front, so that they do not depend on the replicas."""
-        for slot in range(COMPUTERS):
+        for slot in range(DEVICES):
             self._add_device(slot)
-            pattern = self._team.downtime if slot < self._team.keepers else laptop
+            pattern = self._team.downtime if slot < self._team.replicas else laptop
             for begin, end in pattern(rng):
                 if begin < self._end:
                     self._scheduled[begin].append(partial(self._change_absences, slot, 1))
@@ -234,72 +241,70 @@ class Year:
         edits = [(rng.choice([*sizes]), rng.randrange(YEAR)) for _ in range(VERSIONS_PER_YEAR)]
         for name, at in [(name, rng.randrange(7 * DAY)) for name in sizes] + edits:
             size_bytes = int(sizes[name] * rng.uniform(0.8, 1.2))
-            self._scheduled[at].append(partial(self._share, rng.randrange(COMPUTERS), name, size_bytes))
+            self._scheduled[at].append(partial(self._share, rng.randrange(DEVICES), name, size_bytes))
 
-    def _add_device(self, slot: int, instead_of: Computer | None = None) -> None:
-        if instead_of is not None and instead_of.is_keeper:
-            self._apply(c.RemoveKeeper(GROUP, instead_of.peer_id, USER, self._ms))
+    def _add_device(self, slot: int, instead_of: Device | None = None) -> None:
+        if instead_of is not None and instead_of.is_replica:
+            self._apply(c.RemoveReplica(GROUP, instead_of.peer_id, USER, self._ms))
         peer_id = base64.b32encode(self._rng.randbytes(32)).decode().rstrip("=").lower()
-        computer = self._computers[slot] = Computer(slot, peer_id, slot < self._team.keepers)
+        device = self._devices[slot] = Device(slot, peer_id, slot < self._team.replicas)
         self._apply(c.PutPeer(peer_id, USER, self._ms))
-        self._switch_on(computer)
-        if computer.is_keeper:
-            self._apply(c.PutKeeper(GROUP, peer_id, USER, self._ms))
+        self._switch_on(device)
+        if device.is_replica:
+            self._apply(c.PutReplica(GROUP, peer_id, USER, self._ms))
             self._mark_all_dirty()
         self._change_absences(slot, 0)
 
     def _change_absences(self, slot: int, step: int) -> None:
         self._absences[slot] += step
-        computer = self._computers.get(slot)
-        if computer is None:
+        device = self._devices.get(slot)
+        if device is None:
             return
         should_be_on = not self._absences[slot]
-        if should_be_on and not computer.is_on:
-            self._switch_on(computer)
-        elif computer.is_on and not should_be_on:
-            self._switch_off(computer)
+        if should_be_on and not device.is_on:
+            self._switch_on(device)
+        elif device.is_on and not should_be_on:
+            self._switch_off(device)
 
-    def _switch_on(self, computer: Computer) -> None:
-        computer.is_on = True
-        computer.dirty.update(name for name, file in computer.kept.items() if file.released_at is not None)
-        kept = [version for file in computer.kept.values() for version in file.whole.values()]
-        self._announce(computer, [*kept, *computer.working.values()], whole=True)
+    def _switch_on(self, device: Device) -> None:
+        device.is_on = True
+        device.dirty.update(name for name, file in device.kept.items() if file.released_at is not None)
+        kept = [version for file in device.kept.values() for version in file.whole.values()]
+        self._announce(device, [*kept, *device.working.values()], whole=True)
 
-    def _switch_off(self, computer: Computer) -> None:
-        computer.is_on = False
-        computer.fetching.clear()
-        computer.over_replicated_since.clear()
-        counter = self._machine.state.leases.get(computer.peer_id)
+    def _switch_off(self, device: Device) -> None:
+        device.is_on = False
+        device.fetching.clear()
+        device.over_replicated_since.clear()
+        counter = self._machine.state.leases.get(device.peer_id)
         assert counter is not None
-        self._apply(c.ExpirePeers(((computer.peer_id, counter),), self._ms))
-        if computer.kept:
-            self._mark_dirty(self._unsettled(computer.kept))
-            self._scheduled[self._now + self._stale_ticks].append(
-                partial(self._mark_dirty_if_stale, computer)
-            )
+        self._apply(c.ExpirePeers(((device.peer_id, counter),), self._ms))
+        if device.kept:
+            self._mark_dirty(self._unsettled(device.kept))
+            self._scheduled[self._now + self._stale_ticks].append(partial(self._mark_dirty_if_stale, device))
 
-    def _mark_dirty_if_stale(self, computer: Computer) -> None:
-        if self._replica_counts().is_stale(computer.peer_id):
-            self._mark_dirty(computer.kept)
+    def _mark_dirty_if_stale(self, device: Device) -> None:
+        if self._replica_counts().is_stale(device.peer_id):
+            self._mark_dirty(device.kept)
 
     def _fail_device(self, slot: int, replaced_at: int) -> None:
-        computer = self._computers.pop(slot)
-        if computer.is_on:
-            self._switch_off(computer)
+        device = self._devices.pop(slot)
+        if device.is_on:
+            self._switch_off(device)
         self._stats.deaths += 1
-        for file in computer.kept.values():
+        for file in device.kept.values():
             self._stats.dead_bytes += sum(version.size_bytes for version in file.whole.values())
         self._waits = {
-            version: publisher for version, publisher in self._waits.items() if publisher is not computer
+            version: publisher for version, publisher in self._waits.items() if publisher is not device
         }
-        self._scheduled[replaced_at].append(partial(self._add_device, slot, computer))
+        self._scheduled[replaced_at].append(partial(self._add_device, slot, device))
 
     def _share(self, slot: int, name: str, size_bytes: int) -> None:
         """Publish a version, replacing the user's working copy. If the device is offline, try again later."""
         if self._now >= self._end:
             return
-        computer = self._computers.get(slot)
-        if computer is None or not computer.is_on:
+        device = self._devices.get(slot)
+        if device is None or not device.is_on:
             later = self._now + self._rng.randrange(1, 8 * HOUR)
             self._scheduled[later].append(partial(self._share, slot, name, size_bytes))
             return
@@ -310,9 +315,9 @@ class Year:
             )
         )  # fmt: skip
         version = self._versions[manifest_id] = Version(name, file["version"], manifest_id, size_bytes)
-        before = [computer.working[name]] if name in computer.working else []
-        computer.working[name], self._waits[version] = version, computer
-        self._announce(computer, [*before, version])
+        before = [device.working[name]] if name in device.working else []
+        device.working[name], self._waits[version] = version, device
+        self._announce(device, [*before, version])
         self._mark_dirty_after(self._replica_counts().claim_timeout_ms // TICK_MS, [name])
 
     def _end_waits(self) -> None:
@@ -326,99 +331,102 @@ class Year:
             )
             assert row is not None
             if counts.kept(version.name, row) >= counts.wanted:
-                others = counts.keepers.keys() - {sharer.peer_id}
+                others = counts.replicas.keys() - {sharer.peer_id}
                 version.is_durable = any(counts.keeps(peer_id, version.name, row) for peer_id in others)
                 del self._waits[version]
 
     # --- replicas ---------------------------------------------------------------------------------
 
-    def _round(self, keepers: list[Computer]) -> None:
+    def _round(self, replicas: list[Device]) -> None:
         """Reconcile these replicas. All query before any acts, so that they race for assignments and releases."""
         state, counts, responses = self._machine.state, self._replica_counts(), []
-        for keeper in self._rng.sample(keepers, len(keepers)):
+        for replica in self._rng.sample(replicas, len(replicas)):
             assignments = [
-                queries.assignment(state, counts, GROUP, keeper.peer_id, name) for name in sorted(keeper.dirty)
+                queries.assignment(state, counts, GROUP, replica.peer_id, name)
+                for name in sorted(replica.dirty)
             ]
-            responses.append((keeper, msgspec.convert(assignments, list[t.AssignmentView], from_attributes=True)))
-            keeper.dirty.clear()
-        for keeper, response in responses:
-            self._reconcile(keeper, response)
+            responses.append(
+                (replica, msgspec.convert(assignments, list[t.AssignmentView], from_attributes=True))
+            )
+            replica.dirty.clear()
+        for replica, response in responses:
+            self._reconcile(replica, response)
 
-    def _reconcile(self, keeper: Computer, assignments: list[t.AssignmentView]) -> None:
+    def _reconcile(self, replica: Device, assignments: list[t.AssignmentView]) -> None:
         """Simulate one pass of a replica's main loop: decide for each share, update assignments, and start
         downloads.
         """
         claims, releases, downloads = {}, [], {}
         for assignment in assignments:
-            name, file = assignment.name, keeper.kept.get(assignment.name)
+            name, file = assignment.name, replica.kept.get(assignment.name)
             if file is not None and assignment.first is not None:
                 file.released_at = None
             held = _held(file, assignment)
             decision = decide(assignment, held, lambda version: version.seeders > 0)
             if decision is Leave.DELETE:
-                self._leave(keeper, name)
+                self._leave(replica, name)
             else:
-                keeper.over_replicated_since.pop(name, None)
+                replica.over_replicated_since.pop(name, None)
             if decision is Leave.RELEASE:
                 releases.append(name)
-            if not isinstance(decision, Take) or name in keeper.fetching:
+            if not isinstance(decision, Take) or name in replica.fetching:
                 continue
             if decision.fetch is not None:
                 downloads[name] = self._versions[decision.fetch.manifest_id], decision.first
             if decision.fetch or (assignment.first is None and held.whole):
                 claims[name] = decision.first
         granted = (
-            self._change_assignments(keeper, claims, releases) if claims or releases else defaultdict(list)
+            self._change_assignments(replica, claims, releases) if claims or releases else defaultdict(list)
         )
         self._mark_dirty([*claims, *releases])
         for name in granted["released"]:
-            self._release(keeper, name)
+            self._release(replica, name)
         for name, download in downloads.items():
             if name not in claims or name in granted["claimed"]:
-                keeper.kept.setdefault(name, StoredShare())
-                keeper.fetching[name] = download
+                replica.kept.setdefault(name, StoredShare())
+                replica.fetching[name] = download
 
-    def _release(self, keeper: Computer, name: str) -> None:
-        if (file := keeper.kept.get(name)) is not None and file.released_at is None:
+    def _release(self, replica: Device, name: str) -> None:
+        if (file := replica.kept.get(name)) is not None and file.released_at is None:
             file.released_at = self._now
-            keeper.fetching.pop(name, None)
+            replica.fetching.pop(name, None)
             self._mark_dirty_after(self._stale_ticks, [name])
 
-    def _leave(self, keeper: Computer, name: str) -> None:
+    def _leave(self, replica: Device, name: str) -> None:
         """Release a share, and delete it once both grace periods have passed, as the real replica does."""
-        self._release(keeper, name)
-        file, patience = keeper.kept[name], self._replica_counts().claim_timeout_ms // TICK_MS
+        self._release(replica, name)
+        file, patience = replica.kept[name], self._replica_counts().claim_timeout_ms // TICK_MS
         assert file.released_at is not None
-        if name not in keeper.over_replicated_since:
-            keeper.over_replicated_since[name] = self._now
+        if name not in replica.over_replicated_since:
+            replica.over_replicated_since[name] = self._now
             self._mark_dirty_after(patience, [name])
         if (
             self._now - file.released_at < self._stale_ticks
-            or self._now - keeper.over_replicated_since[name] < patience
+            or self._now - replica.over_replicated_since[name] < patience
         ):
             return
-        del keeper.kept[name], keeper.over_replicated_since[name]
+        del replica.kept[name], replica.over_replicated_since[name]
         for version in file.whole.values():
-            if (remaining := self._keepers_of(version)) < REPLICATION_FACTOR:
+            if (remaining := self._replicas_of(version)) < REPLICATION_FACTOR:
                 deleted = f"{name}@{version.number}"
                 raise Violation(
                     f"day {self._now // DAY}: a replica deleted {deleted}, which {remaining} others have"
                 )
-        self._announce(keeper, file.whole.values())
+        self._announce(replica, file.whole.values())
 
-    def _keepers_of(self, version: Version) -> int:
-        return sum(computer.keeps(version) for computer in self._computers.values())
+    def _replicas_of(self, version: Version) -> int:
+        return sum(device.keeps(version) for device in self._devices.values())
 
-    def _transfer(self, running: list[Computer]) -> None:
+    def _transfer(self, running: list[Device]) -> None:
         """Transfer one tick's worth of bytes, smallest files first, and renew the assignments of unfinished
         downloads.
         """
         upload = dict.fromkeys(running, LINK_BYTES)
-        for keeper in (computer for computer in running if computer.fetching):
+        for replica in (device for device in running if device.fetching):
             download = LINK_BYTES
-            for version, _ in sorted(keeper.fetching.values(), key=lambda entry: entry[0].size_bytes):
-                file = keeper.kept[version.name]
-                sources = [computer for computer in running if computer.has(version)]
+            for version, _ in sorted(replica.fetching.values(), key=lambda entry: entry[0].size_bytes):
+                file = replica.kept[version.name]
+                sources = [device for device in running if device.has(version)]
                 done = file.parts.pop(version.manifest_id, 0)
                 for source in sources:
                     sent = min(download, upload[source], version.size_bytes - done)
@@ -429,28 +437,28 @@ class Year:
                 if done < version.size_bytes:
                     file.parts[version.manifest_id] = done
                 else:
-                    self._complete(keeper, version)
+                    self._complete(replica, version)
                 if done == version.size_bytes or not sources:
-                    del keeper.fetching[version.name]
+                    del replica.fetching[version.name]
                     self._mark_dirty_after(self._replica_counts().claim_timeout_ms // TICK_MS, [version.name])
-            if keeper.fetching:
+            if replica.fetching:
                 self._change_assignments(
-                    keeper, {name: first for name, (_, first) in keeper.fetching.items()}, []
+                    replica, {name: first for name, (_, first) in replica.fetching.items()}, []
                 )
 
-    def _complete(self, keeper: Computer, version: Version) -> None:
-        keeper.kept[version.name].whole[version.manifest_id] = version
+    def _complete(self, replica: Device, version: Version) -> None:
+        replica.kept[version.name].whole[version.manifest_id] = version
         version.placements += 1
         if version.placements <= REPLICATION_FACTOR:
             self._stats.repair_bytes -= version.size_bytes
-        self._announce(keeper, [version])
+        self._announce(replica, [version])
 
     def _final_stats(self) -> YearStats:
         stats = self._stats
         for version in self._versions.values():
-            is_lost = not any(computer.has(version) for computer in self._computers.values())
-            if not is_lost and (keepers := self._keepers_of(version)) < REPLICATION_FACTOR:
-                raise Violation(f"in the end, {keepers} replicas have {version.name}@{version.number}")
+            is_lost = not any(device.has(version) for device in self._devices.values())
+            if not is_lost and (replicas := self._replicas_of(version)) < REPLICATION_FACTOR:
+                raise Violation(f"in the end, {replicas} replicas have {version.name}@{version.number}")
             stats.versions += 1
             stats.waited += version.is_durable
             stats.lost += is_lost

@@ -54,7 +54,7 @@ class SimulatedStateMachine:
         self._deduplicates = deduplicates
         self._rejects_by_value = rejects_by_value
 
-    log_level = cluster_version_max = 1
+    cluster_version = cluster_version_max = 1
     internal_errors = (0, 0)
 
     def apply(self, commands: Sequence[bytes]) -> list[Any]:

@@ -19,7 +19,7 @@ from chaos_tests.history import Fault, Recorder
 from chaos_tests.small_disks import SmallDisks
 from chaos_tests.trackers import status_recorder, wall_clock
 from chaos_tests.trackers.api_client import Api
-from chaos_tests.trackers.links import NetworkLinks, DirectedLink
+from chaos_tests.trackers.links import DirectedLink, NetworkLinks
 from testkit.network.ports import free_ports
 from testkit.trackers.processes import Tracker, create_trackers
 from testkit.waiting import until
@@ -27,7 +27,7 @@ from testkit.waiting import until
 PROGRAM = ("-m", "chaos_tests.trackers.node_entry", "--data-dir")
 START_SECONDS = 60.0
 SMALL_DISK_BYTES = 96 << 20
-REFUSED_SECONDS_MAX = 15.0
+REJECTED_SECONDS_MAX = 15.0
 
 
 class TrackerCluster:
@@ -223,17 +223,24 @@ class TrackerCluster:
             last = node.log.read_text(errors="replace").strip().rpartition("\n")[2][:300]
             violation = f"{node_id} exited unexpectedly with {node.process.exit_code}: {last}"
             fault = Fault(
-                kind="unexpected exit", target=node_id, begin_ns=now, end_ns=now, had_effect=True, violation=violation
+                kind="unexpected exit",
+                target=node_id,
+                begin_ns=now,
+                end_ns=now,
+                had_effect=True,
+                violation=violation,
             )
             self.recorder.add(fault)
             found.append(fault)
             await self.start(node_id)
         return found
 
-    async def start_refused(self, node_id: str) -> str:
+    async def start_rejected(self, node_id: str) -> str:
         """Start a tracker that must reject its corrupt data. Return "" if it did, or else what it did instead."""
         await self.start(node_id)
-        await self.ends_within(node_id, REFUSED_SECONDS_MAX)  # A tracker listens before it has read its disk.
+        await self.ends_within(
+            node_id, REJECTED_SECONDS_MAX
+        )  # A tracker listens before it has read its disk.
         process = self.nodes[node_id].process
         assert process is not None
         output = process.output().strip()

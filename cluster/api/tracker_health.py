@@ -8,7 +8,7 @@ from trimaran.formatting import format_count
 from trimaran.hints import command_line
 
 INVITE = command_line("invite create", tracker=True)
-FORMER_CA = "its certificate is from a former CA, so users refuse it"  # A reason why a node is not ready.
+FORMER_CA = "its certificate is from a former CA, so users reject it"  # A reason why a node is not ready.
 
 
 def describe_tracker_health(online: Mapping[str, bool], *, may_invite: bool = True) -> str:

@@ -19,7 +19,7 @@ import msgspec
 
 from cluster.api.network.addresses import host_and_port
 from cluster.api.types import Status, StatusResponse
-from cluster.client.http_exchange import Succeeded, Exchange, encode_request, exact_timeout
+from cluster.client.http_exchange import Exchange, Succeeded, encode_request, exact_timeout
 from cluster.client.trusted_ca import TrustedCa
 
 TRACKERS_PATH: Final = "/v1/trackers"  # Served by peers.

@@ -31,7 +31,15 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Problem
 from cluster.client.candidates import ROUND_SECONDS, ROUND_SECONDS_MAX, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from cluster.client.http_exchange import Succeeded, AttemptResult, Exchange, Failed, Refused, Request, is_node_local_rejection
+from cluster.client.http_exchange import (
+    AttemptResult,
+    Exchange,
+    Failed,
+    Rejected,
+    Request,
+    Succeeded,
+    is_node_local_rejection,
+)
 from trimaran.hints import command_line
 
 _log = logging.getLogger("trimaran.trackers")
@@ -162,7 +170,7 @@ class Failover:
 
         Raises `ApiProblem` for a final rejection.
         """
-        if isinstance(result, Refused) and not self._is_confirmed(call, result):
+        if isinstance(result, Rejected) and not self._is_confirmed(call, result):
             detail = result.problem.detail or result.problem.title
             result = Failed(
                 f"only this node rejected the request: {detail}", is_indefinite=False, problem=result.problem
@@ -180,7 +188,7 @@ class Failover:
         call.rejection = result.problem
         return None
 
-    def _is_confirmed(self, call: _Call, rejected: Refused) -> bool:
+    def _is_confirmed(self, call: _Call, rejected: Rejected) -> bool:
         """Return whether a rejection holds for the whole cluster, not just for the node that sent it.
 
         While the cluster size is unknown, one rejection is enough. `TrackerPool.call` then fetches the size

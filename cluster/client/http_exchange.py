@@ -1,7 +1,7 @@
 """A single HTTP request to a single tracker, and the classification of its result.
 
 * `Succeeded`: the tracker executed the request.
-* `Refused`: the tracker rejected the request (a 4xx problem document).
+* `Rejected`: the tracker rejected the request (a 4xx problem document).
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
 `Failover` makes one exchange for each attempt.
@@ -75,7 +75,7 @@ class Succeeded:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class Rejected:
     problem: Problem
 
     @property
@@ -100,7 +100,7 @@ class Failed:
     problem: Problem | None = None  # The problem document, if the tracker sent one.
 
 
-AttemptResult = Succeeded | Refused | Failed
+AttemptResult = Succeeded | Rejected | Failed
 
 # Errors that occur before the request is sent.
 _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
@@ -208,7 +208,7 @@ def _classify_response(request: Request, status: int, content_type: str, body: b
         # it returned a 5xx.
         return Failed(f"unexpected HTTP {status} response, not from a tracker", is_indefinite=status >= 500)
     if status < 500:
-        return Refused(problem)
+        return Rejected(problem)
     return Failed(
         problem.detail or problem.title,
         is_indefinite=problem.outcome == "indefinite",

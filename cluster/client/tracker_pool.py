@@ -25,12 +25,12 @@ from cluster.client.failover import Failover
 from cluster.client.http_exchange import (
     Exchange,
     Failed,
-    Refused,
+    Rejected,
     Request,
     encode_request,
     failure_of,
-    parse_problem,
     is_node_local_rejection,
+    parse_problem,
 )
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
@@ -166,7 +166,7 @@ class TrackerPool:
         )
         if isinstance(result, Failed):
             raise Unavailable(f"{url}: {result.message}", code=result.code, hint=result.hint)
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             raise ApiProblem(result.problem)
         return result.value
 
@@ -204,7 +204,7 @@ class TrackerPool:
         failures = []
         for url in self.urls:
             result = await self._exchange.download(url, request, file)
-            if isinstance(result, Refused):
+            if isinstance(result, Rejected):
                 raise ApiProblem(result.problem)
             if not isinstance(result, Failed):
                 return

@@ -31,8 +31,8 @@ from cluster.client.http_exchange import (
     Exchange,
     Request,
     failure_of,
-    parse_problem,
     is_node_local_rejection,
+    parse_problem,
 )
 
 _log = logging.getLogger("trimaran.trackers")
@@ -160,7 +160,9 @@ class WatchStream:
                     if isinstance(error, ApiProblem):
                         rejected_by.add(error.problem.node)
                         node_count = self._candidates.node_count or len(self._candidates.urls())
-                        if not is_node_local_rejection(error.problem) or len(rejected_by) >= min(2, node_count):
+                        if not is_node_local_rejection(error.problem) or len(rejected_by) >= min(
+                            2, node_count
+                        ):
                             raise
                     if self._candidates.failed(url, self._clock()):
                         _log.info(

@@ -34,7 +34,7 @@ from cluster.http.handlers import HANDLERS, Handler, execute_command
 from cluster.http.time_slices import TimeSlices
 from cluster.service.access import authorize, check_access_key
 from cluster.service.auth.sessions import MaybeStaleError
-from cluster.service.problems import ProblemError, command_refused
+from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.rate_limits import (
     CHANGES_BURST_SECONDS,
     SLICE_BYTES,
@@ -48,7 +48,7 @@ from cluster.service.service import Service
 from state_machine import limits
 from state_machine.commands import Command
 from state_machine.errors import RuleError
-from state_machine.outcomes import Refused
+from state_machine.outcomes import RuleRejection
 from state_machine.schema.names import is_key_user
 from state_machine.schema.operations import BODY_BYTES_MAX, Access, Route
 from state_machine.state.rows import peer_of_session
@@ -190,7 +190,7 @@ class Dispatcher:
             handler: Handler = HANDLERS.get(route.name) or execute_command
             return await handler(service, request, operation)
         except RuleError as error:
-            raise command_refused(Refused(error.error, error.parameters)) from None
+            raise command_rejected(RuleRejection(error.error, error.parameters)) from None
 
     async def _run(self, request: Request, path: msgspec.Struct) -> web.StreamResponse:
         """Call the handler and send its response. Raises `ProblemError` if too many requests are running.
@@ -299,11 +299,13 @@ class Dispatcher:
                 self._on_authenticated(request)
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
-            request.is_access_key = is_key_user(request.user) and request.user not in service.machine.state.users
+            request.is_access_key = (
+                is_key_user(request.user) and request.user not in service.machine.state.users
+            )
             if request.is_access_key:
                 check_access_key(request)
             if route.writes or route.counts_as_change:
-                self._changes.take(request.computer)
+                self._changes.take(request.device)
                 if request.is_access_key:
                     service.key_peers.count_change(request.user)
         elif route.access is Access.OPERATOR:
@@ -398,7 +400,7 @@ def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) ->
     """
     if not request.is_access_key:
         return {request.owner: user_max}
-    return {request.owner: creator_quota(key_max), request.user: key_max, request.computer: key_peer_max}
+    return {request.owner: creator_quota(key_max), request.user: key_max, request.device: key_peer_max}
 
 
 def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContextManager[None]:

@@ -21,7 +21,13 @@ from typing import Any, Final
 from aiohttp import web
 
 from cluster.api.network.abort import abort
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, HandshakeRateLimiter, network_of, accept_with_tls
+from cluster.api.network.acceptor import (
+    Acceptor,
+    ConnectionSlots,
+    HandshakeRateLimiter,
+    accept_with_tls,
+    network_of,
+)
 from cluster.api.network.server_log import server_log
 from cluster.api.tokens import SessionClaims
 from cluster.http.dispatcher import Dispatcher

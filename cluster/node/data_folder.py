@@ -17,8 +17,8 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     owner.json      the user who owns the tracker
     outside.txt     the external URL of the router's port mapping; empty if the router provided none
     reached         an empty file whose mtime is the time of the last request from a member
-    computer.txt    the id of the device on which the tracker last started
-    new-computer    marks that the folder came from another device, and no member has connected since
+    device.txt    the id of the device on which the tracker last started
+    new-device    marks that the folder came from another device, and no member has connected since
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ class DataFolder:
         self.owner = path / "owner.json"
         self.outside = path / "outside.txt"
         self.reached = path / "reached"
-        self.computer = path / "computer.txt"
-        self.new_computer_marker = path / "new-computer"
+        self.device = path / "device.txt"
+        self.new_device_marker = path / "new-device"
         self.ca = path / "ca.pem"
         self.ca_key = path / "ca" / "ca.key"
         self.certificate = path / "tls" / "node.pem"

@@ -117,7 +117,7 @@ class AddressMonitor:
             with suppress(OSError):  # If the disk is full, the next poll retries.
                 file.touch()
                 os.utime(file, (reached_ms / 1000, reached_ms / 1000))
-                self.config.folder.new_computer_marker.unlink(missing_ok=True)
+                self.config.folder.new_device_marker.unlink(missing_ok=True)
                 self._saved_contact_ms = reached_ms
 
     # --- notifying peers ------------------------------------------------------------------------
@@ -158,7 +158,7 @@ class AddressMonitor:
     def _addresses_of(self, peer: Peer) -> tuple[str, ...]:
         # A tracker that was copied from another device must not attract the members. The original may only be
         # asleep, and the two would diverge.
-        addresses = () if self.config.folder.new_computer_marker.exists() else peer.addresses
+        addresses = () if self.config.folder.new_device_marker.exists() else peer.addresses
         if self._service.claim is None or peer.user != self._service.claim.user:
             return addresses
         # The owner's peer may run on this device, in which case its old addresses are stale too.

@@ -307,7 +307,8 @@ class RaftCore:
         if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return
         is_outdated = (
-            self._log_levels.get(node_id, self.state_machine.cluster_version) < self.state_machine.cluster_version
+            self._log_levels.get(node_id, self.state_machine.cluster_version)
+            < self.state_machine.cluster_version
         )
         if is_outdated and not isinstance(message, messages.Introduction):
             # The sender's state is stale, so it may forward a request that it should have rejected.

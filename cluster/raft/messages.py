@@ -149,7 +149,7 @@ class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, ta
 
     origin: int
     sequence: int
-    refusal: str
+    rejection: str
     message: str
 
 

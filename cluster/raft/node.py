@@ -60,7 +60,10 @@ class RaftNode:
     """The Raft implementation of `Consensus`, which documents the methods."""
 
     def __init__(
-        self, settings: RaftSettings, state_machine: ReplicatedStateMachine, open_environment: Callable[[], Environment]
+        self,
+        settings: RaftSettings,
+        state_machine: ReplicatedStateMachine,
+        open_environment: Callable[[], Environment],
     ) -> None:
         self._settings = settings
         self._state_machine = state_machine

@@ -110,7 +110,7 @@ def require_replica(service: Service, request: Request) -> CopyCounter:
     Raises `ProblemError` unless the peer in the path is an active replica.
     """
     copy_counter = service.copy_counter(request.group)
-    if request.params["peer_id"] not in copy_counter.keepers:
+    if request.params["peer_id"] not in copy_counter.replicas:
         raise ProblemError(
             kinds.DENIED,
             f"This device is not an active replica of {request.group!r}.",

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from cluster.api import problems as kinds
 from cluster.service.problems import ProblemError
-from state_machine.commands import AnyCommand, ExpirePeers, RemoveKeyPeers, Prune, RenewPeers
+from state_machine.commands import AnyCommand, ExpirePeers, Prune, RemoveKeyPeers, RenewPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.sweeps import tombstone_of, next_sweep
+from state_machine.rules.sweeps import next_sweep, tombstone_of
 
 Write = Callable[[AnyCommand], Awaitable[object]]
 """Proposes a command. Raises `ProblemError` unless it was applied."""

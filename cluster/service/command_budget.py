@@ -45,7 +45,9 @@ def is_small(state: State, command: c.AnyCommand) -> bool:
             return True
         case c.PublishVersion():  # Publishing may prune old versions together with their swarms.
             key = file_key(command.group, command.name)
-            return len(state.versions.rows(key)) + state.entry_counts_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
+            return (
+                len(state.versions.rows(key)) + state.entry_counts_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
+            )
         case c.PutKeyPeer():  # A key at its peer limit scans all its peers to find one to evict.
             peers = state.key_peers_by_creator.get(state.creator_of(command.user), ())
             return len(peers) + _KEY_PEERS_HEADROOM < limits.PEERS_PER_KEY_MAX

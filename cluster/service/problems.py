@@ -12,7 +12,7 @@ from cluster import consensus
 from cluster.api import problems as kinds
 from cluster.api.problems import Kind
 from state_machine.errors import Code
-from state_machine.outcomes import Refused
+from state_machine.outcomes import RuleRejection
 
 
 class ProblemError(Exception):
@@ -71,29 +71,31 @@ _KIND_BY_CODE: dict[Code, Kind] = {
 }
 assert _KIND_BY_CODE.keys() == set(Code), "every state machine error maps to a problem kind"
 
-_KIND_BY_REJECTION: dict[consensus.Refusal, Kind] = {
-    consensus.Refusal.NO_LEADER: kinds.UNAVAILABLE,
-    consensus.Refusal.DISK_FULL: kinds.DISK_FULL,
-    consensus.Refusal.OVERLOADED: kinds.OVERLOADED,
-    consensus.Refusal.STOPPING: kinds.UNAVAILABLE,
-    consensus.Refusal.TOO_LARGE: kinds.TOO_LARGE,
-    consensus.Refusal.NOT_A_MEMBER: kinds.UNAVAILABLE,
-    consensus.Refusal.DIVERGED: kinds.UNAVAILABLE,
+_KIND_BY_REJECTION: dict[consensus.RejectionReason, Kind] = {
+    consensus.RejectionReason.NO_LEADER: kinds.UNAVAILABLE,
+    consensus.RejectionReason.DISK_FULL: kinds.DISK_FULL,
+    consensus.RejectionReason.OVERLOADED: kinds.OVERLOADED,
+    consensus.RejectionReason.STOPPING: kinds.UNAVAILABLE,
+    consensus.RejectionReason.TOO_LARGE: kinds.TOO_LARGE,
+    consensus.RejectionReason.NOT_A_MEMBER: kinds.UNAVAILABLE,
+    consensus.RejectionReason.DIVERGED: kinds.UNAVAILABLE,
 }
-assert _KIND_BY_REJECTION.keys() == set(consensus.Refusal), "every Raft rejection maps to a problem kind"
+assert _KIND_BY_REJECTION.keys() == set(consensus.RejectionReason), (
+    "every Raft rejection maps to a problem kind"
+)
 
-_DETAIL_BY_REJECTION: dict[consensus.Refusal, str] = {
-    consensus.Refusal.NO_LEADER: "The cluster has no leader at the moment; nothing was done.",
-    consensus.Refusal.DISK_FULL: "The disk of the leader, or of a majority of the nodes, is full; nothing was done.",
-    consensus.Refusal.OVERLOADED: "Too many changes are waiting; nothing was done.",
-    consensus.Refusal.STOPPING: "This node is stopping; nothing was done.",
-    consensus.Refusal.TOO_LARGE: "The change is too large for one Raft log entry; nothing was done.",
-    consensus.Refusal.NOT_A_MEMBER: "This node is not (or no longer) a member of the cluster; nothing was done.",
-    consensus.Refusal.DIVERGED: "This node is reloading its state from the leader; nothing was done.",
+_DETAIL_BY_REJECTION: dict[consensus.RejectionReason, str] = {
+    consensus.RejectionReason.NO_LEADER: "The cluster has no leader at the moment; nothing was done.",
+    consensus.RejectionReason.DISK_FULL: "The disk of the leader, or of a majority of the nodes, is full; nothing was done.",
+    consensus.RejectionReason.OVERLOADED: "Too many changes are waiting; nothing was done.",
+    consensus.RejectionReason.STOPPING: "This node is stopping; nothing was done.",
+    consensus.RejectionReason.TOO_LARGE: "The change is too large for one Raft log entry; nothing was done.",
+    consensus.RejectionReason.NOT_A_MEMBER: "This node is not (or no longer) a member of the cluster; nothing was done.",
+    consensus.RejectionReason.DIVERGED: "This node is reloading its state from the leader; nothing was done.",
 }
 
 
-def command_refused(rejection: Refused) -> ProblemError:
+def command_rejected(rejection: RuleRejection) -> ProblemError:
     """Return the error for a command that a rule of the state machine rejected."""
     code, message, field, hint = rejection.describe()
     return ProblemError(_KIND_BY_CODE[code], message, field=field, hint=hint, reason=rejection.error)
@@ -101,9 +103,9 @@ def command_refused(rejection: Refused) -> ProblemError:
 
 def proposal_rejected(rejected: consensus.Rejected) -> ProblemError:
     """Return the error for a proposal that Raft rejected, and that therefore had no effect."""
-    kind = _KIND_BY_REJECTION[rejected.refusal]
+    kind = _KIND_BY_REJECTION[rejected.rejection]
     return ProblemError(
-        kind, _DETAIL_BY_REJECTION[rejected.refusal], retry_after_seconds=0.2 if kind.retry else None
+        kind, _DETAIL_BY_REJECTION[rejected.rejection], retry_after_seconds=0.2 if kind.retry else None
     )
 
 

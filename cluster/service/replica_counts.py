@@ -83,7 +83,7 @@ async def replication_metrics(service: Service) -> list[Metric]:
     """
     replicas_by_state = Counter(dict.fromkeys(("online", "offline", "stale", "full", "waiting"), 0))
     groups, at_risk, under_replicated = [], 0, 0
-    for group, rows in service.machine.state.keepers.items():
+    for group, rows in service.machine.state.replicas.items():
         copy_counter = service.copy_counter(group)
         if any(replica.is_accepted for replica in rows.values()):
             groups.append(group)
@@ -100,13 +100,15 @@ async def replication_metrics(service: Service) -> list[Metric]:
             at_risk += copy_counter.is_at_risk(name, file)
             under_replicated += copy_counter.kept(name, file) < copy_counter.wanted_for(name, file)
     return [
-        gauge_by("state", "trimaran_keepers", "Replicas in all groups, by state", replicas_by_state),
+        gauge_by("state", "trimaran_replicas", "Replicas in all groups, by state", replicas_by_state),
         gauge(
             "trimaran_files_at_risk",
             "Files stored on fewer than two devices, in groups with replicas",
             at_risk,
         ),
         gauge(
-            "trimaran_files_under_replicated", "Files with fewer replicas than their group's target", under_replicated
+            "trimaran_files_under_replicated",
+            "Files with fewer replicas than their group's target",
+            under_replicated,
         ),
     ]

@@ -40,7 +40,9 @@ class Request:
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
     is_access_key: bool = False  # The session belongs to an access key.
-    is_session_inactive: bool = False  # The session is revoked or expired, but the route accepts such sessions.
+    is_session_inactive: bool = (
+        False  # The session is revoked or expired, but the route accepts such sessions.
+    )
     request_id: str = ""  # The Idempotency-Key. Empty on routes that do not need one.
     query: Any = None
     body: Any = None
@@ -67,9 +69,11 @@ class Request:
         return self.user if self.user and not self.is_session_inactive else f"/{self.network}"
 
     @property
-    def computer(self) -> str:
+    def device(self) -> str:
         """The per-device rate limit key: like `caller`, but each peer of an access key is counted separately."""
-        return f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_access_key else self.caller
+        return (
+            f"{self.user}/{peer_of_session(self.session.session_id)}" if self.is_access_key else self.caller
+        )
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
         """Return the SHA-256 of the route, path, query and body, which the idempotency cache compares on a

@@ -25,7 +25,7 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.embedded_tracker.clones import set_aside_if_it_runs_twice
 from peer.home.account import Account
-from peer.home.device_invites import new_computer_body
+from peer.home.device_invites import new_device_body
 from peer.home.home import KEY_FILE, SESSION_FILE
 from peer.home.identity import SignIn
 from peer.home.saved_credentials import generate_credentials, saved_credentials
@@ -124,7 +124,7 @@ class CloneDetector:
         secret = new_secret()
         grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
         await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, saved_password)
-        new = new_computer_body(secret, own, key)
+        new = new_device_body(secret, own, key)
         await trackers.redeem_device_invite(new)
         login = await trackers.login(own.user, own.password)
         peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)

@@ -33,9 +33,9 @@ from trimaran.protocol import (
     Failure,
     Result,
     build,
+    daemon_stopped,
     encode_message,
     other_version,
-    daemon_stopped,
     short_path,
 )
 from trimaran.settings import HomeOptions
@@ -99,7 +99,7 @@ class ControlServer:
             call = await _read_call(reader)
             if call is None or self._is_stopped:  # A call after the stop would restart the engine.
                 return
-            if call.verb == EXIT:
+            if call.method == EXIT:
                 writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
                 return
             handling = asyncio.create_task(self._handle(call, writer))
@@ -151,7 +151,7 @@ class ControlServer:
                 await self._host.adopt(
                     msgspec.convert(call.options, HomeOptions), is_alone=len(self.calls) == 1
                 )
-                send(Result(await dispatch(self._host, call.verb, call.arguments, send_event, send_data)))
+                send(Result(await dispatch(self._host, call.method, call.arguments, send_event, send_data)))
             except Exception as error:  # This includes errors from encoding the result.
                 send(failure_of(user_error(error, self._host.options.home_folder)))
             except asyncio.CancelledError:

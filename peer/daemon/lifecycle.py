@@ -218,10 +218,10 @@ class Daemon(Host):
         if self._signing_in is not None and self._signing_in is not asyncio.current_task():
             self._signing_in.cancel()  # A user who logs out stays logged out.
 
-    def session_refused(self, refusal: Exception | None) -> None:
+    def session_rejected(self, rejection: Exception | None) -> None:
         self.page.revoke_access()
         if self._signing_in is None or self._signing_in.done():
-            self._signing_in = asyncio.create_task(self._recover_session(refusal))
+            self._signing_in = asyncio.create_task(self._recover_session(rejection))
 
     async def _recover_session(self, rejection: Exception | None) -> None:
         """Log in again. If that is denied for an access key, exit, because the daemon needs a new key."""

@@ -1,4 +1,4 @@
-"""The question before a download that a click has begun: it names the user's files that would go, and obeyed names.
+"""The question before a download that a click has begun: it names the user's files that would go, and unsafe_paths names.
 
 The runner calls `require_consent` for each plan. So an answer does not reach a version that came later, nor a file that the
 user has made meanwhile.
@@ -34,24 +34,24 @@ def require_consent(
         for step in (*plan.drops, *plan.puts)
         if step.reason is Reason.CHANGED
     )
-    # Also if only other files change: what is obeyed can link to them, or load them.
-    obeyed = list(iter_unsafe_paths(copy.top, paths)) if plan.puts else []
-    asked = (copy.path, update.version.manifest_id, own, obeyed, is_foreign)
+    # Also if only other files change: what is unsafe_paths can link to them, or load them.
+    unsafe_paths = list(iter_unsafe_paths(copy.top, paths)) if plan.puts else []
+    asked = (copy.path, update.version.manifest_id, own, unsafe_paths, is_foreign)
     consent = hashlib.sha256(msgspec.msgpack.encode(asked)).hexdigest()
-    if not (own or obeyed or is_foreign) or update.consent == consent:
+    if not (own or unsafe_paths or is_foreign) or update.consent == consent:
         return
     author = update.version.shared_by
     effects = [f"replace {format_count(len(own), 'file')} of yours"] if own else []
     effects += ["add files to one of your folders"] if is_foreign and not own else []
-    effects += ["create unsafe paths, which can make other programs run code"] if obeyed else []
+    effects += ["create unsafe paths, which can make other programs run code"] if unsafe_paths else []
     hints = ["Replaced files stay in the trash for 30 days."] if own else []
-    hints += [f"Accept it only if you trust {author} to run code on this device."] if obeyed else []
+    hints += [f"Accept it only if you trust {author} to run code on this device."] if unsafe_paths else []
     error = ConsentError(
         f"Version {update.version.number} of {copy.name}, by {author}, would {', and '.join(effects)}. "
         f"{copy.path} was not changed.",
         code="needs-consent",
         hint=" ".join(hints),
-        details=(*_named("Yours", own), *_named("Obeyed", obeyed)),
+        details=(*_named("Yours", own), *_named("Unsafe", unsafe_paths)),
     )
     error.consent = consent
     raise error

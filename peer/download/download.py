@@ -71,7 +71,7 @@ class Download:
         self.read_bytes = 0  # on this machine, in the state `VERIFYING`
         self.sources: dict[str, Contribution] = {}  # of the last run, by peer id
         self.trashed: list[TrashRow] = []
-        self.obeyed: list[str] = []  # see `DownloadResult`
+        self.unsafe_paths: list[str] = []  # see `DownloadResult`
         self.is_own_copy = False  # a file was there before with the right content, and is not offered
         self.outdated_files = 0  # outside the selection
         self.may_place_some = False  # the complete files need not wait for those that no peer has

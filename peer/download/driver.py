@@ -25,7 +25,7 @@ from peer.bitfield import PieceSet, to_wire, without
 from peer.manifest import Manifest
 from peer.settings import Compress
 from peer.sharing.fetcher import FAILURES_SHOWN_MAX, NO_PEER_ONLINE
-from peer.storage.staging import Missing, CorruptChunkError
+from peer.storage.staging import CorruptChunkError, Missing
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter
 from peer.strategy.events import Failure, Fault, WaitReason
@@ -33,7 +33,7 @@ from peer.strategy.scheduler import PieceScheduler
 from peer.swarm.client import Endpoint, FetchError, PeerClient, Request, Response
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import RANGES_MAX, NextBody, PieceBody, Range, swarm_path
-from peer.swarm.pieces import PieceError, response_bytes_max, merged, unpack
+from peer.swarm.pieces import PieceError, merged, response_bytes_max, unpack
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
 
@@ -72,7 +72,7 @@ class Contribution(msgspec.Struct):
     bytes: int = 0
     pieces: int = 0
     user: str = ""
-    computer: str = ""
+    device: str = ""
     address: str = ""
 
 
@@ -212,15 +212,15 @@ class DownloadDriver:
         source.address = addresses[0] if addresses else ""
         self.feed(ev.Connected(peer_id, have, addresses))
 
-    def note_computer(self, peer: t.SwarmPeer) -> None:
-        if peer.computer:
-            self._source(peer.peer_id).computer = peer.computer
+    def note_device(self, peer: t.SwarmPeer) -> None:
+        if peer.device:
+            self._source(peer.peer_id).device = peer.device
 
     def ask_first(self, seeders: Iterable[t.SwarmPeer]) -> None:
         """Request the first pieces from seeders that just sent the manifest, without waiting for a connection to them."""
         for seeder in seeders:
             addresses = tuple(seeder.addresses)
-            self.note_computer(seeder)
+            self.note_device(seeder)
             self.on_connected(seeder.peer_id, addresses, self.swarm.all_pieces, seeder.user)
             self._connections.open(self.swarm, self.group, Endpoint(seeder.peer_id, addresses))
 
@@ -232,7 +232,7 @@ class DownloadDriver:
     @property
     def has_source(self) -> bool:
         """Whether a connected peer has a missing piece."""
-        return self.waiting in (None, WaitReason.BUSY, WaitReason.REFUSED)
+        return self.waiting in (None, WaitReason.BUSY, WaitReason.REJECTED)
 
     @property
     def wait_message(self) -> str:
@@ -297,7 +297,7 @@ class DownloadDriver:
                 self._report(self, action.peer_id, action.fault)
             case ev.FindPeers():
                 self._find_peers(self)
-                # A peer that refused a piece may have it again. Its connection tells of each piece only once.
+                # A peer that rejected a piece may have it again. Its connection tells of each piece only once.
                 for connection in self.swarm.connections.values():
                     self.feed(ev.Have(connection.peer_id, connection.have))
             case ev.Done():
@@ -352,7 +352,7 @@ class DownloadDriver:
     ) -> Response:
         token = self._token(self.group)
         if token is None:
-            raise FetchError(Failure.REFUSED)
+            raise FetchError(Failure.REJECTED)
         length = None
 
         def buffer(answer: Response) -> memoryview:
@@ -380,7 +380,7 @@ class DownloadDriver:
             if length is not None:
                 self._link.count(-1, arrived_bytes, self._loop.time())
         if answer.status != 200:
-            raise _refusal(answer)
+            raise _rejection(answer)
         return answer
 
     async def _check_and_write(
@@ -442,13 +442,13 @@ class DownloadDriver:
             self.done.set_exception(error)
 
 
-def _refusal(answer: Response) -> FetchError:
+def _rejection(answer: Response) -> FetchError:
     """Return the error for an answer without a piece."""
     match answer.status:
         case 204:
             return FetchError(Failure.NOTHING_TO_CHOOSE)
         case 401 | 403:
-            return FetchError(Failure.REFUSED)
+            return FetchError(Failure.REJECTED)
         case 404:
             return FetchError(Failure.NOT_HELD)
         case 429 | 503:

@@ -58,7 +58,7 @@ def bad_name(name: str, error: PathError) -> TrimaranError:
     )
 
 
-def obeyed(copy: Copy, shared_by: str, path: str) -> TrimaranError:
+def unsafe_paths(copy: Copy, shared_by: str, path: str) -> TrimaranError:
     """The message is the reason for which the follower holds the file back."""
     getting = command_line("get", name_of(copy), output=copy.folder, replace=True)
     return DeniedError(
@@ -128,7 +128,7 @@ def manifest_quota_exceeded(publisher: str, quota_bytes: int) -> TrimaranError:
     """The message is the reason for which the follower or the replica skips the file."""
     return NoSpaceError(
         f"the manifests of {publisher}'s shares would exceed their quota of {format_size(quota_bytes)}; raise it with --quota",
-        code="no-room",
+        code="over-quota",
     )
 
 
@@ -139,7 +139,7 @@ def no_room(trash_bytes: int) -> TrimaranError:
         if trash_bytes
         else ""
     )
-    return NoSpaceError(f"it would exceed the group's quota{trash}", code="no-room")
+    return NoSpaceError(f"it would exceed the group's quota{trash}", code="over-quota")
 
 
 def of_disk(copy: Copy, update: Update, error: OSError, needed_bytes: int) -> TrimaranError:

@@ -32,14 +32,14 @@ from peer.home.records import Copy, GroupKey, Mode, Selection, ShareKey, Update
 from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_name
 from peer.sharing.catalog import EARLIER_GROUP, is_same_path, version_of
-from peer.sharing.fetcher import Responders, FetchRequest, Fetcher, quick_client, share_again
+from peer.sharing.fetcher import Fetcher, FetchRequest, Responders, quick_client, share_again
 from peer.sharing.inspection import ALL_PATHS
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.plan import Selector
-from peer.storage.unsafe_paths import refuse_homes
+from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import has_any_file, recover
 from trimaran.errors import ConflictError, TrimaranError
-from trimaran.reports import DownloadResult, OnProgress, Progress, Transfer, State
+from trimaran.reports import DownloadResult, OnProgress, Progress, State, Transfer
 
 FOLLOWED_SECONDS_MAX: Final = (
     3.0  # in which the follower asks for a manifest, before other files get their turn
@@ -53,7 +53,7 @@ class Wish(Struct, frozen=True, kw_only=True):
     mode: Mode = Mode.ADD
     selection: Selection = Selection()
     umask: int | None = None
-    room_bytes: int = 0
+    quota_bytes: int = 0
     down_bytes_per_second: int = 0
     consent: str | None = None
     checksum: bool = False
@@ -108,7 +108,7 @@ class DownloadManager:
                     self._context.store.stagings[str(copy.folder / update.staging)] = copy.group
 
     async def resume_all(self) -> None:
-        """Start all downloads that are not paused. A keeper starts its own."""
+        """Start all downloads that are not paused. A replica starts its own."""
         for download in list(self.unfinished.values()):
             if download.state is not State.PAUSED and download.copy.kept is None:
                 await download.start()
@@ -170,7 +170,7 @@ class DownloadManager:
             selection=wish.selection,
             is_pinned=wish.version is not None,
             umask=wish.umask,
-            room_bytes=wish.room_bytes,
+            quota_bytes=wish.quota_bytes,
             consent=wish.consent,
         )
         manifest, answered = None, Responders()
@@ -230,12 +230,12 @@ class DownloadManager:
         file: t.FileView,
         manifest: Manifest,
         mode: Mode,
-        room_bytes: int,
+        quota_bytes: int,
         on_progress: OnProgress,
     ) -> None:
-        """Get a version for the copy of a keeper. Raises as `wait_for_completion` does."""
+        """Get a version for the copy of a replica. Raises as `wait_for_completion` does."""
         update = Update(
-            version=version_of(file), mode=mode, is_pinned=mode is Mode.HISTORY, room_bytes=room_bytes
+            version=version_of(file), mode=mode, is_pinned=mode is Mode.HISTORY, quota_bytes=quota_bytes
         )
         download = self.unfinished.get(copy.id) or self._add(copy, update)
         await download.start(None if _serves(download, update) else update, manifest)
@@ -262,7 +262,7 @@ class DownloadManager:
         context, target = self._context, _target_path(copy.folder, copy.name)
 
         def rename() -> bool:
-            refuse_homes(context.home.folder, target)
+            reject_homes(context.home.folder, target)
             recover(copy, context.store)
             with Tree(copy.folder) as tree:
                 if has_any_file(copy, context.store, tree, copy.top):
@@ -421,11 +421,11 @@ class DownloadManager:
         self.stop_where(group, lambda each: each.copy.is_removed, "it was deleted from the group")
 
     def permissions_changed(self) -> None:
-        """Stop running downloads that no peer would serve: this peer is in quarantine, or its session has ended."""
+        """Stop running downloads that no peer would serve: this peer is in ban, or its session has ended."""
         context, session_error = self._context, self._context.agent.credentials.session_error
         for download in list(self.unfinished.values()):
             group = download.copy.group.name
-            if download.is_running and context.authorizer.is_quarantined(group, context.peer_id):
+            if download.is_running and context.authorizer.is_banned(group, context.peer_id):
                 self._fail(
                     download, banned_error(group, context.peer_id), "this device is banned in the group"
                 )
@@ -462,10 +462,10 @@ class DownloadManager:
         row = row_of_copy(
             copy, context.swarms.get((copy.group, manifest_id)), *context.catalog.notes.get(copy.id, ())
         )
-        refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, manifest_id))
+        rejection = context.catalog.why_rejected(copy.group, ShareKey(group, copy.name, manifest_id))
         if copy.is_removed:
-            is_lost = group in context.catalog.lost_groups or refusal == EARLIER_GROUP
-            return replace(row, state=State.WAITING, reason=refusal if is_lost else row.reason)
+            is_lost = group in context.catalog.lost_groups or rejection == EARLIER_GROUP
+            return replace(row, state=State.WAITING, reason=rejection if is_lost else row.reason)
         current = context.agent.cache.file(group, copy.name)
         if (
             current is not None
@@ -478,16 +478,18 @@ class DownloadManager:
                     row,
                     reason=f"publishing is paused until you download version {current.version}, by {current.shared_by}",
                 )
-            refusal = context.catalog.why_refused(copy.group, ShareKey(group, copy.name, current.manifest_id))
-        if not refusal and row.state is State.COMPLETE:
+            rejection = context.catalog.why_rejected(
+                copy.group, ShareKey(group, copy.name, current.manifest_id)
+            )
+        if not rejection and row.state is State.COMPLETE:
             if context.agent.credentials.session_error is not None:
-                refusal = "not seeding: the session has ended; log in again"
+                rejection = "not seeding: the session has ended; log in again"
                 row = replace(row, reason_code="session-ended")
-            elif context.authorizer.is_quarantined(group, context.peer_id):
+            elif context.authorizer.is_banned(group, context.peer_id):
                 error = banned_error(group, context.peer_id)
-                refusal = f"not seeding: {error.message} {error.hint}"
+                rejection = f"not seeding: {error.message} {error.hint}"
                 row = replace(row, reason_code=error.code)
-        return replace(row, state=State.WAITING, reason=refusal) if refusal else row
+        return replace(row, state=State.WAITING, reason=rejection) if rejection else row
 
 
 def _serves(download: Download, update: Update) -> bool:
@@ -499,7 +501,7 @@ def _serves(download: Download, update: Update) -> bool:
     if update.consent == "" and own.mode is Mode.ADD and download.is_running:
         return is_same
     is_same = is_same and own.consent in (None, update.consent)
-    return is_same and (own.mode, own.room_bytes) == (update.mode, update.room_bytes)
+    return is_same and (own.mode, own.quota_bytes) == (update.mode, update.quota_bytes)
 
 
 def _is_in_the_way(download: Download, update: Update) -> bool:

@@ -31,14 +31,14 @@ class ManifestQuota:
         self._context = context
         self._reclaimed_at: dict[str, float] = {}  # by account
 
-    async def store(self, copy: Copy, manifest: Manifest, publisher: str, room_bytes: int) -> None:
-        """Save a manifest in the home and charge its publisher. `room_bytes` is the folder's quota; 0 is unlimited.
+    async def store(self, copy: Copy, manifest: Manifest, publisher: str, quota_bytes: int) -> None:
+        """Save a manifest in the home and charge its publisher. `quota_bytes` is the folder's quota; 0 is unlimited.
 
-        Raises NoSpaceError with the code `no-room` if the manifest does not fit, and OSError if the disk is full.
+        Raises NoSpaceError with the code `over-quota` if the manifest does not fit, and OSError if the disk is full.
         """
         # A replica stores the whole history, which must not count against a followed folder of the same group.
         account = f"{copy.group}/{'sync' if copy.kept is None else 'replica'}/{publisher}"
-        quota_bytes = max(room_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
+        quota_bytes = max(quota_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
         async with self._context.catalog.lock(("manifest quota", account)):
             if await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 return

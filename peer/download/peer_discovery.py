@@ -76,7 +76,8 @@ class PeerDiscovery:
         if search.asked_at <= now:  # otherwise a request is scheduled already
             search.asked_at = max(
                 now,
-                search.asked_at + (NEWS_SECONDS_MIN if has_updates else self._agent.timings.peer_lookup_seconds),
+                search.asked_at
+                + (NEWS_SECONDS_MIN if has_updates else self._agent.timings.peer_lookup_seconds),
             )
             is_stuck = bool(search.sample_seconds) and not has_updates
             self._run_in_background(self._find(driver, search, search.asked_at - now, is_stuck=is_stuck))
@@ -116,9 +117,9 @@ class PeerDiscovery:
             search.sample_seconds = min(2 * search.sample_seconds, SAMPLE_SECONDS_MAX) or SAMPLE_SECONDS
             search.sample_due_at = asyncio.get_running_loop().time() + search.sample_seconds
         for peer in peers:
-            if peer.peer_id != self._peer_id and not peer.quarantined:
+            if peer.peer_id != self._peer_id and not peer.banned:
                 search.named.add(peer.peer_id)
-                driver.note_computer(peer)
+                driver.note_device(peer)
                 driver.feed(ev.PeerJoined(peer.peer_id, tuple(peer.addresses), peer.complete))
 
     def report(self, driver: DownloadDriver, peer_id: str, fault: ev.Fault) -> None:

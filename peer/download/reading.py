@@ -203,7 +203,7 @@ class Reading:
 
     def _check_patience(self, waited_seconds: float) -> None:
         context, driver, group = self._context, self._driver, self.swarm.group.name
-        if context.authorizer.is_quarantined(group, context.peer_id):
+        if context.authorizer.is_banned(group, context.peer_id):
             raise banned_error(group, context.peer_id)
         if driver is None:
             return

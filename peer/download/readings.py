@@ -19,10 +19,10 @@ from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
 from peer.download.download import DownloadContext
 from peer.download.reading import Reading
-from peer.errors import is_refusal, translate_tracker_error
+from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import ManifestError
-from peer.sharing.fetcher import FetchRequest, Fetcher, quick_client
+from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
 from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
 from trimaran.errors import NotFoundError, TrimaranError
@@ -100,7 +100,9 @@ class Readings:
                 raise errors.no_such_file(entry)
             if start < (end := min(end, reading.manifest.files[number].size_bytes)):
                 chunks = await self._chunks(key, reading, number, self._name_of(key, entry) or reading.name)
-                async with aclosing(reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)) as blocks:
+                async with aclosing(
+                    reading.read(number, chunks, start, end, reads_whole_range=reads_whole_range)
+                ) as blocks:
                     async for block in blocks:
                         yield block
         except (ManifestError, ChunkListError) as error:
@@ -172,7 +174,7 @@ class Readings:
             if not (is_known and agent.is_outage_confirmed):
                 await agent.ensure_token(group)
         except TrackerError as error:
-            if is_refusal(error) or not is_known:
+            if is_rejection(error) or not is_known:
                 raise translate_tracker_error(error) from error
         agent.join_group(group)
 
@@ -201,7 +203,7 @@ class Readings:
                 same = (f for f in files if f.file_id == file_id)
                 found = await version_of(renamed.name) if (renamed := next(same, None)) else None
         except TrackerError as error:
-            if is_refusal(error):
+            if is_rejection(error):
                 raise translate_tracker_error(error) from error
             return None
         if found is None:

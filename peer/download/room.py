@@ -32,7 +32,7 @@ def _trash_of(context: DownloadContext, copy: Copy) -> list[TrashRow]:
 
 
 def fit_into_room(
-    context: DownloadContext, copy: Copy, room_bytes: int, plan: Plan, claimed_bytes: int
+    context: DownloadContext, copy: Copy, quota_bytes: int, plan: Plan, claimed_bytes: int
 ) -> int:
     """Make sure that the folder is within its room after the plan. Other downloads will add `claimed_bytes`.
 
@@ -52,7 +52,7 @@ def fit_into_room(
     trash_bytes = sum(disk_bytes(row.size_bytes) for row in trash)
     used_bytes = context.store.index.used_bytes(copy.group, str(copy.folder)) + trash_bytes + claimed_bytes
     added_bytes = plan.new_bytes - leaving_bytes
-    if (excess_bytes := used_bytes + added_bytes - room_bytes) > 0:
+    if (excess_bytes := used_bytes + added_bytes - quota_bytes) > 0:
         expendable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.evictable_rows(trash))
         if plan.puts and expendable_bytes < excess_bytes:
             raise errors.no_room(trash_bytes)

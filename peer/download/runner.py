@@ -39,13 +39,13 @@ from peer.download.status import progress_of
 from peer.home.records import Mode, Selection
 from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
-from peer.sharing.fetcher import Responders, FetchRequest, Fetcher
+from peer.sharing.fetcher import Fetcher, FetchRequest, Responders
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, is_file
 from peer.storage.plan import LocalChanges, Plan, Selector, make_plan, plan_history, wanted_of
 from peer.storage.staging import Staging, file_system_of
 from peer.storage.trash import add_to_history
-from peer.storage.unsafe_paths import iter_unsafe_paths, first_unsafe_path, refuse_homes
+from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reject_homes
 from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.strategy import events as ev
@@ -188,7 +188,7 @@ class DownloadRunner:
         # Local files may belong to a withdrawn version, and must not be reused before the trackers were asked.
         await context.authorizer.wait_while_held(copy.group.name)
         if update.mode.is_automatic:
-            await self._manifest_quota.store(copy, manifest, update.version.shared_by, update.room_bytes)
+            await self._manifest_quota.store(copy, manifest, update.version.shared_by, update.quota_bytes)
         if _is_by_same_author(download):
             await context.catalog.list_again(copy.group, copy.name, manifest, copy)
         await context.catalog.offer(copy.group, copy.name, manifest, update.version.shared_at)
@@ -256,7 +256,7 @@ class DownloadRunner:
             plan = plan_history(wanted, store.index.kept_by(copy))
             return _Work(plan, {}, [step.new.number for step in plan.puts if step.new], set())
         folders = [path.partition("/")[2] for path, each in wanted.items() if each.content == FOLDER]
-        refuse_homes(self._context.home.folder, Path(copy.path), folders)
+        reject_homes(self._context.home.folder, Path(copy.path), folders)
         if not update.mode.is_automatic:
             copy.folder.mkdir(parents=True, exist_ok=True)
         recover(copy, store)
@@ -264,8 +264,8 @@ class DownloadRunner:
         # With the rows, because files of two versions can be there at once.
         paths = (path.partition("/")[2] for path in chain(wanted, rows))
         is_unasked = update.mode.is_automatic and copy.top != copy.hidden_top
-        if is_unasked and (obeyed := first_unsafe_path(copy.name, paths)) is not None:
-            raise errors.obeyed(copy, update.version.shared_by, obeyed)
+        if is_unasked and (unsafe_paths := first_unsafe_path(copy.name, paths)) is not None:
+            raise errors.unsafe_paths(copy, update.version.shared_by, unsafe_paths)
         with Tree(copy.folder) as tree:
             look = DiskInspector(tree, copy, rows, store, on_read, reads_all=reads_all)
             local = (
@@ -278,9 +278,9 @@ class DownloadRunner:
             raise errors.target_exists(copy, plan.obstacles)
         elif update.mode in (Mode.ADD, Mode.FOLLOW) and _is_foreign(download, plan, manifest, rows):
             raise errors.target_exists(copy, [])
-        if rows and not update.mode.is_automatic and not download.obeyed:
+        if rows and not update.mode.is_automatic and not download.unsafe_paths:
             new = (step.path.partition("/")[2] for step in plan.puts)
-            download.obeyed = list(islice(iter_unsafe_paths("", new), NAMED_MAX))
+            download.unsafe_paths = list(islice(iter_unsafe_paths("", new), NAMED_MAX))
         kept = {step.new.content: step.new for step in plan.keeps if step.new and step.new.size_bytes}
         held = {row.content for row in rows.values() if row.listing is Listing.LISTED and row.content in kept}
         held |= store.index.statuses(copy.group, kept.keys() - held).keys()
@@ -311,7 +311,7 @@ class DownloadRunner:
         copy, update = download.copy, download.update
         added = untracked(tree, copy.top, wanted, Selector(update.selection))
         folders = {path.rpartition("/")[0].partition("/")[2] for path in added}
-        refuse_homes(self._context.home.folder, Path(copy.path), folders)
+        reject_homes(self._context.home.folder, Path(copy.path), folders)
         if copy.version is None or copy.version.manifest_id != update.version.manifest_id:
             return LocalChanges(added)  # a new version always arrives whole
 
@@ -323,8 +323,8 @@ class DownloadRunner:
         return LocalChanges(added, lambda path: trashed()[path])
 
     async def _claim_room(self, download: Download, plan: Plan) -> None:
-        context, copy, room_bytes = self._context, download.copy, download.update.room_bytes
-        if not room_bytes:
+        context, copy, quota_bytes = self._context, download.copy, download.update.quota_bytes
+        if not quota_bytes:
             return
 
         async def claim() -> None:
@@ -333,7 +333,7 @@ class DownloadRunner:
             )
             claimed_bytes = sum(self._claims[each] for each in others if each.copy.group == copy.group)
             self._claims[download] = await asyncio.to_thread(
-                fit_into_room, context, copy, room_bytes, plan, claimed_bytes
+                fit_into_room, context, copy, quota_bytes, plan, claimed_bytes
             )
 
         async with self._claiming:
@@ -535,7 +535,7 @@ class DownloadRunner:
             await context.catalog.inspect(copy, reads=False)
         await context.catalog.offer(copy.group, copy.name, manifest, update.version.shared_at)
         if has_ended:
-            if update.room_bytes:
+            if update.quota_bytes:
                 await self._claim_room(download, Plan())
             await download.complete()
         return has_ended

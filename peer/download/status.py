@@ -28,7 +28,7 @@ from peer.storage.trash import location
 from peer.strategy.events import WaitReason
 from peer.swarm.swarm import Swarm
 from trimaran.formatting import format_names
-from trimaran.reports import Conflict, DownloadResult, Progress, Transfer, DownloadSource, State
+from trimaran.reports import Conflict, DownloadResult, DownloadSource, Progress, State, Transfer
 
 MAP_PARTS_MAX: Final = 100
 _WAIT_CODES: Final = {
@@ -36,7 +36,7 @@ _WAIT_CODES: Final = {
     WaitReason.NO_PEERS_NO_TRACKER: "no-peers",
     WaitReason.PIECES_MISSING: "missing-pieces",
     WaitReason.BUSY: "busy",
-    WaitReason.REFUSED: "token-rejected",
+    WaitReason.REJECTED: "token-rejected",
     WaitReason.TOKEN_EXPIRED: "token-expired",
 }
 
@@ -120,7 +120,7 @@ async def get_report(download: Download, seconds: float, *, checksum: bool) -> D
         is_own_copy=download.is_own_copy,
         trashed=len(download.trashed),
         trashed_changes=[str(copy.folder / row.path) for row in changes],
-        obeyed=download.obeyed,
+        unsafe_paths=download.unsafe_paths,
         outdated_files=download.outdated_files,
     )
 
@@ -192,7 +192,7 @@ def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
 
 
 def is_in_ps(copy: Copy) -> bool:
-    """A keeper may have thousands of files. They have a row only while they are downloaded."""
+    """A replica may have thousands of files. They have a row only while they are downloaded."""
     return copy.kept is None or copy.update is not None
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.api.computer import computer_name, machine_id
+from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_of
 from cluster.api.network.own_addresses import LOOPBACK, own_hosts
@@ -40,7 +40,7 @@ from state_machine.commands import ClaimTracker
 from trimaran.errors import ConflictError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.home import has_tracker, saved_ca_path, lock_holder, tracker_folder
+from trimaran.home import has_tracker, lock_holder, saved_ca_path, tracker_folder
 from trimaran.settings import HomeOptions
 
 log = logging.getLogger("trimaran.background")
@@ -91,8 +91,8 @@ async def join_as_tracker(
 
 def _node_id(suffix: str) -> str:
     """Name a node after its device, so that users can tell where it runs. `suffix` separates devices with one name."""
-    computer = re.sub(r"[^a-z0-9]+", "-", computer_name().lower()).strip("-")[:40]
-    return f"{computer or 'node'}-{suffix}"
+    device = re.sub(r"[^a-z0-9]+", "-", device_name().lower()).strip("-")[:40]
+    return f"{device or 'node'}-{suffix}"
 
 
 def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
@@ -150,7 +150,7 @@ def tracker_report(home: Path, *, is_alone: bool) -> str:
         sentences = [f"Members last contacted this device's tracker on {format_time(last)}."]
     if not own_hosts():
         sentences.append("This device has no network connection.")
-    elif is_alone and folder.new_computer_marker.exists():
+    elif is_alone and folder.new_device_marker.exists():
         sentences.append(
             f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
@@ -180,14 +180,14 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
 
-def _note_computer(folder: DataFolder) -> None:
+def _note_device(folder: DataFolder) -> None:
     """Record this device's machine id, and mark the tracker if it was copied or moved from another device."""
-    before = folder.computer.read_text(encoding="utf-8") if folder.computer.exists() else None
+    before = folder.device.read_text(encoding="utf-8") if folder.device.exists() else None
     if before != machine_id():
         if before is not None:
-            write_durably(folder.new_computer_marker, b"")
+            write_durably(folder.new_device_marker, b"")
             folder.reached.unlink(missing_ok=True)
-        write_durably(folder.computer, machine_id().encode())
+        write_durably(folder.device, machine_id().encode())
 
 
 async def _start(home: Path) -> LocalCluster:
@@ -199,7 +199,7 @@ async def _start(home: Path) -> LocalCluster:
         not noted.exists() or len(noted.read_text().split()) < 2
     )
     _write_claim(home, config, is_founder=first_members == {config.node_id})
-    _note_computer(config.folder)
+    _note_device(config.folder)
     with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.
         async with asyncio.timeout(ORPHAN_SECONDS_MAX):
             while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110

@@ -45,11 +45,11 @@ from peer.paths import METADATA_FOLDER
 from peer.settings import SyncOptions
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.storage.index import TrashRow
-from peer.storage.unsafe_paths import first_unsafe_path, refuse_group_folder, refuse_homes
+from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder, reject_homes
 from trimaran.errors import ConflictError, NoSpaceError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.ownership import make_own_folder
-from trimaran.reports import Conflict, SyncFolder, SkippedShare, State
+from trimaran.reports import Conflict, SkippedShare, State, SyncFolder
 
 log = logging.getLogger("trimaran.peer.follow")
 
@@ -101,7 +101,7 @@ class _Group:
         due = [files[name] for name in self.plan.coming if name in files]
         stalled = {file.name: held for file in due if (held := self.line.why_stalled(file))}
         coming = [file for file in due if file.name not in stalled and file.name not in self.rechecked]
-        held_back = [
+        skipped = [
             SkippedShare(
                 name=name,
                 code=held.code,
@@ -109,15 +109,15 @@ class _Group:
                 is_intentional=held.is_intentional,
                 since=None if held.is_intentional else files[name].shared_at,
             )
-            for name, held in (self.plan.held_back | stalled).items()
+            for name, held in (self.plan.skipped | stalled).items()
             if name in files
         ]
-        times = [*(file.shared_at for file in coming), *(each.since for each in held_back)]
+        times = [*(file.shared_at for file in coming), *(each.since for each in skipped)]
         return msgspec.structs.replace(
             _report(self.followed, self.plan.here + len(due) - len(coming) - len(stalled), self.reason),
             reason_code=self.reason_code,
             coming=len(coming),
-            held_back=held_back,
+            skipped=skipped,
             behind_since=min(filter(None, times), default=None),
             conflicts=self.conflicts + (self.mirror.not_mirrored if self.mirror else []),
             old_versions=len(trash),
@@ -129,7 +129,7 @@ class _Group:
 
     def stuck(self) -> dict[str, str]:
         """Return why files stand still although nothing has failed, by name. Members may read it."""
-        held = {name: each for name, each in self.plan.held_back.items() if name not in self.line.attempts}
+        held = {name: each for name, each in self.plan.skipped.items() if name not in self.line.attempts}
         for name, attempt in self.line.attempts.items():
             if stalled := self.line.why_stalled(attempt.file):
                 held[name] = stalled
@@ -164,11 +164,11 @@ def _report(followed: Followed, here: int, reason: str) -> SyncFolder:
         include=options.only,
         exclude=options.exclude,
         max_size_bytes=options.max_size_bytes,
-        quota_bytes=options.room_bytes,
+        quota_bytes=options.quota_bytes,
         command=options.command,
         here=here,
         coming=0,
-        held_back=[],
+        skipped=[],
         reason=reason,
     )
 
@@ -285,8 +285,8 @@ class GroupFollower:
         context = self._context
         folder = folder.expanduser().absolute()
         Rules(options)  # raises TrimaranError for a bad pattern
-        refuse_group_folder(name, folder)
-        await asyncio.to_thread(refuse_homes, context.home.folder, folder / METADATA_FOLDER)
+        reject_group_folder(name, folder)
+        await asyncio.to_thread(reject_homes, context.home.folder, folder / METADATA_FOLDER)
         await asyncio.to_thread(check_command, options.command, folder)
         with translated_errors():
             await context.agent.ensure_token(name)
@@ -324,7 +324,7 @@ class GroupFollower:
         self.files_listed(name, listed)
         await self._make_plan(group)
         await self.reporter.flush(name)
-        return group.report(self.reporter.refusal(name))
+        return group.report(self.reporter.rejection(name))
 
     async def unfollow(self, name: str) -> None:
         """See `Client.unfollow`. Raises TrimaranError."""
@@ -357,7 +357,7 @@ class GroupFollower:
                 trash = await asyncio.to_thread(self._context.trash.rows, Path(group.followed.folder))
             await self._make_plan(group)
             own = [row for row in trash if row.group_key == str(group.key)]
-            reports.append(group.report(self.reporter.refusal(name), own))
+            reports.append(group.report(self.reporter.rejection(name), own))
         return reports
 
     async def _save(self) -> None:
@@ -538,7 +538,7 @@ class GroupFollower:
     async def _ask_for_peers(self, group: _Group) -> int:
         """For the files that wait: not every new peer has an event. Return how many were read. Raises TrackerError."""
         client, name = self._context.client, group.followed.group
-        wanted = {each for each, held in group.plan.held_back.items() if not held.is_intentional}
+        wanted = {each for each, held in group.plan.skipped.items() if not held.is_intentional}
         files = group.files.by_name.values()
         waiting = [
             file.name
@@ -598,7 +598,9 @@ class GroupFollower:
             folder = group.followed.folder
             group.plan, group.reason_code = Plan(0, [], {}), "directory-missing"
             group.reason = f"{folder} is gone, or its disk is not connected ({error.strerror})"
-            group.reason += f"; if you moved it or deleted {METADATA_FOLDER} in it, add the synced folder again"
+            group.reason += (
+                f"; if you moved it or deleted {METADATA_FOLDER} in it, add the synced folder again"
+            )
             self._tell(group, failure=f"the synced folder is unavailable ({error.strerror})")
         return group.plan
 
@@ -615,12 +617,12 @@ class GroupFollower:
         began_at = time.monotonic()
         await asyncio.to_thread((folder / METADATA_FOLDER).stat)
         copies = {file.name: self._copy_in_folder(group, file) async for file in _paced(files)}
-        refused = {
+        rejected = {
             name: await self._rename(group, copy)
             for name, copy in copies.items()
             if copy and copy.top != name
         }
-        if refused:  # a rename may forget a copy
+        if rejected:  # a rename may forget a copy
             copies = {file.name: self._copy_in_folder(group, file) async for file in _paced(files)}
         names = await asyncio.to_thread(lambda: {name for name in copies if os.path.lexists(folder / name)})
         if group.mirror and only is None:
@@ -647,18 +649,18 @@ class GroupFollower:
                 name=file.name,
                 size_bytes=file.size_bytes,
                 is_folder=file.kind == "folder",
-                local=Local.EARLIER if refused.get(file.name) else local[file.name],
+                local=Local.EARLIER if rejected.get(file.name) else local[file.name],
                 was_here=file.name in followed.arrived and not followed.options.mirror,
                 was_shared_before=followed.skipped.get(file.name) == file.manifest_id,
                 is_downloading=bool((copy := copies[file.name]) and copy.update),
-                obstacle=refused.get(file.name) or self._obstacle(group, file, copy, local[file.name]),
+                obstacle=rejected.get(file.name) or self._obstacle(group, file, copy, local[file.name]),
             )
             for file in files
         )
         if self._groups.get(followed.group) is group:
             for file in files:
                 if group.standings.is_as_at(began_at, file):
-                    held = plan.held_back.get(file.name)
+                    held = plan.skipped.get(file.name)
                     self._note_standing(group, file, copies[file.name], local[file.name], held)
             self._tell(group)
         return plan
@@ -673,7 +675,9 @@ class GroupFollower:
         if group.mirror and group.mirror.is_put_right_soon(copy):
             local = Local.EARLIER
         sync_status, why = standing_of(local, copy, held, group.line.setback(file), group.commands)
-        group.standings.note(file, sync_status, why.replace(group.followed.folder, "FOLDER"))  # members read it
+        group.standings.note(
+            file, sync_status, why.replace(group.followed.folder, "FOLDER")
+        )  # members read it
 
     def _copy_in_folder(self, group: _Group, file: t.FileView) -> Copy | None:
         """Return the copy of a file in the followed folder. After a rename it still has its old name there."""
@@ -762,7 +766,7 @@ class GroupFollower:
             if not group.files.has(attempt.file):
                 await self._stop_waiting(group, name)  # the next attempt gives the download the new version
                 self._touch(group, name)
-        unwanted = {name for name, held in plan.held_back.items() if held.is_intentional}
+        unwanted = {name for name, held in plan.skipped.items() if held.is_intentional}
         for download in self._downloads_of(group):
             if download.copy.is_removed or download.copy.name in unwanted:
                 with contextlib.suppress(OSError):
@@ -795,14 +799,14 @@ class GroupFollower:
         followed, name = group.followed, file.name
         folder, has_arrived = Path(followed.folder), False
         try:
-            refuse_group_folder(followed.group, folder)
+            reject_group_folder(followed.group, folder)
             await self._context.agent.ensure_token(followed.group)  # a saved token may be of an earlier group
             if self._context.agent.credentials.group_id(followed.group) != followed.group_id:
                 return
             wish = Wish(
                 mode=group.mirror.mode(self._copy_in_folder(group, file)) if group.mirror else Mode.FOLLOW,
                 selection=group.selection,
-                room_bytes=followed.options.room_bytes,
+                quota_bytes=followed.options.quota_bytes,
                 may_begin=lambda copy: not copy.is_pinned and group.commands.may_update(copy),
             )
             had = (copy := self._copy_in_folder(group, file)) and copy.version

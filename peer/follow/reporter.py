@@ -25,7 +25,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import TrackerError, Unavailable
 from peer.download.download import DownloadContext
-from peer.errors import is_refusal
+from peer.errors import is_rejection
 from peer.home.saved_setting import SavedSetting
 from state_machine import limits
 from state_machine.schema.sync_reports import notes_bytes
@@ -62,9 +62,7 @@ class Findings(Struct, frozen=True):
     def report(self) -> t.SyncReport:
         """The notes name the newest files that are not done. If there are more, spans tell of the rest."""
         if self.failure:
-            return t.SyncReport(
-                seen_revision=self.seen_revision, others="failed", why=_line(self.failure)
-            )
+            return t.SyncReport(seen_revision=self.seen_revision, others="failed", why=_line(self.failure))
         behind = [name for name, file in self.files.items() if file.sync_status in ("fetching", "failed")]
         unwanted = [name for name, file in self.files.items() if file.sync_status == "unwanted"]
         names = self._newest(behind, limits.SYNC_NOTES_MAX)
@@ -150,7 +148,7 @@ class _Row(Struct):
     is_sure: bool = False  # that they have `sent`
     has_failed: bool = False  # a report may still be on its way
     revision: int = 0  # of their last answer
-    refusal: str = ""
+    rejection: str = ""
     failures: int = 0
     not_before: float = 0.0
     repeat_at: float = 0.0
@@ -186,9 +184,9 @@ class Reporter:
                 row.is_sure, row.not_before = False, 0.0
         self._changed.set()
 
-    def refusal(self, group: str) -> str:
+    def rejection(self, group: str) -> str:
         """Why the trackers do not list this follower; "" if nothing is known against it."""
-        return self._rows[group].refusal if group in self._rows else ""
+        return self._rows[group].rejection if group in self._rows else ""
 
     async def flush(self, group: str) -> None:
         """Try to report now, so that the user's next command sees it."""
@@ -226,11 +224,11 @@ class Reporter:
             except TrackerError as error:
                 row.failures += 1
                 pause_seconds = backoff_seconds(row.failures, RETRY_SECONDS, self._pause_seconds_max, _random)
-                if not is_refusal(error):
+                if not is_rejection(error):
                     row.not_before = time.monotonic() + pause_seconds
                     return
                 log.info("the trackers do not list this device as syncing %s: %s", group, error.message)
-                row.refusal = error.message
+                row.rejection = error.message
                 row.not_before = time.monotonic() + backoff_seconds(
                     row.failures, 1.0, REPEAT_SECONDS, _random
                 )
@@ -259,7 +257,7 @@ class Reporter:
         else:
             raise Unavailable("a concurrent report took precedence")
         row.has_failed = False
-        row.sent, row.is_sure, row.failures, row.refusal = findings, True, 0, ""
+        row.sent, row.is_sure, row.failures, row.rejection = findings, True, 0, ""
         row.repeat_at = time.monotonic() + REPEAT_SECONDS * _random.uniform(0.7, 1.0)
 
     async def _set_listed(self, group: str, *, is_listed: bool) -> None:

@@ -1,4 +1,4 @@
-"""The rules for a followed group: which of its files arrive, in which order, and why others are held back.
+"""The rules for a followed group: which of its files arrive, in which order, and why others are skipped.
 
 `follower.py` applies them. They do no I/O, so that tests can compare them with a simple model.
 """
@@ -16,7 +16,7 @@ from peer.settings import SyncOptions
 
 
 class Kind(Enum):
-    """Of the reason why a file is held back."""
+    """Of the reason why a file is skipped."""
 
     UNWANTED = auto()  # by the user's options
     DELETED = auto()  # by the user
@@ -65,7 +65,7 @@ class GroupFile(Struct, frozen=True, kw_only=True):
 class Plan(Struct, frozen=True):
     here: int
     coming: list[str]  # names, in the order in which the files should arrive
-    held_back: dict[str, HoldReason]  # by name
+    skipped: dict[str, HoldReason]  # by name
 
 
 class Rules:
@@ -78,16 +78,16 @@ class Rules:
 
     def plan(self, files: Iterable[GroupFile]) -> Plan:
         """Decide about all files of a group. Smaller files come first. Each download decides itself whether it fits."""
-        here, wanted, held_back = 0, [], {}
+        here, wanted, skipped = 0, [], {}
         for file in sorted(files, key=lambda file: file.name):
             if file.local in (Local.CURRENT, Local.SHARED):
                 here += 1
             elif held := self._why_held(file):
-                held_back[file.name] = held
+                skipped[file.name] = held
             else:
                 wanted.append(file)
         wanted.sort(key=lambda file: (not file.is_downloading, file.size_bytes))
-        return Plan(here, [file.name for file in wanted], held_back)
+        return Plan(here, [file.name for file in wanted], skipped)
 
     def _why_held(self, file: GroupFile) -> HoldReason | None:
         """What the user has chosen comes before what is in the way."""

@@ -5,19 +5,19 @@ from __future__ import annotations
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cluster.api import certificates
-from cluster.api.computer import computer_name
+from cluster.api.device import device_name
 from cluster.api.invite_links import hash_of
-from cluster.api.types import NewComputerBody
+from cluster.api.types import NewDeviceBody
 from peer.home.saved_credentials import SavedCredentials
 
 
-def new_computer_body(secret: str, account: SavedCredentials, key: ec.EllipticCurvePrivateKey) -> NewComputerBody:
+def new_device_body(secret: str, account: SavedCredentials, key: ec.EllipticCurvePrivateKey) -> NewDeviceBody:
     """Return the request that registers the device with `key`, and makes `account.password` its device password."""
-    return NewComputerBody(
+    return NewDeviceBody(
         user=account.user,
         secret=secret,
         peer_id=certificates.peer_id_of_key(key.public_key()),
         csr_pem=certificates.peer_request(key),
-        name=computer_name(),
+        name=device_name(),
         password_hash=hash_of(account.password),
     )

@@ -33,7 +33,7 @@ from peer.manifest import Manifest, ManifestError, ManifestMismatchError
 from state_machine.schema.names import ANY_KEY, is_key_user, name_error
 from trimaran.errors import ConflictError, UsageError
 from trimaran.home import STATE_FILE, check_home_format, has_tracker
-from trimaran.ownership import refuse_foreign_home
+from trimaran.ownership import reject_foreign_home
 
 KEY_FILE = "peer.key"
 ACCOUNT_FILE = "account.json"
@@ -68,7 +68,7 @@ class Home:
         try:
             # The user may have chosen an existing folder, so its mode is left unchanged.
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            refuse_foreign_home(self.folder)
+            reject_foreign_home(self.folder)
             check_home_format(self.state_file)
             self.manifests.mkdir(mode=0o700, exist_ok=True)
             with contextlib.suppress(PermissionError):

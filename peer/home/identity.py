@@ -37,7 +37,7 @@ class SignIn(Struct, frozen=True):
     session: str  # The session token.
     expires_at: str = ""  # RFC 3339, or empty if the session does not expire.
     since_seconds: float = 0.0  # The Unix time at which the session was issued, by this device's clock.
-    is_refused: bool = False  # Whether the trackers rejected the session at its last use.
+    is_rejected: bool = False  # Whether the trackers rejected the session at its last use.
 
 
 def load_sign_in(home: Path) -> SignIn | None:
@@ -101,11 +101,11 @@ class Identity:
             self._save_sign_in(SignIn(sign_in.user, session, expires_at, time.time()))
             return True
 
-    def note_refusal(self, sign_in: SignIn) -> None:
+    def note_rejection(self, sign_in: SignIn) -> None:
         """Record that the trackers reject `sign_in`, unless it was replaced meanwhile. Blocks. Raises `OSError`."""
         with self._sign_in_lock:
             if self.sign_in is sign_in:
-                self._save_sign_in(msgspec.structs.replace(sign_in, is_refused=True))
+                self._save_sign_in(msgspec.structs.replace(sign_in, is_rejected=True))
 
     def _save_sign_in(self, sign_in: SignIn | None) -> None:
         if sign_in is None:

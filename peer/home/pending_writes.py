@@ -26,7 +26,7 @@ log = logging.getLogger("trimaran.peer.writes")
 # a group, was removed and joins again must not get the response to the first request.
 KEY_SECONDS_MAX: Final = 600.0
 # The errors that reject the saved key itself. The write is then retried with a new key.
-_KEY_REFUSED_CODES: Final = frozenset({"request-mismatch", "request-too-old"})
+_KEY_REJECTED_CODES: Final = frozenset({"request-mismatch", "request-too-old"})
 
 A = TypeVar("A")
 
@@ -48,7 +48,7 @@ class PendingWrites:
             try:
                 return await self._write(intent, saved_key, write)
             except TrackerError as error:
-                if error.code not in _KEY_REFUSED_CODES:
+                if error.code not in _KEY_REJECTED_CODES:
                     raise
         key = new_key()
         try:

@@ -86,7 +86,7 @@ class Update(Struct, kw_only=True):
     selection: Selection = Selection()
     is_pinned: bool = False  # The user asked for this version, so a newer one does not supersede it.
     umask: int | None = None  # The umask of the command that started the download, or None for the daemon's.
-    room_bytes: int = 0  # The quota of the synced folder, including its trash. 0 is unlimited.
+    quota_bytes: int = 0  # The quota of the synced folder, including its trash. 0 is unlimited.
     # The name of the hidden staging folder next to the copy. It is saved just before the folder is created.
     staging: str = ""
     # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
@@ -125,7 +125,7 @@ class ReplicaRecord(Struct, kw_only=True):
     removed_era: int = 0
     # The share is orphaned: the trackers list it neither as current nor as deleted.
     is_forgotten: bool = False
-    has_obeyed_name: bool = False  # The share contains an unsafe path, so its folder has a hidden name.
+    has_unsafe_path: bool = False  # The share contains an unsafe path, so its folder has a hidden name.
 
 
 class Copy(Struct, kw_only=True, eq=False):

@@ -26,10 +26,10 @@ import msgspec
 from msgspec import Struct
 
 from cluster.client.errors import TrackerError
-from peer.errors import is_refusal, translated_errors
+from peer.errors import is_rejection, translated_errors
 from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
-from peer.settings import PublicLinkAddress, PeerSettings
+from peer.settings import PeerSettings, PublicLinkAddress
 from peer.sharing.catalog import Holding, SharingContext
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
@@ -41,10 +41,10 @@ log = logging.getLogger("trimaran.peer.public_links")
 LINKS_MAX: Final = 1000
 SECRET_BYTES: Final = 16
 RETRY_SECONDS: Final = 1.0  # The delay after a failed attempt to confirm a grant.
-_SETTING: Final = "guest-links"
+_SETTING: Final = "public-links"
 
 
-class GuestLink(Struct, kw_only=True):
+class PublicLink(Struct, kw_only=True):
     """One public link. It is persisted, so fields must keep their names and new fields need defaults."""
 
     secret: str
@@ -71,7 +71,7 @@ class GuestLink(Struct, kw_only=True):
         return ShareKey(self.group, self.name, self.manifest_id)
 
 
-def link_path(link: GuestLink, *parts: str) -> str:
+def link_path(link: PublicLink, *parts: str) -> str:
     """Return the URL path of a link, or of the file at `parts` inside a linked folder.
 
     The secret is in the path because libtorrent rejects web seeds on the local network that have a query
@@ -83,7 +83,7 @@ def link_path(link: GuestLink, *parts: str) -> str:
 class _Saved(Struct):
     """The record that is stored in the home's database, as MessagePack."""
 
-    links: list[GuestLink] = []
+    links: list[PublicLink] = []
     address: PublicLinkAddress = PublicLinkAddress()
     url: str = ""  # The most recent base URL of the links.
 
@@ -94,7 +94,7 @@ class PublicLinkContext(SharingContext, Protocol):
     settings: PeerSettings
 
 
-class GuestLinks:
+class PublicLinks:
     """The public links of this home. Use it only on the event loop.
 
     `on_change` is called whenever a link may have become unservable, so that the server can abort its
@@ -116,7 +116,7 @@ class GuestLinks:
         self._save_lock = asyncio.Lock()
         self.on_change: Callable[[], None] = lambda: None
 
-    def __iter__(self) -> Iterator[GuestLink]:
+    def __iter__(self) -> Iterator[PublicLink]:
         return iter(self._links.values())
 
     def __len__(self) -> int:
@@ -124,12 +124,12 @@ class GuestLinks:
 
     # --- validation -----------------------------------------------------------------------------
 
-    def find(self, secret: str) -> GuestLink | None:
+    def find(self, secret: str) -> PublicLink | None:
         """Return the link with this secret, or None if it is unknown, expired or revoked."""
         link = self._links.get(secret)
         return None if link is None or self._is_revoked(link) else link
 
-    def served(self, link: GuestLink) -> GroupKey | None:
+    def served(self, link: PublicLink) -> GroupKey | None:
         """Return the link's group if the link may be served now, and otherwise None.
 
         None can be temporary, for example while the grant is unconfirmed.
@@ -141,11 +141,11 @@ class GuestLinks:
         # Without a fresh token, the user may no longer be a member.
         if link.secret in self._unconfirmed or not credentials.has_fresh_token(link.group):
             return None
-        if not catalog.knows((group, link.manifest_id)) or catalog.why_refused(group, link.key):
+        if not catalog.knows((group, link.manifest_id)) or catalog.why_rejected(group, link.key):
             return None
         return group
 
-    def _is_revoked(self, link: GuestLink) -> bool:
+    def _is_revoked(self, link: PublicLink) -> bool:
         """Return whether the link is permanently invalid, which includes expiry."""
         catalog = self._context.catalog
         copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
@@ -168,7 +168,7 @@ class GuestLinks:
         """
         self._delete([link for link in self if self._is_revoked(link)])
 
-    def _delete(self, links: list[GuestLink]) -> None:
+    def _delete(self, links: list[PublicLink]) -> None:
         for link in links:
             del self._links[link.secret]
             self._is_saved = False
@@ -185,7 +185,7 @@ class GuestLinks:
             # Suspend the links until their grants are checked. The setting may be older than a link.
             self._unconfirmed.update(link.secret for link in links)
 
-    def _queue_confirmation(self, links: list[GuestLink]) -> None:
+    def _queue_confirmation(self, links: list[PublicLink]) -> None:
         self._to_confirm.update(link.secret for link in links)
         self._is_confirmation_due.set()
 
@@ -199,12 +199,12 @@ class GuestLinks:
             self._is_confirmation_due.clear()
             self.on_change()
 
-    async def _confirm(self, link: GuestLink) -> None:
+    async def _confirm(self, link: PublicLink) -> None:
         try:
             response = await self._context.client.show_file(link.group, link.name)
             is_granted = response.public_link_grant == link.grant
         except TrackerError as error:
-            if not is_refusal(error):
+            if not is_rejection(error):
                 self._to_confirm.add(link.secret)
                 await asyncio.sleep(RETRY_SECONDS)
                 return
@@ -216,7 +216,7 @@ class GuestLinks:
 
     # --- creation and revocation ----------------------------------------------------------------
 
-    async def make(self, group: str, name: str, valid_seconds: int) -> GuestLink:
+    async def make(self, group: str, name: str, valid_seconds: int) -> PublicLink:
         """Create and save a link to the current version of a share. Raises TrimaranError.
 
         The group must allow public links, and this device must have a complete, unmodified copy of the
@@ -229,7 +229,7 @@ class GuestLinks:
         if response.public_link_grant is None:
             raise DeniedError(
                 f"The owner of {group} has not enabled public links.",
-                code="guest-links-off",
+                code="public-links-off",
                 hint=f"The owner can enable them: {command_line('group config', group, 'public_links', 'true')}",
             )
         file = response.file
@@ -247,7 +247,7 @@ class GuestLinks:
                 hint=f"Revoke a link: {command_line('link revoke', 'LINK')}",
             )
         now_ms = time.time_ns() // 1_000_000
-        link = GuestLink(
+        link = PublicLink(
             secret=secrets.token_urlsafe(SECRET_BYTES),
             group=group,
             name=name,
@@ -272,7 +272,7 @@ class GuestLinks:
         if not await self._save():
             raise _disk_full("No link was created.")
 
-    async def end(self, reference: str) -> GuestLink:
+    async def end(self, reference: str) -> PublicLink:
         """Revoke the link with this ID, secret or URL, and abort its transfers. Raises TrimaranError."""
         segments = reference.split("/")
         link = next((link for link in self if link.link_id == reference or link.secret in segments), None)
@@ -314,7 +314,7 @@ class GuestLinks:
         if self._links or not self._is_saved:
             await self._save()
 
-    def report(self, link: GuestLink) -> PublicLinkInfo:
+    def report(self, link: PublicLink) -> PublicLinkInfo:
         """Describe a link for the user. The result's `reason` is empty if the link is fully available."""
         if not self.served(link):
             reason = "it is temporarily unavailable"
@@ -339,7 +339,7 @@ def _has_intact_copy(context: PublicLinkContext, key: ShareKey) -> bool:
     return False
 
 
-def saved_guest_links(database: StateDatabase) -> list[PublicLinkInfo]:
+def saved_public_links(database: StateDatabase) -> list[PublicLinkInfo]:
     """Describe the unexpired links in the database, for use while the daemon is stopped. Blocks."""
     saved = _load(database)
     now_ms = time.time() * 1000
@@ -355,7 +355,7 @@ def _load(database: StateDatabase) -> _Saved:
     return _Saved() if body is None else msgspec.msgpack.decode(body, type=_Saved)
 
 
-def _report(link: GuestLink, url: str, reason: str) -> PublicLinkInfo:
+def _report(link: PublicLink, url: str, reason: str) -> PublicLinkInfo:
     is_folder = link.kind == "folder"
     return PublicLinkInfo(
         link_id=link.link_id,

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
-from peer.public_links.links import GuestLink, link_path
+from peer.public_links.links import PublicLink, link_path
 from state_machine.schema.timestamps import rfc3339
 from trimaran.formatting import format_size, format_time
 
@@ -36,12 +36,12 @@ HEADERS: Final = {
 }
 
 
-def file_page(link: GuestLink) -> str:
+def file_page(link: PublicLink) -> str:
     """Return the landing page of a link to a single file."""
     return _page(link.name, _summary(link) + _download_button(f"{link_path(link)}?download=1"))
 
 
-def folder_page(link: GuestLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
+def folder_page(link: PublicLink, folder: Sequence[str], entries: Sequence[tuple[str, int, bool]]) -> str:
     """Return the index of the folder at the path `folder` inside a link.
 
     Each entry is (name, size in bytes, whether it is a folder).
@@ -72,7 +72,7 @@ def _page(title: str, body: str) -> str:
     )
 
 
-def _summary(link: GuestLink) -> str:
+def _summary(link: PublicLink) -> str:
     size, until = format_size(link.size_bytes), format_time(rfc3339(link.expires_ms))
     return (
         f"<p>{size}, from {_isolated(link.made_by)}. The link works until {until}, by the sender's clock.</p>"

@@ -29,8 +29,8 @@ from cluster.api.network.acceptor import network_of
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.public_links import pages
-from peer.public_links.links import PublicLinkContext, GuestLink, GuestLinks
-from peer.public_links.ranges import requested_range, content_range
+from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks
+from peer.public_links.ranges import content_range, requested_range
 from peer.settings import PublicLinkAddress
 from peer.sharing.listener import SERVER_NAME, LimitedServer
 from peer.sharing.uploads import Uploads, reset
@@ -54,12 +54,12 @@ _INTERNET_URL: Final = "https://192.0.2.1"
 class PublicLinkServer:
     """Serves the public links within the peer's upload limit. Use it only on the event loop."""
 
-    def __init__(self, context: PublicLinkContext, links: GuestLinks, uploads: Uploads) -> None:
+    def __init__(self, context: PublicLinkContext, links: PublicLinks, uploads: Uploads) -> None:
         self._context = context
         self._links = links
         self._had_links = len(links) > 0
         self._uploads = uploads
-        self._transfers: dict[asyncio.Transport, GuestLink] = {}  # The connections that are sending a file.
+        self._transfers: dict[asyncio.Transport, PublicLink] = {}  # The connections that are sending a file.
         self._runner: web.ServerRunner | None = None
         self._http: LimitedServer | None = None
         self._start_lock = asyncio.Lock()
@@ -181,7 +181,7 @@ class PublicLinkServer:
         return _html(pages.folder_page(link, folder, entries))
 
     async def _send_file(
-        self, request: web.BaseRequest, link: GuestLink, group: GroupKey, entry: FileEntry
+        self, request: web.BaseRequest, link: PublicLink, group: GroupKey, entry: FileEntry
     ) -> web.StreamResponse:
         """Send a file or the requested range of it, after evaluating the conditional headers."""
         size_bytes = entry.size_bytes
@@ -235,7 +235,7 @@ class PublicLinkServer:
         self,
         request: web.BaseRequest,
         response: web.StreamResponse,
-        link: GuestLink,
+        link: PublicLink,
         group: GroupKey,
         part: tuple[FileEntry, int, int],
     ) -> bool:

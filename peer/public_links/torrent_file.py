@@ -18,7 +18,7 @@ from fastbencode import bencode
 from cluster.api.durable_files import write_durably
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.public_links.links import PublicLinkContext, GuestLink, GuestLinks, link_path
+from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks, link_path
 from trimaran.errors import ConflictError, IntegrityError, TrimaranError, UsageError
 from trimaran.hints import command_line
 from trimaran.reports import OnProgress, Progress, State
@@ -27,7 +27,7 @@ PROGRESS_SECONDS: Final = 0.25
 
 
 async def write_torrent(
-    context: PublicLinkContext, links: GuestLinks, link: GuestLink, path: Path, on_progress: OnProgress
+    context: PublicLinkContext, links: PublicLinks, link: PublicLink, path: Path, on_progress: OnProgress
 ) -> None:
     """Write a link's torrent to a new file, and record it in the link. Raises TrimaranError and OSError."""
     if os.path.lexists(path):
@@ -48,7 +48,7 @@ async def write_torrent(
 
 
 async def _hash_pieces(
-    context: PublicLinkContext, link: GuestLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
+    context: PublicLinkContext, link: PublicLink, group: GroupKey, manifest: Manifest, on_progress: OnProgress
 ) -> list[bytes]:
     """Return the SHA-1 of each piece. The store verifies what it reads, so damaged data is never hashed."""
 
@@ -73,7 +73,7 @@ async def _hash_pieces(
     return hashes
 
 
-def _info_dictionary(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
+def _info_dictionary(link: PublicLink, manifest: Manifest, hashes: list[bytes]) -> dict[bytes, Any]:
     """Return the torrent's info dictionary, whose SHA-1 is the info hash."""
     if not manifest.size_bytes:
         raise UsageError(
@@ -95,7 +95,7 @@ def _info_dictionary(link: GuestLink, manifest: Manifest, hashes: list[bytes]) -
     return info | {b"files": files}
 
 
-def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
+def _torrent(link: PublicLink, info: dict[bytes, Any], url: str) -> bytes:
     # For a folder, clients append its name and the path of each file.
     web_seed = url + (link_path(link) if link.kind == "file" else f"/s/{link.secret}/")
     torrent: dict[bytes, Any] = {
@@ -107,7 +107,7 @@ def _torrent(link: GuestLink, info: dict[bytes, Any], url: str) -> bytes:
     return bytes(bencode(torrent))
 
 
-def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
+def _progress(link: PublicLink, done_bytes: int, seconds: float) -> Progress:
     return Progress(
         group=link.group,
         name=link.name,
@@ -121,7 +121,7 @@ def _progress(link: GuestLink, done_bytes: int, seconds: float) -> Progress:
     )
 
 
-def _source_changed_error(link: GuestLink) -> TrimaranError:
+def _source_changed_error(link: PublicLink) -> TrimaranError:
     return IntegrityError(
         f"{link.name} has changed on disk since it was shared. No link was created.",
         code="source-changed",

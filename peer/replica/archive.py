@@ -1,4 +1,4 @@
-"""A keeper's folder on the disk. All functions block, and raise OSError.
+"""A replica's folder on the disk. All functions block, and raise OSError.
 
 The current version of each file is a copy like any other. The files that only earlier versions have are in the folder's
 trash, where they never expire (`Reason.KEPT`). Each kept copy has its own, so deleting one costs no other a byte.
@@ -27,11 +27,11 @@ from peer.storage.trash import location, make_trash
 from peer.storage.update import recover
 from trimaran.reports import State
 
-_OWNER = f"{METADATA_FOLDER}/replica"  # names the group and the peer, so that no two keepers use one folder
+_OWNER = f"{METADATA_FOLDER}/replica"  # names the group and the peer, so that no two replicas use one folder
 
 
 def owner_of(folder: Path) -> tuple[str, str] | None:
-    """Return the group's key and the peer's id; None if this is no keeper's folder, or its disk is away."""
+    """Return the group's key and the peer's id; None if this is no replica's folder, or its disk is away."""
     try:
         group, _, peer_id = (folder / _OWNER).read_text(errors="replace").strip().rpartition(" ")
     except OSError:
@@ -56,9 +56,9 @@ def used_bytes(context: DownloadContext, group: GroupKey, folder: Path) -> int:
     return index.used_bytes(group, str(folder)) + index.unevictable_trash_bytes(group, str(folder))
 
 
-def free_bytes(context: DownloadContext, group: GroupKey, folder: Path, room_bytes: int) -> int:
+def free_bytes(context: DownloadContext, group: GroupKey, folder: Path, quota_bytes: int) -> int:
     free = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
-    return min(free, room_bytes - used_bytes(context, group, folder)) if room_bytes else free
+    return min(free, quota_bytes - used_bytes(context, group, folder)) if quota_bytes else free
 
 
 def move(context: DownloadContext, copy: Copy, top: str) -> None:
@@ -142,7 +142,7 @@ def end_versions(context: DownloadContext, copy: Copy, ended: Set[str], now: flo
 
 
 def delete_duplicates(context: DownloadContext, copy: Copy) -> None:
-    """Delete from the history what the keeper has twice, as after a revert or a repair. The file that stays is read first."""
+    """Delete from the history what the replica has twice, as after a revert or a repair. The file that stays is read first."""
     by_content: dict[bytes, list[TrashRow]] = {}
     for row in context.store.index.history_rows(copy):
         by_content.setdefault(row.content, []).append(row)
@@ -165,7 +165,7 @@ def read_again(
 ) -> Iterator[tuple[str, bool]]:
     """Hash the files of a copy and of its history, in the order of their paths, from the one `after` on.
 
-    Yield each path, below the keeper's folder, and whether the file is sound. Damage in the history is noted in the index.
+    Yield each path, below the replica's folder, and whether the file is sound. Damage in the history is noted in the index.
     """
     index = context.store.index
     history = {str(location(row).relative_to(copy.folder)): row for row in index.history_rows(copy)}

@@ -1,7 +1,7 @@
-"""The holder: looks after the files that a keeper has of one group. It names them, reads them again, and lets them go.
+"""The holder: looks after the files that a replica has of one group. It names them, reads them again, and lets them go.
 
 It deletes only on the trackers' word: they have granted a release, an admin has purged a file, or a removed file's 30
-days are over by their clock and by this computer's. That the trackers do not know something is no such word, because
+days are over by their clock and by this device's. That the trackers do not know something is no such word, because
 they may have been restored from an old snapshot. Then it is *forgotten*: it stays, and the user is told.
 """
 
@@ -115,7 +115,7 @@ class Holder:
         except PathError:
             return copy.hidden_top
         is_current = not (kept.is_forgotten or kept.removed_at or kept.released_at)
-        is_harmless = not kept.has_obeyed_name and first_unsafe_path(copy.name) is None
+        is_harmless = not kept.has_unsafe_path and first_unsafe_path(copy.name) is None
         is_free = self._tops.get(fold(copy.name), copy) is copy
         return copy.name if is_current and is_harmless and is_free else copy.hidden_top
 
@@ -187,7 +187,7 @@ class Holder:
         """Look again at the listed versions that are not offered as kept: the file may have been restored, or its disk
         may be back. Return all versions that are kept whole."""
         offers = self._catalog.offers(self.group, copy.name)
-        offered = {each.manifest_id for each in offers if self._catalog.holding(each) is not Holding.REFUSED}
+        offered = {each.manifest_id for each in offers if self._catalog.holding(each) is not Holding.REJECTED}
         versions = kept_of(copy).versions
         lost = {each.manifest_id for each in offers if not each.is_kept}
         for manifest_id in listed.keys() & versions.keys():
@@ -262,7 +262,7 @@ class Holder:
             before = _summary(kept)
             if record is not None:
                 kept.removed_at, kept.removed_era = kept.removed_at or max(clocks), removed.era
-                for version in kept.versions.values():  # the record may be older than the keeper's memory
+                for version in kept.versions.values():  # the record may be older than the replica's memory
                     version.is_forgotten |= version.number > record.version
             elif kept.removed_era != removed.era:
                 kept.removed_at = None
@@ -292,9 +292,9 @@ class Holder:
         )
 
     async def leave_published_again(self, safe: Set[str], answer: t.AssignmentsResponse) -> None:
-        """Let forgotten files go like surplus ones, if another keeper has published all their versions again.
+        """Let forgotten files go like surplus ones, if another replica has published all their versions again.
 
-        That gave them another id. `safe` are the listed manifests that this keeper, or enough others, hold whole.
+        That gave them another id. `safe` are the listed manifests that this replica, or enough others, hold whole.
         """
         forgotten = [each for each in self.copies.values() if kept_of(each).is_forgotten]
         self.published_again = {each.id for each in forgotten if kept_of(each).versions.keys() <= safe}
@@ -307,7 +307,7 @@ class Holder:
                 await self._catalog.save(copy)
 
     async def note_forgotten(self, listed: t.FilesResponse, removed: t.RemovedFilesResponse) -> None:
-        """Note what restored trackers have forgotten, while this is no keeper to them. It changes no file."""
+        """Note what restored trackers have forgotten, while this is no replica to them. It changes no file."""
         files = {each.file_id: each for each in listed.files}
         records = {file.file_id: file for file in removed.files}
         for key, copy in list(self.copies.items()):

@@ -1,6 +1,6 @@
-"""What a keeper does about one file: claim it, fetch a version, release it, or delete it.
+"""What a replica does about one file: claim it, fetch a version, release it, or delete it.
 
-`keeper.py` applies these rules. They do no I/O, so that a simulation can run them for a year.
+`replica.py` applies these rules. They do no I/O, so that a simulation can run them for a year.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from peer.home.records import ReplicaVersion
 
 
 class Held(Struct, frozen=True, kw_only=True):
-    """What a keeper has of a file."""
+    """What a replica has of a file."""
 
     exists: bool = False  # it has begun to fetch the file
     whole: Container[str] = ()  # ids of the manifests of which it has all files
@@ -37,11 +37,15 @@ class Take(Struct, frozen=True):
     fetch: t.FileView | None
 
 
-def decide(assignment: t.AssignmentView, held: Held, may_fetch: Callable[[t.FileView], bool]) -> Take | Leave | None:
+def decide(
+    assignment: t.AssignmentView, held: Held, may_fetch: Callable[[t.FileView], bool]
+) -> Take | Leave | None:
     """The current version is fetched first, and then the earlier ones, the newest first."""
-    # The trackers know only what this keeper has announced, and nothing of the sound parts of a damaged version.
+    # The trackers know only what this replica has announced, and nothing of the sound parts of a damaged version.
     own = (
-        each for each in assignment.versions if each.manifest_id in held.whole or each.manifest_id in held.was_whole
+        each
+        for each in assignment.versions
+        if each.manifest_id in held.whole or each.manifest_id in held.was_whole
     )
     is_needed = held.has_forgotten or not {each.version for each in own} <= set(assignment.covered)
     if assignment.under_replicated is None and assignment.over_replicated and not is_needed:

@@ -34,20 +34,20 @@ Port = Annotated[int, Meta(ge=0, le=65_535)]
 # The type of `on_data`. It waits while the client is slow to read.
 SendData = Callable[[bytes | memoryview], Awaitable[None]]
 R = TypeVar("R")
-Performer = TypeVar("Performer", bound=Callable[..., Awaitable[Any]])
+Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
 HANDLERS: Final[dict[str, Callable[..., Awaitable[Any]]]] = {}  # By RPC method name.
 
 
-def performs(declared: Callable[..., Any]) -> Callable[[Performer], Performer]:
+def handles(declared: Callable[..., Any]) -> Callable[[Handler], Handler]:
     """Register the decorated function as the handler of the RPC method `declared`.
 
     The handler takes a `Host`, followed by the method's parameters without defaults. It may return any struct that
     has the fields of the method's result, and raise any exception that `user_error` converts.
     """
 
-    def register(performer: Performer) -> Performer:
-        HANDLERS[name_of(declared)] = performer
-        return performer
+    def register(handler: Handler) -> Handler:
+        HANDLERS[name_of(declared)] = handler
+        return handler
 
     return register
 

@@ -102,7 +102,9 @@ class SendLinkTrackers:
         self._search.own_addresses = body.addresses
         if not body.leaving:
             self._search.start_discovery()
-        return t.AnnounceResponse(lease_seconds=1800, announce_seconds=600, needs_full_announcement=False, dropped=[])
+        return t.AnnounceResponse(
+            lease_seconds=1800, announce_seconds=600, needs_full_announcement=False, dropped=[]
+        )
 
     async def check_peer(self, peer_id: str, addresses: list[str]) -> t.PeerCheckResponse:
         raise _api_problem(problems.NO_SUCH_ROUTE, "reachability cannot be checked without trackers")
@@ -179,7 +181,7 @@ class SendLinkTrackers:
     async def acknowledge_revocations(self, peer_id: str, epoch: int) -> t.Done:
         return t.Done()
 
-    async def list_quarantine(self, group: str) -> t.BansResponse:
+    async def list_bans(self, group: str) -> t.BansResponse:
         return t.BansResponse(peers=[])
 
     def within(self, seconds: float) -> Self:

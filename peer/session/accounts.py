@@ -14,9 +14,9 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 from cluster.api import certificates
-from cluster.api.computer import computer_name
+from cluster.api.device import device_name
 from cluster.api.invite_links import LinkError, parse_access_key
-from cluster.api.types import KeySessionResponse, KeySessionBody, SessionResponse, StatusResponse
+from cluster.api.types import KeySessionBody, KeySessionResponse, SessionResponse, StatusResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import is_unanswered, not_signed_in, translate_tracker_error, translated_errors
@@ -25,8 +25,8 @@ from peer.home.home import (
     HomeCluster,
     check_home_owner,
     check_kind_of_home,
-    home_cluster,
     discovered_trackers,
+    home_cluster,
 )
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.home.pending_writes import PendingWrites
@@ -67,7 +67,7 @@ async def sign_in_with_key(
         secret=parsed.secret,
         peer_id=certificates.peer_id_of_key(peer_key.public_key()),
         csr_pem=certificates.peer_request(peer_key),
-        name=computer_name(),
+        name=device_name(),
     )
     return await trackers.within(KEY_SIGN_IN_SECONDS_MAX).login_with_key(parsed.subject, body)
 
@@ -137,7 +137,9 @@ class AccountSession:
             )
         await self._save_cluster(answer.user)
         if is_key_user(user):
-            await asyncio.to_thread(save_credentials, self._home.folder, SavedCredentials(answer.user, password))
+            await asyncio.to_thread(
+                save_credentials, self._home.folder, SavedCredentials(answer.user, password)
+            )
         await self._use_session(answer)
         return LoginResult(user=answer.user, peer_id=self.identity.peer_id)
 
@@ -153,7 +155,7 @@ class AccountSession:
         answer = await self.tracker_client().login(user, password)
         trackers = self.tracker_client().as_session(answer.session)
         peer = await trackers.put_peer(
-            self.identity.peer_id, self.identity.certificate_request(), computer_name()
+            self.identity.peer_id, self.identity.certificate_request(), device_name()
         )
         await self.identity.set_certificate(peer.certificate_pem)
         return answer

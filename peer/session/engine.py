@@ -34,10 +34,10 @@ from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity
 from peer.home.records import ShareKey
 from peer.home.state_db import StateDatabase
-from peer.public_links.links import GuestLinks
+from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
-from peer.replica.keeper import Keeper
-from peer.replica.keepers import Keepers
+from peer.replica.replica import Replica
+from peer.replica.replicas import Replicas
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
 from peer.sharing.catalog import Catalog
@@ -143,8 +143,8 @@ class Engine:
             on_lack=self.catalog.lacks,
             connect=self.connections.accept,
         )
-        self.guest_links = GuestLinks(self, settings.guests)
-        self.guest_server = PublicLinkServer(self, self.guest_links, self.server.uploads)
+        self.public_links = PublicLinks(self, settings.public_links)
+        self.public_link_server = PublicLinkServer(self, self.public_links, self.server.uploads)
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
             identity=identity,
@@ -157,8 +157,8 @@ class Engine:
         )
         self.follower: GroupFollower = GroupFollower(self, self.downloads)
         self.agent.announcer.on_forgotten = self.follower.reporter.doubt
-        self.keepers = Keepers(self, self.downloads, self.publisher, self.changes.files_listed)
-        self.catalog.on_kept_changed = self._tell_keeper
+        self.replicas = Replicas(self, self.downloads, self.publisher, self.changes.files_listed)
+        self.catalog.on_kept_changed = self._tell_replica
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.on_join_requests: Callable[[], None] = lambda: None
@@ -185,11 +185,11 @@ class Engine:
         await asyncio.to_thread(self.store.cache.delete_folder)
         await self.catalog.restore()
         await self.source_watch.look()
-        await self.keepers.restore()
+        await self.replicas.restore()
         self.run_in_background(self.source_watch.run())
         self.run_in_background(self.folder_watch.run())
         self.run_in_background(self.readings.keep_tidying())
-        self.run_in_background(self.guest_links.keep_confirming())
+        self.run_in_background(self.public_links.keep_confirming())
         # Restore downloads before the agent starts, so that they learn what was removed meanwhile.
         self.downloads.restore()
         await self.agent.start()
@@ -203,8 +203,8 @@ class Engine:
             self._is_resumed = True
             await self.downloads.resume_all()
             self.follower.start()
-            self.keepers.start()
-            self.run_in_background(self.guest_server.keep_open())
+            self.replicas.start()
+            self.run_in_background(self.public_link_server.keep_open())
 
     async def _find_addresses(self, host: str, port: int) -> None:
         """Give the announcer the addresses at which other peers can reach this peer."""
@@ -260,14 +260,14 @@ class Engine:
         self.catalog.stop()
         await self.readings.stop()
         await self.follower.stop()
-        await self.keepers.stop()
+        await self.replicas.stop()
         await self.downloads.stop()
         await self.changes.settled()
         await self.peer_discovery.finish_reports()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self.guest_server.stop()
+        await self.public_link_server.stop()
         await self.agent.stop(leaving=True)
         await self.connections.stop()
         await self.peer_client.close()
@@ -290,7 +290,7 @@ class Engine:
 
     def serving_report(self) -> str:
         """Describe whether other peers can download from this device, for the Network row of `status`."""
-        if self.identity.sign_in is not None and self.identity.sign_in.is_refused:
+        if self.identity.sign_in is not None and self.identity.sign_in.is_rejected:
             return "not serving, because the login session has ended."
         return self.agent.reachability.report
 
@@ -341,13 +341,13 @@ class Engine:
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
         self.follower.peer_joined(group, manifest_id, peer)
         if peer.complete:
-            self.keepers.tell(group, lambda replica: replica.peer_has(manifest_id))
+            self.replicas.tell(group, lambda replica: replica.peer_has(manifest_id))
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
     def swarms_changed(self, group: str) -> None:
         self.follower.swarms_changed(group)
-        self.keepers.tell(group, Keeper.swarms_changed)
+        self.replicas.tell(group, Replica.swarms_changed)
         self._find_sources(group)
 
     def _find_sources(self, group: str) -> None:
@@ -360,7 +360,7 @@ class Engine:
         self.server.recheck()
         self.connections.close_unauthorized()
         self.downloads.permissions_changed()
-        self.guest_links.check()
+        self.public_links.check()
 
     def session_ended(self) -> None:
         self.permissions_changed()
@@ -369,8 +369,8 @@ class Engine:
     def join_requests_changed(self) -> None:
         self.on_join_requests()
 
-    def guest_links_allowed(self, group: str, allowed: bool) -> None:
-        self.guest_links.set_allowed(group, allowed)
+    def public_links_allowed(self, group: str, allowed: bool) -> None:
+        self.public_links.set_allowed(group, allowed)
 
     def token_renewed(self, group: str) -> None:
         self.readings.permissions_changed()
@@ -388,7 +388,7 @@ class Engine:
         self.changes.file_published(file)
         self.downloads.stop_removed(file.group)
         self.follower.file_published(file.group, file.name)
-        self._tell_keeper(file.group, file.name)
+        self._tell_replica(file.group, file.name)
 
     def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         self.readings.look_again(group)
@@ -397,36 +397,36 @@ class Engine:
         self.downloads.stop_removed(group)
         self.follower.files_listed(group, listed)
         self._find_sources(group)  # Events may have been missed.
-        self.keepers_changed(group)
+        self.replicas_changed(group)
 
     def file_removed(self, group: str, name: str) -> None:
         self.readings.withdraw(group, name)
         self.changes.file_removed(group, name)
         self.downloads.stop_removed(group)
         self.follower.file_removed(group, name)
-        self.keepers_changed(group)
-        self.guest_links.check()
+        self.replicas_changed(group)
+        self.public_links.check()
 
     def file_renamed(self, file: t.FileView, old_name: str) -> None:
         self.readings.rename(file.group, old_name, file.name)
         self.changes.file_renamed(file, old_name)
-        self._tell_keeper(file.group, file.name)
-        self.guest_links.check()
+        self._tell_replica(file.group, file.name)
+        self.public_links.check()
 
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
         self.readings.withdraw(group, name, manifest_ids)
         self.changes.versions_unlisted(group, name, manifest_ids)
-        self._tell_keeper(group, name)
+        self._tell_replica(group, name)
         for download in self.downloads.find(group, name):
             if download.update.is_pinned and download.update.version.manifest_id in manifest_ids:
                 self.downloads.stop_where(group, download.__eq__, "this version was removed from the history")
-        self.guest_links.check()
+        self.public_links.check()
 
-    def keepers_changed(self, group: str) -> None:
-        self.keepers.tell(group, Keeper.look_at_all)
+    def replicas_changed(self, group: str) -> None:
+        self.replicas.tell(group, Replica.look_at_all)
 
-    def _tell_keeper(self, group: str, name: str) -> None:
-        self.keepers.tell(group, lambda replica: replica.look_at(name))
+    def _tell_replica(self, group: str, name: str) -> None:
+        self.replicas.tell(group, lambda replica: replica.look_at(name))
 
     def group_lost(self, group: str, reason: str) -> None:
         self.agent.leave_group(group)

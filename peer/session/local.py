@@ -20,8 +20,8 @@ from peer.follow.follower import saved_reports
 from peer.home.account import Account
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity, SignIn, adopt_next_identity
-from peer.public_links.links import saved_guest_links
-from peer.replica.keepers import saved_keep_reports
+from peer.public_links.links import saved_public_links
+from peer.replica.replicas import saved_keep_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
@@ -31,10 +31,10 @@ from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
 from trimaran.errors import TrimaranError
 from trimaran.reports import (
-    SyncFolder,
-    PublicLinkInfo,
-    LocalReplica,
     Limits,
+    LocalReplica,
+    PublicLinkInfo,
+    SyncFolder,
     Transfer,
 )
 
@@ -50,7 +50,7 @@ class SessionEvents:
     def access_ended(self) -> None:
         """The user has logged out, or the login was replaced."""
 
-    def session_refused(self, refusal: Exception | None) -> None:
+    def session_rejected(self, rejection: Exception | None) -> None:
         """The trackers reject the engine's session. The engine may still be starting."""
 
     def announced(self, answer: AnnounceResponse) -> None:
@@ -105,7 +105,7 @@ class LocalSession(AccountSession):
             if self.engine is None:
                 trackers = self._trackers_for_engine()
                 engine = Engine(self._settings, self._home, self.database, self.identity, trackers)
-                engine.on_session_ended = lambda: self.events.session_refused(
+                engine.on_session_ended = lambda: self.events.session_rejected(
                     engine.agent.credentials.session_error
                 )
                 engine.agent.announcer.on_announced = self.events.announced
@@ -244,13 +244,13 @@ class LocalSession(AccountSession):
 
     async def kept(self) -> list[LocalReplica]:
         if self.engine is not None:
-            return await self.engine.keepers.reports()
+            return await self.engine.replicas.reports()
         return await asyncio.to_thread(saved_keep_reports, self.database, self._require_sign_in().user)
 
-    async def guest_links(self) -> list[PublicLinkInfo]:
+    async def public_links(self) -> list[PublicLinkInfo]:
         if self.engine is None:
-            return await asyncio.to_thread(saved_guest_links, self.database)
-        return [self.engine.guest_links.report(link) for link in self.engine.guest_links]
+            return await asyncio.to_thread(saved_public_links, self.database)
+        return [self.engine.public_links.report(link) for link in self.engine.public_links]
 
     # --- serving --------------------------------------------------------------------------------
 
@@ -269,8 +269,8 @@ class LocalSession(AccountSession):
                 download.driver and download.driver.waiting is None
                 for download in engine.downloads.unfinished.values()
             )
-            or any(True for _ in engine.guest_links)
+            or any(True for _ in engine.public_links)
             or bool(engine.waiting_shares.tasks)
             or engine.follower.is_following
-            or bool(engine.keepers.by_group)
+            or bool(engine.replicas.by_group)
         )

@@ -97,7 +97,7 @@ class Holding(Enum):
     PART = auto()
     FETCHING = auto()  # a download adds pieces
     NOTHING = auto()  # this peer has only the manifest
-    REFUSED = auto()  # the group is lost, or the trackers do not take the offer
+    REJECTED = auto()  # the group is lost, or the trackers do not take the offer
 
 
 class _StoppedError(Exception):
@@ -113,8 +113,8 @@ class Catalog:
         # By the id of a copy: what the user should know of its directory, as a code and in words.
         self.notes: dict[int, tuple[str, str]] = {}
         self.lost_groups: dict[str, str] = {}  # by name: why
-        self.refusals: dict[ShareKey, str] = {}  # why the trackers do not take an offer
-        self.keeping: set[GroupKey] = set()  # the groups whose keeper has its folder
+        self.rejections: dict[ShareKey, str] = {}  # why the trackers do not take an offer
+        self.keeping: set[GroupKey] = set()  # the groups whose replica has its folder
         self.on_kept_changed: Callable[[str, str], None] = lambda group, name: None
         self._named: dict[tuple[str, str], list[Copy]] = {}  # by the names of group and file
         # Sorted, for each copy: its path with a "/" at the end, a number that rises, and its id.
@@ -432,7 +432,7 @@ class Catalog:
                 publications=frozenset({shared_at}),
             )
             self._add_offer(offer)
-        self.refusals.pop(offer.key, None)
+        self.rejections.pop(offer.key, None)
         await self._measure(offer)
         await self.add_publications(group, name, manifest.id, {shared_at})
 
@@ -505,7 +505,7 @@ class Catalog:
         store, copies = self._context.store, self._in_group(group, name)
         ended = [offer for offer in self.offers(group, name) if offer.manifest_id in manifest_ids]
         for offer in ended:
-            self.refuse(offer.key, "this version was removed from the history")
+            self.reject(offer.key, "this version was removed from the history")
         kept = [offer for offer in self.offers(group, name) if offer.manifest_id not in manifest_ids]
 
         def hashes_of(offer: Offer) -> Iterator[bytes]:
@@ -566,7 +566,7 @@ class Catalog:
 
     def _remove_offer(self, offer: Offer) -> None:
         self._hide(offer)
-        self.refusals.pop(offer.key, None)
+        self.rejections.pop(offer.key, None)
         name, version = (offer.group, offer.name), (offer.group, offer.manifest_id)
         del self._offers[name][offer.manifest_id]
         self._names[version].discard(offer.name)
@@ -577,24 +577,24 @@ class Catalog:
 
     # --- rights ---------------------------------------------------------------------------------
 
-    def why_refused(self, group: GroupKey, key: ShareKey) -> str:
+    def why_rejected(self, group: GroupKey, key: ShareKey) -> str:
         """Return why a version may not be offered now; "" if it may."""
         if self._context.agent.credentials.is_former_group(*group):
             return EARLIER_GROUP
-        return self.lost_groups.get(group.name) or self.refusals.get(key, "")
+        return self.lost_groups.get(group.name) or self.rejections.get(key, "")
 
-    def refuse(self, key: ShareKey, reason: str) -> None:
+    def reject(self, key: ShareKey, reason: str) -> None:
         """Stop offering a version until `show_group` or `offer` is called."""
         for group in {copy.group for copy in self.find(key.group, key.name)}:
             if (offer := self._offers.get((group, key.name), {}).get(key.manifest_id)) is not None:
-                self.refusals[key] = f"not seeding: {reason}"
+                self.rejections[key] = f"not seeding: {reason}"
                 self._show(offer)
 
     def show_group(self, group: str, *, tries_again: bool = False) -> None:
-        """Apply a change of the rights in a group. With `tries_again`, announce also what the trackers have refused."""
+        """Apply a change of the rights in a group. With `tries_again`, announce also what the trackers have rejected."""
         for offer in self.all_offers(group):
             if tries_again:
-                self.refusals.pop(offer.key, None)
+                self.rejections.pop(offer.key, None)
             self._show(offer)
 
     def set_keeping(self, group: GroupKey, *, is_keeping: bool) -> None:
@@ -605,8 +605,8 @@ class Catalog:
     # --- swarms ---------------------------------------------------------------------------------
 
     def holding(self, offer: Offer) -> Holding:
-        if self.why_refused(offer.group, offer.key):
-            return Holding.REFUSED
+        if self.why_rejected(offer.group, offer.key):
+            return Holding.REJECTED
         if (offer.group, offer.manifest_id) in self._fetching:
             return Holding.FETCHING
         if offer.is_whole:
@@ -649,7 +649,7 @@ class Catalog:
         holding = self.holding(offer)
         if not self._is_current(offer):
             return
-        if holding in (Holding.NOTHING, Holding.REFUSED):
+        if holding in (Holding.NOTHING, Holding.REJECTED):
             self._hide(offer)
             return
         swarm = self.swarm_of((offer.group, offer.manifest_id), offer.pieces)
@@ -697,7 +697,7 @@ class Catalog:
             key = ShareKey(swarm.group.name, name, swarm.manifest_id)
             offer = self._offers.get((swarm.group, name), {}).get(swarm.manifest_id)
             is_kept = offer is not None and offer.is_kept and swarm.group in self.keeping
-            # A keeper's copy goes on counting while another download of its version runs.
+            # A replica's copy goes on counting while another download of its version runs.
             self._context.agent.announcer.announce(key, complete=swarm.is_whole or is_kept, kept=is_kept)
 
 

@@ -23,14 +23,14 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
-from peer.errors import banned_error, is_refusal, translate_tracker_error
+from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestMismatchError
 from peer.sharing.catalog import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
-from peer.swarm.connection_errors import refusal
+from peer.swarm.connection_errors import rejection
 from peer.swarm.messages import LISTS_MAX, ListsBody, swarm_path
 from peer.swarm.pieces import LISTS_BYTES
 from peer.tracker.trackers import Trackers
@@ -112,7 +112,9 @@ class Fetcher:
     full.
     """
 
-    def __init__(self, context: SharingContext, asked: FetchRequest, answered: Responders | None = None) -> None:
+    def __init__(
+        self, context: SharingContext, asked: FetchRequest, answered: Responders | None = None
+    ) -> None:
         self._context = context
         self._asked = asked
         self._turn_seconds = TURN_SECONDS
@@ -221,7 +223,7 @@ class Fetcher:
             if answer.status == 429 and patience_seconds is not None:
                 patience_seconds = max(patience_seconds, BUSY_SECONDS)
             if answer.status != 200:
-                failures[peer.user] = refusal(answer.status)
+                failures[peer.user] = rejection(answer.status)
                 return None
             self.answered.peer_ids.add(peer.peer_id)
             failures[peer.user] = "invalid response"
@@ -251,12 +253,12 @@ class Fetcher:
                 known = known | listener.peers
                 listener.peers = {}
                 others = list(known.values())
-                peers = self.answered.peers = [peer for peer in others if not peer.quarantined]
+                peers = self.answered.peers = [peer for peer in others if not peer.banned]
                 failures.clear()
                 random.shuffle(peers)
                 if (found := await self._round(asking_order(peers), ask)) is not None:
                     return found
-                if context.authorizer.is_quarantined(asked.group.name, context.peer_id):
+                if context.authorizer.is_banned(asked.group.name, context.peer_id):
                     raise banned_error(asked.group.name, context.peer_id)
                 code, reason = _reason(others, failures, asked.advice)
                 slow_seconds = asked.slow_seconds_max if self._was_round_cut else 0.0
@@ -294,7 +296,7 @@ class Fetcher:
             answer = await client.show_swarm(group.name, name, manifest_id=manifest_id, is_stuck=is_stuck)
             return answer.peers, True
         except TrackerError as error:
-            if is_refusal(error):
+            if is_rejection(error):
                 raise translate_tracker_error(error) from error
             return self._context.agent.cache.peers(group.name, manifest_id), False
 
@@ -356,9 +358,9 @@ def _reason(peers: list[t.SwarmPeer], failures: dict[str, str], advice: str) -> 
     """Return a code and a description of why no peer has responded."""
     if not peers:
         return "no-peers", NO_PEER_ONLINE + advice
-    if all(peer.quarantined for peer in peers):
+    if all(peer.banned for peer in peers):
         return (
-            "quarantined",
+            "banned",
             "every peer that has this file is banned, because members reported corrupt pieces",
         )
     details = "; ".join(f"{user}: {reason}" for user, reason in list(failures.items())[:FAILURES_SHOWN_MAX])

@@ -15,7 +15,7 @@ from typing import Any, Final
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.client.errors import TrackerError
-from peer.errors import is_outage, is_refusal
+from peer.errors import is_outage, is_rejection
 from peer.home.records import Copy, ShareKey
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import SavedChoices
@@ -151,7 +151,7 @@ class GroupChanges:
             return
         copy.is_removed, offers = True, self._catalog.offers(copy.group, copy.name)
         for offer in offers:
-            self._catalog.refuse(offer.key, TAKEN_OFF)
+            self._catalog.reject(offer.key, TAKEN_OFF)
 
         async def save() -> None:
             await self._catalog.end_offers(offers)
@@ -175,7 +175,7 @@ class GroupChanges:
 
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
         for manifest_id in manifest_ids:
-            self._catalog.refuse(
+            self._catalog.reject(
                 ShareKey(group, name, manifest_id), "this version was removed from the history"
             )
         for key in {copy.group for copy in self._catalog.find(group, name)}:
@@ -183,7 +183,7 @@ class GroupChanges:
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:
         """The trackers have dropped an announcement. Their history says whether that is permanent."""
-        self._catalog.refuse(key, reason)
+        self._catalog.reject(key, reason)
 
         async def check() -> None:
             await asyncio.sleep(0)  # for the other versions of the same announcement
@@ -254,7 +254,7 @@ class GroupChanges:
             except TrackerError as error:
                 if is_outage(error):
                     on_outage()
-                elif is_refusal(error):
+                elif is_rejection(error):
                     return None
             failures += 1
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))

@@ -22,7 +22,7 @@ from aiohttp import web
 
 from cluster.api.certificates import peer_id_of
 from cluster.api.network.abort import abort
-from cluster.api.network.acceptor import Acceptor, ConnectionSlots, network_of, accept_with_tls
+from cluster.api.network.acceptor import Acceptor, ConnectionSlots, accept_with_tls, network_of
 from cluster.api.network.server_log import server_log
 
 log = logging.getLogger("trimaran.peer.listener")

@@ -29,7 +29,7 @@ from peer.manifest import Manifest, ManifestError
 from peer.paths import PathError, check_share_name
 from peer.sharing.catalog import SharingContext, version_of
 from peer.sharing.choices import Choices, Given, SavedChoices, changed
-from peer.sharing.fetcher import FetchRequest, Fetcher
+from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.sharing.file_rights import FileRights
 from peer.sharing.saved_place import take_place
 from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
@@ -102,7 +102,9 @@ class Publisher:
                 )
             if copy.update is not None:
                 raise _being_downloaded(copy)
-            if sides := [conflict_copy_path(path) for path in copy.conflicts if conflict_copy_path(path) in rows]:
+            if sides := [
+                conflict_copy_path(path) for path in copy.conflicts if conflict_copy_path(path) in rows
+            ]:
                 raise ConflictError(
                     f"{copy.folder / sides[0]} is a conflict copy. Nothing was shared.",
                     code="conflict",
@@ -270,7 +272,7 @@ class Publisher:
             )
         except TrackerError as error:
             if error.code == "conflict" and replaces is None:
-                await self._refuse_own(group, name)  # for a file of another member, the trackers advise
+                await self._reject_own(group, name)  # for a file of another member, the trackers advise
             raise translate_tracker_error(error) from error
         return answer.file
 
@@ -374,7 +376,7 @@ class Publisher:
             return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else None
         return theirs if await asyncio.to_thread(theirs.has_content_of, manifest) else None
 
-    async def _refuse_own(self, group: str, name: str) -> None:
+    async def _reject_own(self, group: str, name: str) -> None:
         """Raise TrimaranError if this user shared what the group has under a name, and may replace it."""
         with contextlib.suppress(TrackerError):
             file = (await self._context.client.show_file(group, name)).file

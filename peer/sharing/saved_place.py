@@ -1,6 +1,6 @@
 """The place of a saved copy: the input of `share -`, or a dropped file.
 
-It is shared under a name of its own (`trimaran/spool.py`), so a share that is refused or waits has touched no other file.
+It is shared under a name of its own (`trimaran/spool.py`), so a share that is rejected or waits has touched no other file.
 Then the publisher calls `take_place`, which moves it to its name, and its earlier copies to the trash.
 """
 

@@ -35,7 +35,7 @@ from peer.sharing.uploads import Uploads, reset
 from peer.storage.store import Store
 from peer.strategy.head_start import LISTS, MANIFEST, RETRY_AFTER_SECONDS
 from peer.strategy.upload_slots import Busy, UploadSlots
-from peer.swarm.authorization import AccessRefusedError, Authorizer
+from peer.swarm.authorization import AccessRejectedError, Authorizer
 from peer.swarm.messages import SWARM_PATH, ListsBody, NextBody, PieceBody
 from peer.swarm.pieces import read_lists, read_piece
 from peer.swarm.swarm import Swarm, Swarms
@@ -193,7 +193,7 @@ class PieceServer:
         token = header.removeprefix("Bearer ") if header.startswith("Bearer ") else None
         try:
             claims = self._authorizer.check(token, peer_id)
-        except AccessRefusedError as denied:
+        except AccessRejectedError as denied:
             raise _HttpError(denied.status, denied.code, denied.message) from denied
         self._http.prove(request.protocol, claims.user, is_link=request.raw_path.endswith("/link"))
         return claims

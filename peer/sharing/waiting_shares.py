@@ -1,6 +1,6 @@
 """Waiting shares: a `share` that no tracker answers is saved in the home, and goes to the publisher when one is back.
 
-Only the request is saved, so the group gets what is at the path then. A request that is refused then stays listed with
+Only the request is saved, so the group gets what is at the path then. A request that is rejected then stays listed with
 the reason, until the user shares or unshares that name.
 """
 
@@ -26,7 +26,7 @@ from peer.sharing.saved_place import put_into_trash
 from peer.storage.trash import location
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
-from trimaran.reports import OnProgress, Transfer, ShareResult, State
+from trimaran.reports import OnProgress, ShareResult, State, Transfer
 
 log = logging.getLogger("trimaran.peer.sharing")
 
@@ -49,7 +49,7 @@ class ShareRequest(Struct):
     group_id: int = 0
     size_bytes: int = 0
     known_manifest_id: str | None = None  # of the version that the user meant to replace
-    refusal: str = ""
+    rejection: str = ""
     code: str = "share-pending"  # of the error, once the request has been rejected
 
     @property
@@ -69,7 +69,7 @@ class WaitingShares:
 
     async def start(self) -> None:
         for request in await asyncio.to_thread(_load, self._context.database):
-            if not request.refusal:
+            if not request.rejection:
                 self._begin(request)
 
     async def share(self, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool) -> ShareResult:
@@ -171,7 +171,7 @@ class WaitingShares:
                 await self._delete(request.setting)
             except Exception as error:  # also a defect, which must not leave the request waiting in silence
                 log.warning("%s/%s was not shared: %r", request.group, request.name, error)
-                request.refusal = (
+                request.rejection = (
                     f"{error.message} {error.hint}" if isinstance(error, TrimaranError) else str(error)
                 )
                 request.code = error.code if isinstance(error, TrimaranError) else "unexpected"
@@ -240,8 +240,8 @@ def waiting_rows(database: StateDatabase) -> list[Transfer]:
             peers=0,
             path=each.path,
             reason_code=each.code,
-            reason=f"not shared (to cancel: `{command_line('unshare', f'{each.group}/{each.name}')}`). {each.refusal}"
-            if each.refusal
+            reason=f"not shared (to cancel: `{command_line('unshare', f'{each.group}/{each.name}')}`). {each.rejection}"
+            if each.rejection
             else "not shared yet; queued until a tracker is reachable",
             is_source=True,
         )

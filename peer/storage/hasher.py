@@ -86,7 +86,8 @@ class Hasher:
                 with open(descriptor, "rb", closefd=False) as file:
                     chunks = cut(file, seen.signature.size_bytes, self._add_progress)
                 is_unchanged = (
-                    ScannedFile.of(os.fstat(descriptor)) == seen and chunks.size_bytes == seen.signature.size_bytes
+                    ScannedFile.of(os.fstat(descriptor)) == seen
+                    and chunks.size_bytes == seen.signature.size_bytes
                 )
         except FileNotFoundError:
             is_unchanged = False

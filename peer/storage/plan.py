@@ -237,7 +237,9 @@ def make_plan(
         elif conflict_copy_path(path) not in wanted and planner.want(conflict_copy_path(path), new):
             planner.plan.conflicts[path] = conflict_message(path)
         else:
-            planner.plan.conflicts[path] = f"yours stays, and so does your {conflict_copy_path(path).rpartition('/')[2]}"
+            planner.plan.conflicts[path] = (
+                f"yours stays, and so does your {conflict_copy_path(path).rpartition('/')[2]}"
+            )
     for path in sorted(rows.keys() - wanted.keys() - planner.placed, reverse=True):
         if selector.takes(path, is_folder=rows[path].content == FOLDER):
             planner.drop(path)
@@ -295,7 +297,11 @@ class _Planner:
         The local file then counts as a modification of the group's version.
         """
         row = self._rows.get(conflict_copy_path(path))
-        if row is None or row.content != new.content or self._inspect(conflict_copy_path(path), None) is not None:
+        if (
+            row is None
+            or row.content != new.content
+            or self._inspect(conflict_copy_path(path), None) is not None
+        ):
             return False
         self.plan.settled[path] = replace(row, status=Status.CHANGED)
         return True

@@ -24,7 +24,7 @@ from peer.home.home import Home
 from peer.home.records import Copy, GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.storage.cache import ReadCache
-from peer.storage.index import Index, ContentLocation, Status
+from peer.storage.index import ContentLocation, Index, Status
 
 T = TypeVar("T")
 
@@ -159,7 +159,9 @@ class Store:
         empty_pieces = {
             index
             for index in affected_pieces
-            if all(number in missing_files for number, _, _ in manifest.files_in(*manifest.piece_range(index)))
+            if all(
+                number in missing_files for number, _, _ in manifest.files_in(*manifest.piece_range(index))
+            )
         }
         return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
 
@@ -189,7 +191,12 @@ class Store:
         return found
 
     def read(
-        self, places: Iterable[ContentLocation], chunks: Sequence[Chunk], buffer: memoryview, *, may_lack: bool = False
+        self,
+        places: Iterable[ContentLocation],
+        chunks: Sequence[Chunk],
+        buffer: memoryview,
+        *,
+        may_lack: bool = False,
     ) -> Sequence[Chunk]:
         """Read consecutive chunks of one file into `buffer`, trying each location. Return the chunks not
         found.

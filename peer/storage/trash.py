@@ -185,7 +185,9 @@ class Trash:
         """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""
         now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
         self.delete(
-            row for row in self.rows() if now - row.trashed_at > TRASH_RETENTION_SECONDS and not row.reason.is_history
+            row
+            for row in self.rows()
+            if now - row.trashed_at > TRASH_RETENTION_SECONDS and not row.reason.is_history
         )
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
@@ -218,7 +220,9 @@ class Trash:
         for row in rows:
             with suppress(OSError):
                 is_version = row.reason is Reason.REPLACED and is_file(row.content)
-                if is_version and is_evictable_version(row.size_bytes, Path(row.folder, row.path).lstat().st_size):
+                if is_version and is_evictable_version(
+                    row.size_bytes, Path(row.folder, row.path).lstat().st_size
+                ):
                     by_path.setdefault(row.path, []).append(row)
         ranked = []
         for versions in by_path.values():

@@ -76,7 +76,7 @@ def _is_unsafe(name: str) -> bool:
     return any(_UNSAFE_NAME.fullmatch(canonical_name(part)) for part in name.split("\\"))
 
 
-def refuse_group_folder(group: str, folder: Path) -> None:
+def reject_group_folder(group: str, folder: Path) -> None:
     """Raise TrimaranError if a folder is named after its group and that name is unsafe. Another user chose
     it.
     """
@@ -88,7 +88,7 @@ def refuse_group_folder(group: str, folder: Path) -> None:
         )
 
 
-def refuse_homes(home: Path, target: Path, folders: Iterable[str] = ()) -> None:
+def reject_homes(home: Path, target: Path, folders: Iterable[str] = ()) -> None:
     """Raise TrimaranError if a download could create, modify or replace a home or a tracker's data folder.
 
     `folders` are the folders that the download has below `target`. Any folder can be a home, so the user's

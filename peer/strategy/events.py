@@ -33,7 +33,7 @@ class Failure(Enum):
 
     BUSY = "the peer is busy"  # 429; `retry_after_seconds` says when to try again
     NOTHING_TO_CHOOSE = "every wanted piece already has a copy elsewhere"  # 204 to `RequestNext`
-    REFUSED = "the peer rejected the token"  # 401, 403
+    REJECTED = "the peer rejected the token"  # 401, 403
     NOT_HELD = "the peer does not have the piece"  # 404
     PART_HELD = "the peer has only a part of the piece"  # The rest must come from another peer.
     STALLED = "the peer stopped sending"
@@ -57,7 +57,7 @@ class WaitReason(Enum):
     NO_PEERS_NO_TRACKER = "no peer of this file can be reached, and no tracker answers; trying again"
     PIECES_MISSING = "the peers that can be reached do not have the missing pieces"
     BUSY = "all peers are busy"
-    REFUSED = "the peers reject this peer's token"
+    REJECTED = "the peers reject this peer's token"
     TOKEN_EXPIRED = "the token has expired and no tracker can renew it; resumes when one returns"  # noqa: S105
 
 

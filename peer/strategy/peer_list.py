@@ -310,7 +310,8 @@ class PeerList:
         is_new = self._received_pieces < FIRST_PIECES
         wanted = FIRST_LEECHER_CONNECTIONS_MAX if is_new else LEECHER_CONNECTIONS_MAX
         count = sum(
-            source.contact is not ConnectionState.NONE and not source.is_complete for source in self.sources.values()
+            source.contact is not ConnectionState.NONE and not source.is_complete
+            for source in self.sources.values()
         )
         return max(0, wanted - count)
 

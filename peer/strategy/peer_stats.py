@@ -61,7 +61,7 @@ class SourcePeer:
     pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # Lowered by failures, and raised by each verified piece.
     has_sent_piece: bool = False
     failures: int = 0  # Failed requests since the last verified piece.
-    is_refusing: bool = False  # The peer rejected our token.
+    is_rejecting: bool = False  # The peer rejected our token.
     available_at: float = 0.0  # The earliest time for the next request.
     reported: set[Fault] = field(default_factory=set)
     received_bytes: int = 0  # Counts only verified pieces.
@@ -148,7 +148,7 @@ class SourcePeer:
     def piece_verified(self, length_bytes: int) -> None:
         """Record a verified piece: reset the backoff, and let the pipeline grow by one."""
         self.failures = 0
-        self.is_refusing = False
+        self.is_rejecting = False
         self.pipeline_depth_max = min(self.pipeline_depth_max + 1, PIPELINE_DEPTH_MAX)
         self.received_bytes += length_bytes
 

@@ -119,7 +119,9 @@ class RequestPlanner:
                     self._peers.candidates.update(waiting.peer_id for waiting in sources)
                     return
                 is_requested = self._request_from(source, has_leechers, now)
-                if is_requested and source.has_pipeline_capacity(self._piece_bytes, self._peers.connection_count):
+                if is_requested and source.has_pipeline_capacity(
+                    self._piece_bytes, self._peers.connection_count
+                ):
                     still_ready.append(source)
             sources = still_ready
 

@@ -37,7 +37,7 @@ FIND_PEERS_SECONDS_MAX: Final = 30.0
 REPORT_AFTER_STALLS: Final = 2
 REPORT_AFTER_DISCONNECTS: Final = 6
 DROP_AFTER_MALFORMED_ANSWERS: Final = 3
-REFUSED_SECONDS_MIN: Final = 1.0  # The minimum backoff after a rejection or a malformed response.
+REJECTED_SECONDS_MIN: Final = 1.0  # The minimum backoff after a rejection or a malformed response.
 LOCAL_FAILURE_SECONDS: Final = 0.5
 # A download that will finish within this time opens no new connections. In a large swarm, each new seeder
 # would otherwise be flooded by downloads that are nearly done.
@@ -284,9 +284,9 @@ class PieceScheduler:
             case Failure.PART_HELD:
                 if request.index is not None:
                     self.peers.remove_piece(source, request.index)
-            case Failure.REFUSED:
-                source.is_refusing = True
-                source.request_failed(now, self._rng, REFUSED_SECONDS_MIN)
+            case Failure.REJECTED:
+                source.is_rejecting = True
+                source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
             case Failure.STALLED:
                 self._request_stalled(source, now)
             case Failure.DISCONNECTED:
@@ -299,7 +299,7 @@ class PieceScheduler:
                 self._paused_until = max(self._paused_until, now + LOCAL_FAILURE_SECONDS)
 
     def _on_malformed_response(self, source: SourcePeer, now: float) -> None:
-        source.request_failed(now, self._rng, REFUSED_SECONDS_MIN)
+        source.request_failed(now, self._rng, REJECTED_SECONDS_MIN)
         if source.failures >= DROP_AFTER_MALFORMED_ANSWERS:
             self._drop_peer(source, now, "its responses do not follow the protocol")
 
@@ -341,8 +341,8 @@ class PieceScheduler:
     def _on_token_renewed(self, event: ev.TokenRenewed, now: float) -> None:
         self._has_valid_token = True
         for source in self.peers.sources.values():
-            if source.is_refusing:
-                source.is_refusing = False
+            if source.is_rejecting:
+                source.is_rejecting = False
                 source.failures = 0
                 source.available_at = now
         self.peers.connect_at = now
@@ -411,8 +411,8 @@ class PieceScheduler:
         useful = [source for source in self.peers.connected() if source.have & self.picker.free]
         if not useful:
             return WaitReason.PIECES_MISSING
-        if all(source.is_refusing for source in useful):
-            return WaitReason.REFUSED
+        if all(source.is_rejecting for source in useful):
+            return WaitReason.REJECTED
         return WaitReason.BUSY
 
     def _next_wake(self, now: float) -> float | None:

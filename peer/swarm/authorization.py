@@ -17,7 +17,7 @@ from cluster.api.tokens import Claims, Revocations, TokenError, TokenFault, Veri
 _VERIFIED_TOKENS_MAX = 4096
 
 
-class AccessRefusedError(Exception):
+class AccessRejectedError(Exception):
     """A peer's request is rejected.
 
     `status` is 401 for a missing or invalid token, and 403 if the token is for another peer or group, or was
@@ -37,7 +37,7 @@ class Authorizer:
     def __init__(self, *, wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000) -> None:
         self.keys: dict[str, VerifyingKey] = {}
         self.revocations = Revocations()
-        self.quarantined: dict[str, frozenset[str]] = {}  # Banned peer ids, by group.
+        self.banned: dict[str, frozenset[str]] = {}  # Banned peer ids, by group.
         # Called when a token names an unknown signing key.
         self.on_unknown_key: Callable[[], None] = lambda: None
         self._wall_ms = wall_ms
@@ -74,13 +74,13 @@ class Authorizer:
         self._verified.clear()
 
     def check(self, token: str | None, peer_id: str | None, group: str | None = None) -> Claims:
-        """Return the claims of a valid token. Raises AccessRefusedError.
+        """Return the claims of a valid token. Raises AccessRejectedError.
 
         `peer_id` is the peer that TLS authenticated, or None without TLS. If `group` is given, the token must
         be for that group. To check access to a specific version, pass the claims to `allows`.
         """
         if not token:
-            raise AccessRefusedError(401, "no-token", "A token for the group is needed.")
+            raise AccessRejectedError(401, "no-token", "A token for the group is needed.")
         now_ms = self._wall_ms()
         claims = self._verified.get(token)
         if claims is None:
@@ -89,19 +89,19 @@ class Authorizer:
             except TokenError as error:
                 if error.fault is TokenFault.KEY_UNKNOWN:
                     self.on_unknown_key()
-                raise AccessRefusedError(401, f"token-{error.fault.value}", str(error)) from error
+                raise AccessRejectedError(401, f"token-{error.fault.value}", str(error)) from error
             self._verified[token] = claims
             if len(self._verified) > _VERIFIED_TOKENS_MAX:
                 self._verified.popitem(last=False)
         key = self.keys.get(claims.key_id)
         if claims.expires_at_ms <= now_ms or key is None or not _is_valid(key, now_ms):
-            raise AccessRefusedError(401, "token-expired", "The token has expired.")
+            raise AccessRejectedError(401, "token-expired", "The token has expired.")
         if peer_id is not None and claims.peer_id != peer_id:
-            raise AccessRefusedError(403, "token-other_peer", "The token was issued to another peer.")
+            raise AccessRejectedError(403, "token-other_peer", "The token was issued to another peer.")
         if group is not None and claims.group != group:
-            raise AccessRefusedError(403, "token-other_group", "The token is for another group.")
+            raise AccessRejectedError(403, "token-other_group", "The token is for another group.")
         if not self.allows(claims):
-            raise AccessRefusedError(403, "withdrawn", "Access was revoked.")
+            raise AccessRejectedError(403, "withdrawn", "Access was revoked.")
         return claims
 
     def allows(self, claims: Claims, manifest_id: str | None = None) -> bool:
@@ -110,11 +110,11 @@ class Authorizer:
             claims.expires_at_ms > self._wall_ms()
             and claims.key_id in self.keys
             and not self.revocations.covers(claims, manifest_id)
-            and not self.is_quarantined(claims.group, claims.peer_id)
+            and not self.is_banned(claims.group, claims.peer_id)
         )
 
-    def is_quarantined(self, group: str, peer_id: str) -> bool:
-        return peer_id in self.quarantined.get(group, ())
+    def is_banned(self, group: str, peer_id: str) -> bool:
+        return peer_id in self.banned.get(group, ())
 
     def seconds_left(self, claims: Claims) -> float:
         """Return how long the claims remain valid; 0 if they have expired."""

@@ -29,7 +29,7 @@ def connection_failure(error: Exception) -> str:
             return "it considers this peer's certificate expired, so one of the two clocks is wrong"
         return f"it rejects this peer's certificate ({cause.reason or cause})"
     if isinstance(cause, aiohttp.WSServerHandshakeError):
-        return refusal(cause.status)
+        return rejection(cause.status)
     if isinstance(cause, ConnectionRefusedError):
         return "it does not answer there; perhaps it has stopped"
     if isinstance(cause, TimeoutError):
@@ -39,7 +39,7 @@ def connection_failure(error: Exception) -> str:
     return str(cause) or "the connection ended"
 
 
-def refusal(status: int) -> str:
+def rejection(status: int) -> str:
     """Return the explanation for an HTTP error status from a peer."""
     match status:
         case 401:

@@ -26,7 +26,7 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.swarm.address_order import answering_first
-from peer.swarm.authorization import AccessRefusedError, Authorizer
+from peer.swarm.authorization import AccessRejectedError, Authorizer
 from peer.swarm.client import Endpoint
 from peer.swarm.connection import FloodError, SwarmConnection, WebSocket, close_socket
 from peer.swarm.connection_errors import connection_failure
@@ -70,7 +70,7 @@ class ConnectionEvents(Protocol):
     def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None: ...
 
 
-class PeerRefusedError(Exception):
+class PeerRejectedError(Exception):
     """One of the two peers does not accept the connection."""
 
 
@@ -120,7 +120,7 @@ class SwarmConnections:
             timeout=aiohttp.ClientTimeout(total=None, connect=CONNECT_SECONDS, sock_connect=CONNECT_SECONDS),
             trust_env=False,
             auto_decompress=False,
-            middlewares=(_refuse_redirects,),
+            middlewares=(_reject_redirects,),
         )
         self._maintenance = asyncio.create_task(self._maintain())
 
@@ -167,7 +167,7 @@ class SwarmConnections:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS + HELLO_SECONDS):
                     connection = await self._connect(swarm, group, endpoint.peer_id, address)
-            except (PeerRefusedError, aiohttp.WSServerHandshakeError) as error:
+            except (PeerRejectedError, aiohttp.WSServerHandshakeError) as error:
                 reached = True
                 failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
                 continue
@@ -185,7 +185,7 @@ class SwarmConnections:
     async def _connect(self, swarm: Swarm, group: str, peer_id: str, address: str) -> SwarmConnection:
         token = self._token(group)
         if token is None or self._http is None:
-            raise PeerRefusedError("this peer has no token for the group")
+            raise PeerRejectedError("this peer has no token for the group")
         # This only validates the URL, and raises ValueError.
         host_and_port(address, is_encrypted=self._tls is not None)
         socket = await self._http.ws_connect(
@@ -222,7 +222,7 @@ class SwarmConnections:
         swarm.accepting[peer_id] = claims.user
         try:
             await socket.prepare(request)
-            with suppress(PeerRefusedError, TimeoutError, ConnectionError):
+            with suppress(PeerRejectedError, TimeoutError, ConnectionError):
                 connection = await self._handshake(
                     swarm, socket, peer_id, claims.group, token, is_outgoing=False
                 )
@@ -240,7 +240,7 @@ class SwarmConnections:
     ) -> SwarmConnection:
         """Send our `hello`, check the other peer's, and add the connection to the swarm.
 
-        If this fails, the socket is closed. Raises PeerRefusedError, TimeoutError or ConnectionError.
+        If this fails, the socket is closed. Raises PeerRejectedError, TimeoutError or ConnectionError.
         """
         try:
             announced = swarm.have
@@ -250,9 +250,9 @@ class SwarmConnections:
                 hello = await _receive_hello(socket)
             claims, have = self._check_hello(swarm, hello, peer_id, group)
             if self._is_redundant(swarm, peer_id, is_outgoing=is_outgoing):
-                raise PeerRefusedError("there is a connection to this peer already")
+                raise PeerRejectedError("there is a connection to this peer already")
             if without(announced, swarm.have):  # `reopen` misses connections that are still in the handshake.
-                raise PeerRefusedError("this peer has lost pieces since it sent its hello")
+                raise PeerRejectedError("this peer has lost pieces since it sent its hello")
         except BaseException:
             await close_socket(socket)
             raise
@@ -264,18 +264,18 @@ class SwarmConnections:
         return connection
 
     def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str, group: str) -> tuple[Claims, PieceSet]:
-        """Return the remote peer's claims and pieces. Raises PeerRefusedError if it may not join."""
+        """Return the remote peer's claims and pieces. Raises PeerRejectedError if it may not join."""
         if hello.peer_id != peer_id:
-            raise PeerRefusedError("another peer answered")
+            raise PeerRejectedError("another peer answered")
         if peer_id in swarm.banned:
-            raise PeerRefusedError("the peer is banned from this swarm")
+            raise PeerRejectedError("the peer is banned from this swarm")
         try:
             claims = self._authorizer.check(hello.token, peer_id, group)
             have = from_wire(hello.have, swarm.pieces)
-        except (AccessRefusedError, BitfieldError) as error:
-            raise PeerRefusedError(str(error)) from error
+        except (AccessRejectedError, BitfieldError) as error:
+            raise PeerRejectedError(str(error)) from error
         if not self._authorizer.allows(claims, swarm.manifest_id):
-            raise PeerRefusedError("the peer's access was revoked")
+            raise PeerRejectedError("the peer's access was revoked")
         return claims, have
 
     def _is_redundant(self, swarm: Swarm, peer_id: str, *, is_outgoing: bool) -> bool:
@@ -306,7 +306,7 @@ class SwarmConnections:
         try:
             async for data in connection.received_frames():
                 self._handle(swarm, connection, decode(data))
-        except (FrameError, AccessRefusedError, ConnectionError):
+        except (FrameError, AccessRejectedError, ConnectionError):
             pass
         except FloodError:
             swarm.banned.add(peer_id)
@@ -434,27 +434,27 @@ def _send_have(swarm: Swarm, connection: SwarmConnection) -> None:
         connection.send(encode(have_frame(new, swarm.pieces)))
 
 
-async def _refuse_redirects(
+async def _reject_redirects(
     request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType
 ) -> aiohttp.ClientResponse:
-    """Raise PeerRefusedError for a redirect. aiohttp would follow it anywhere, and `ws_connect` cannot
+    """Raise PeerRejectedError for a redirect. aiohttp would follow it anywhere, and `ws_connect` cannot
     disable that.
     """
     response = await handler(request)
     if 300 <= response.status < 400:
         response.close()
-        raise PeerRefusedError("the peer answered with a redirect")
+        raise PeerRejectedError("the peer answered with a redirect")
     return response
 
 
 async def _receive_hello(socket: WebSocket) -> Hello:
     message = await socket.receive()
     if message.type is not aiohttp.WSMsgType.BINARY:
-        raise PeerRefusedError("the peer sent no hello")
+        raise PeerRejectedError("the peer sent no hello")
     try:
         frame = decode(message.data)
     except FrameError as error:
-        raise PeerRefusedError(str(error)) from error
+        raise PeerRejectedError(str(error)) from error
     if not isinstance(frame, Hello):
-        raise PeerRefusedError("the peer sent no hello")
+        raise PeerRejectedError("the peer sent no hello")
     return frame

@@ -31,7 +31,7 @@ from cluster.api.durable_files import sync_data, sync_folder
 from peer.errors import translate_system_error
 from peer.paths import staging_name
 from peer.storage.atomic import Tree, remove_tree, rename_new
-from peer.storage.unsafe_paths import refuse_homes
+from peer.storage.unsafe_paths import reject_homes
 from peer.torrent.messages import Answer, Complete, Download, Failed, Running
 from trimaran.errors import ConflictError, TrimaranError, UsageError
 from trimaran.ownership import is_own, make_own_folder
@@ -98,7 +98,7 @@ class Downloader:
         files = self._params.ti.files()
         target = self._folder / Path(files.file_path(0)).parts[0]
         try:
-            refuse_homes(self._home, target)
+            reject_homes(self._home, target)
         except TrimaranError:
             self._close()
             remove_tree(self._staging)

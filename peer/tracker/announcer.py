@@ -21,11 +21,11 @@ from typing import Final
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.computer import machine_id
+from cluster.api.device import machine_id
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError, Unavailable
-from peer.errors import is_refusal
+from peer.errors import is_rejection
 from peer.home.records import ShareKey
 from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
@@ -210,7 +210,7 @@ class Announcer:
                 _resolve(flushes, error)
                 if self._credentials.handle_session_error(error):
                     return
-                if is_refusal(error):
+                if is_rejection(error):
                     log.warning("an announcement was rejected: %s", error.message)
                     self._full_list_wanted = True
                     await self._credentials.try_to_certify()
@@ -243,7 +243,9 @@ class Announcer:
         if response.needs_full_announcement:
             self.on_forgotten()
         self._full_list_wanted = response.needs_full_announcement
-        return 0.0 if response.needs_full_announcement else response.announce_seconds * _random.uniform(0.7, 1.0)
+        return (
+            0.0 if response.needs_full_announcement else response.announce_seconds * _random.uniform(0.7, 1.0)
+        )
 
     async def _send(self, keys: list[ShareKey], *, is_full_list: bool) -> t.AnnounceResponse:
         """Announce these shares in batches, and return the last response.

@@ -168,7 +168,7 @@ class TrackerCache:
             self._peers.popitem(last=False)
         by_id.pop(peer.peer_id, None)
         self.put_group_peer(group, peer)
-        if peer.quarantined or not peer.addresses:
+        if peer.banned or not peer.addresses:
             return
         by_id[peer.peer_id] = peer
         if len(by_id) > PEERS_PER_FILE_MAX:
@@ -181,7 +181,7 @@ class TrackerCache:
         in_group = self._group_peers.setdefault(group, {})
         in_group.pop(peer.peer_id, None)
         self.setting.mark_changed()
-        if peer.quarantined or not peer.addresses:
+        if peer.banned or not peer.addresses:
             return
         in_group[peer.peer_id] = msgspec.structs.replace(peer, complete=False)
         if len(in_group) > PEERS_PER_GROUP_MAX:

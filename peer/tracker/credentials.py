@@ -16,9 +16,9 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from cluster.api.certificates import CertificateError
-from cluster.api.computer import computer_name
+from cluster.api.device import device_name
 from cluster.client.errors import TrackerError
-from peer.errors import is_refusal, translate_tracker_error
+from peer.errors import is_rejection, translate_tracker_error
 from peer.home.identity import Identity
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
@@ -60,7 +60,7 @@ class Credentials:
         self._clock = clock
         self._events = events
         self._run_in_background = run_in_background
-        self._device_name = computer_name()
+        self._device_name = device_name()
         # Groups whose token was issued in this run and needs no early renewal.
         self._issued: set[str] = set()
         self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
@@ -93,7 +93,7 @@ class Credentials:
         await self._rights.setting.save()
         if (sign_in := self._identity.sign_in) is not None:
             try:
-                await asyncio.to_thread(self._identity.note_refusal, sign_in)
+                await asyncio.to_thread(self._identity.note_rejection, sign_in)
             except OSError as error:
                 log.warning("the end of the session could not be saved: %s", error)
 
@@ -158,7 +158,7 @@ class Credentials:
             try:
                 return await self._renew_token(group, self._client.within(RENEW_SECONDS_MAX))
             except TrackerError as error:
-                if is_refusal(error):
+                if is_rejection(error):
                     raise
         return token
 

@@ -48,7 +48,7 @@ class TrackerEvents(Protocol):
     def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
         """These manifests no longer belong to any version of the file."""
 
-    def keepers_changed(self, group: str) -> None:
+    def replicas_changed(self, group: str) -> None:
         """The group's replicas or replica assignments may have changed."""
 
     def group_lost(self, group: str, reason: str) -> None:
@@ -60,7 +60,7 @@ class TrackerEvents(Protocol):
     def join_requests_changed(self) -> None:
         """The user's groups, or the pending requests to join them, may have changed."""
 
-    def guest_links_allowed(self, group: str, allowed: bool) -> None:
+    def public_links_allowed(self, group: str, allowed: bool) -> None:
         """Reports whether the user may create public links to the group's files."""
 
     def share_rejected(self, key: ShareKey, reason: str) -> None:

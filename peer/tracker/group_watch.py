@@ -203,8 +203,8 @@ class GroupWatch:
         self._on_answer()
         self._rights.set_keys(keys.keys)
         for group in groups:
-            bans = await self._client.list_quarantine(group)
-            self._rights.set_quarantined(group, frozenset(peer.peer_id for peer in bans.peers))
+            bans = await self._client.list_bans(group)
+            self._rights.set_banned(group, frozenset(peer.peer_id for peer in bans.peers))
         revision = min([keys.revision, *revisions])
         # The revision decreases if the cluster was restored from a backup.
         if self._stream_revision is None or revision < seen_revision:
@@ -251,7 +251,7 @@ class GroupWatch:
             self._lost_groups.discard(group)
             self.groups.add(group)
             self._events.group_regained(group)
-        self._events.guest_links_allowed(group, listed.settings.public_links)
+        self._events.public_links_allowed(group, listed.settings.public_links)
         if epochs := [revocation.epoch for revocation in listed.revocations if revocation.user]:
             self._run_in_background(self._confirm(max(epochs)))
 
@@ -369,7 +369,7 @@ class GroupWatch:
                     for event in message.events:
                         if not 0 < message.revision <= listed:
                             self._handle(event, message.revision, watched)
-                        elif event.type.startswith(("file.", "version.", "swarm", "keepers.")):
+                        elif event.type.startswith(("file.", "version.", "swarm", "replicas.")):
                             self._handle(event, message.revision, continued & watched)
                 self._stream_revision = max(self._stream_revision, message.revision)
                 for group in list(self._listings):
@@ -445,7 +445,7 @@ class GroupWatch:
         if event.subject == self._user:
             self._events.join_requests_changed()  # Makes the peer list the user's roles again.
             if event.value.get("role") == "reader":
-                self._events.guest_links_allowed(event.group, False)
+                self._events.public_links_allowed(event.group, False)
 
     def _member_removed(self, event: GroupEvent) -> None:
         self._revoke(event, user=event.subject)
@@ -510,27 +510,27 @@ class GroupWatch:
         self._cache.remove_file(event.group, event.file_name)
         self._events.file_removed(event.group, event.file_name)
 
-    def _keepers_changed(self, event: GroupEvent) -> None:
-        self._events.keepers_changed(event.group)
+    def _replicas_changed(self, event: GroupEvent) -> None:
+        self._events.replicas_changed(event.group)
 
     def _settings_changed(self, event: GroupEvent) -> None:
         if "public_links" in event.value:
-            self._events.guest_links_allowed(event.group, event.value["public_links"] is True)
+            self._events.public_links_allowed(event.group, event.value["public_links"] is True)
         if "token_lifetime_seconds" in event.value:
             self._credentials.replace_token(event.group)
 
-    def _peer_quarantined(self, event: GroupEvent) -> None:
-        self._set_quarantined(event.group, self._quarantined(event.group) | {event.subject})
+    def _peer_banned(self, event: GroupEvent) -> None:
+        self._set_banned(event.group, self._banned(event.group) | {event.subject})
 
-    def _quarantine_lifted(self, event: GroupEvent) -> None:
-        self._set_quarantined(event.group, self._quarantined(event.group) - {event.subject})
+    def _ban_lifted(self, event: GroupEvent) -> None:
+        self._set_banned(event.group, self._banned(event.group) - {event.subject})
         self._events.swarms_changed(event.group)
 
-    def _quarantined(self, group: str) -> frozenset[str]:
-        return self._authorizer.quarantined.get(group, frozenset())
+    def _banned(self, group: str) -> frozenset[str]:
+        return self._authorizer.banned.get(group, frozenset())
 
-    def _set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
-        self._rights.set_quarantined(group, peer_ids)
+    def _set_banned(self, group: str, peer_ids: frozenset[str]) -> None:
+        self._rights.set_banned(group, peer_ids)
         self._events.permissions_changed()
         self._swarm_listeners.mark_outdated(group)
 
@@ -591,8 +591,8 @@ _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "file.removed": GroupWatch._file_removed,
     "file.renamed": GroupWatch._file_renamed,
     "version.removed": GroupWatch._version_removed,
-    "keepers.changed": GroupWatch._keepers_changed,
+    "replicas.changed": GroupWatch._replicas_changed,
     "settings.changed": GroupWatch._settings_changed,
-    "peer.quarantined": GroupWatch._peer_quarantined,
-    "peer.lifted": GroupWatch._quarantine_lifted,
+    "peer.banned": GroupWatch._peer_banned,
+    "peer.lifted": GroupWatch._ban_lifted,
 }

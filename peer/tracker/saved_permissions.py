@@ -40,7 +40,7 @@ class _Content(Struct):
     tokens: dict[str, SavedToken] = {}
     keys: list[t.SigningKeyView] = []
     revocations: dict[str, list[t.RevocationView]] = {}
-    quarantined: dict[str, frozenset[str]] = {}  # The ids of banned peers.
+    banned: dict[str, frozenset[str]] = {}  # The ids of banned peers.
     heard_at_ms: dict[str, int] = {}  # The time of the last contact with a tracker.
 
 
@@ -61,7 +61,7 @@ class SavedPermissions:
         saved = self.setting.load(_Content)
         self._content: _Content = saved if saved is not None and saved.user == user else _Content(user=user)
         self._has_ended = False
-        authorizer.quarantined.update(self._content.quarantined)
+        authorizer.banned.update(self._content.banned)
         self._use_keys()
         for group, revocations in self._content.revocations.items():
             self._use_revocations(group, revocations)
@@ -149,8 +149,8 @@ class SavedPermissions:
         )
         self.setting.mark_changed()
 
-    def set_quarantined(self, group: str, peer_ids: frozenset[str]) -> None:
-        self._content.quarantined[group] = self._authorizer.quarantined[group] = peer_ids
+    def set_banned(self, group: str, peer_ids: frozenset[str]) -> None:
+        self._content.banned[group] = self._authorizer.banned[group] = peer_ids
         self.setting.mark_changed()
 
     def allow_again(self, group: str, manifest_id: str, revision: int) -> None:

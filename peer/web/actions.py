@@ -117,7 +117,7 @@ class Actions:
                 return await working_copies.name_for(self._host, chosen.group, Path(chosen.path))
             case "page.share_spooled":
                 return await self._share_spooled(_parse(arguments, CopyArguments))
-            case "page.guest_link":
+            case "page.public_link":
                 # The RPC method can also write a torrent file, so its arguments are limited.
                 link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
                 return await dispatch(self._host, "links.create", link, lambda callback, value: None)
@@ -152,7 +152,7 @@ class Actions:
         if name in ("sync.add", "sync.remove"):
             await self._reject_command_and_mirror(arguments)
         if name == "groups.config":
-            changes = _convert(arguments.get("changes") or {}, dict[str, Any])
+            changes = _parse(arguments.get("changes") or {}, dict[str, Any])
             if changes.keys() - _WEB_UI_GROUP_SETTINGS:
                 raise usage_error(
                     "The web UI cannot change this setting. Nothing was done.", "Use a terminal."

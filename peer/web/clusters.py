@@ -17,7 +17,7 @@ from peer.web.documents import DocumentStore
 from trimaran.client import Client
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.home import primary_home, groups_of, other_homes
+from trimaran.home import groups_of, other_homes, primary_home
 from trimaran.settings import options_of_home
 
 READ_SECONDS: Final = 5.0

@@ -153,7 +153,9 @@ class Downloads:
         if to is None:
             to = await asyncio.to_thread(group_folder, group)
         await check_share_path((await self._host.engine()).downloads.target(group, name, to))
-        report = await files.get_with_consent(self._host, group, name, to, job.only, job.consent, publish_progress)
+        report = await files.get_with_consent(
+            self._host, group, name, to, job.only, job.consent, publish_progress
+        )
         if job.followed:
             await conflicts.look_again(self._host, group, name)
         return report

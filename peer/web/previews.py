@@ -24,7 +24,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from cluster.api.tasks import cancel_and_wait
-from peer.public_links.ranges import requested_range, content_range
+from peer.public_links.ranges import content_range, requested_range
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
 from peer.rpc.shares import range_reads

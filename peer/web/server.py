@@ -31,7 +31,16 @@ from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
 from peer.web.groups import GroupDocuments
 from peer.web.previews import Previews
-from peer.web.site import HEADERS, PREVIEWS, json_response, json_body, create_app, refuse, create_runner, bearer_token
+from peer.web.site import (
+    HEADERS,
+    PREVIEWS,
+    bearer_token,
+    create_app,
+    create_runner,
+    json_body,
+    json_response,
+    reject,
+)
 from peer.web.transfers import poll_synced_folders, poll_transfers
 from peer.web.write_locations import check_directory
 from trimaran.errors import ConflictError
@@ -121,7 +130,7 @@ class WebUiServer:
         token = self._access.enter(code) if isinstance(code, str) else None
         if token is None:
             hint = f"Open the web UI again: {command_line('ui')}"
-            return refuse(403, "code-used", "This login link has expired or was already used.", hint)
+            return reject(403, "code-used", "This login link has expired or was already used.", hint)
         return json_response({"token": token})
 
     # --- handlers -------------------------------------------------------------------------------

@@ -76,7 +76,7 @@ def create_app(index_file: str, is_valid: Callable[[str], bool]) -> web.Applicat
                     {"error": ErrorDocument.of(error)}, _HTTP_STATUS.get(error.exit_code, 500)
                 )
             except web.HTTPException as error:
-                response = refuse(error.status, "refused", error.reason)
+                response = reject(error.status, "rejected", error.reason)
         else:
             response = rejection
         if not response.prepared:
@@ -110,22 +110,22 @@ async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) 
     """Return an error response if the request is not allowed, and otherwise None."""
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
     if not (client and server and await asyncio.to_thread(is_same_user, client, server)):
-        return refuse(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
+        return reject(403, "other-user", "Only the OS user who runs the daemon can use the web UI.")
     host = request.headers.get("Host", "")
     try:
         is_local = urlsplit(f"//{host}").hostname in _LOOPBACK_HOSTS
     except ValueError:
         is_local = False
     if not is_local:
-        return refuse(421, "other-host", "The web UI is available only at 127.0.0.1 and localhost.")
+        return reject(421, "other-host", "The web UI is available only at 127.0.0.1 and localhost.")
     if not request.path.startswith(("/api/", PREVIEWS)):
         return None
     origin, site = request.headers.get("Origin"), request.headers.get("Sec-Fetch-Site", "none")
     if origin not in (None, f"http://{host}") or site not in ("same-origin", "none"):
-        return refuse(403, "other-site", "Cross-site requests are not allowed.")
+        return reject(403, "other-site", "Cross-site requests are not allowed.")
     needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
     if needs_token and not is_valid(bearer_token(request)):
-        return refuse(
+        return reject(
             401, "not-entered", "This browser is not logged in.", f"Run in a terminal: {command_line('ui')}"
         )
     return None
@@ -154,6 +154,6 @@ def json_response(document: object, status: int = 200) -> web.Response:
     )
 
 
-def refuse(status: int, code: str, message: str, hint: str = "") -> web.Response:
+def reject(status: int, code: str, message: str, hint: str = "") -> web.Response:
     """Return the JSON error response for a request that had no effect."""
     return json_response({"error": ErrorDocument(code, message, "definite", hint)}, status)

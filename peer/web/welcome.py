@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from peer.web.site import json_response, json_body, create_app, create_runner
+from peer.web.site import create_app, create_runner, json_body, json_response
 
 
 async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str], Awaitable[str]]) -> None:

@@ -13,4 +13,6 @@ from state_machine.cluster_version import FIRST_CLUSTER_VERSION
 class Command(msgspec.Struct, frozen=True, array_like=True):
     """A change to the replicated state. In the log it is an array of its tag and its fields."""
 
-    min_cluster_version: ClassVar[int] = FIRST_CLUSTER_VERSION  # The cluster version that introduced the command.
+    min_cluster_version: ClassVar[int] = (
+        FIRST_CLUSTER_VERSION  # The cluster version that introduced the command.
+    )

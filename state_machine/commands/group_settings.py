@@ -32,8 +32,10 @@ class GroupSettings(Struct, frozen=True, kw_only=True, gc=False):
     replication_factor: int = 2
 
 
-TokenLifetime = Annotated[int, Meta(ge=limits.TOKEN_LIFETIME_SECONDS_MIN, le=limits.TOKEN_LIFETIME_SECONDS_MAX)]
-ReplicationFactor = Annotated[int, Meta(ge=1, le=limits.KEEPERS_PER_GROUP_MAX)]
+TokenLifetime = Annotated[
+    int, Meta(ge=limits.TOKEN_LIFETIME_SECONDS_MIN, le=limits.TOKEN_LIFETIME_SECONDS_MAX)
+]
+ReplicationFactor = Annotated[int, Meta(ge=1, le=limits.REPLICAS_PER_GROUP_MAX)]
 
 
 @Route("PATCH", "/v1/groups/{group}/settings")

@@ -144,8 +144,8 @@ class ReportPeer(Command, Operation[Done], tag="peer.report"):
     at_ms: Milliseconds = 0
 
 
-@Route("DELETE", "/v1/groups/{group}/quarantine/{peer_id}")
-class LiftQuarantine(Command, Operation[Done], tag="peer.lift"):
+@Route("DELETE", "/v1/groups/{group}/bans/{peer_id}")
+class LiftBan(Command, Operation[Done], tag="peer.lift"):
     """Lift the ban of a peer."""
 
     group: str

@@ -15,8 +15,8 @@ from state_machine.schema.timestamps import Milliseconds
 from .base import Command
 
 
-@Route("PUT", "/v1/groups/{group}/keepers/{peer_id}", own_peer=True)
-class PutKeeper(Command, Operation[Done], tag="keeper.put"):
+@Route("PUT", "/v1/groups/{group}/replicas/{peer_id}", own_peer=True)
+class PutReplica(Command, Operation[Done], tag="replica.put"):
     """Make the caller's peer a replica. Unless the caller is an admin, it is pending until an admin accepts it."""
 
     group: str
@@ -25,8 +25,8 @@ class PutKeeper(Command, Operation[Done], tag="keeper.put"):
     at_ms: Milliseconds = 0
 
 
-@Route("PUT", "/v1/groups/{group}/keepers/{peer_id}/accepted")
-class AcceptKeeper(Command, Operation[Done], tag="keeper.accept"):
+@Route("PUT", "/v1/groups/{group}/replicas/{peer_id}/accepted")
+class AcceptReplica(Command, Operation[Done], tag="replica.accept"):
     """Accept a pending replica."""
 
     group: str
@@ -35,8 +35,8 @@ class AcceptKeeper(Command, Operation[Done], tag="keeper.accept"):
     at_ms: Milliseconds = 0
 
 
-@Route("DELETE", "/v1/groups/{group}/keepers/{peer_id}")
-class RemoveKeeper(Command, Operation[Done], tag="keeper.remove"):
+@Route("DELETE", "/v1/groups/{group}/replicas/{peer_id}")
+class RemoveReplica(Command, Operation[Done], tag="replica.remove"):
     """Remove a replica and its claims. Its files stay on its disk. Its user and admins may do this."""
 
     group: str
@@ -64,14 +64,14 @@ class ClaimsResponse(ApiResponse, frozen=True, kw_only=True):
 
 @Route(
     "POST",
-    "/v1/groups/{group}/keepers/{peer_id}/claims",
+    "/v1/groups/{group}/replicas/{peer_id}/claims",
     role="member",
     own_peer=True,
     retry="safe",
     counts_as_change=True,
     body_bytes_max=256 << 10,
 )
-class ChangeClaims(Command, Operation[ClaimsResponse], tag="keeper.claims"):
+class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
     """Claim files for a replica, or release them.
 
     A claim is a file name and the first version to store. Repeating a claim reports progress. The replica may

@@ -12,7 +12,7 @@ from typing import Any
 
 from state_machine import limits
 from state_machine.cluster_version import CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
-from state_machine.commands import ALL_PARTITIONS, RecordCa, Prune, RaiseClusterVersion
+from state_machine.commands import ALL_PARTITIONS, Prune, RaiseClusterVersion, RecordCa
 from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.state.state import State

@@ -131,6 +131,8 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
     parameters = {"invite": invite.id, "invited_by": invite.made_by}
     who = f"node {node.node_id}"
-    act = OperatorAction(state.next_action_number, command.at_ms, who, "", command.address, "join_node", parameters)
+    act = OperatorAction(
+        state.next_action_number, command.at_ms, who, "", command.address, "join_node", parameters
+    )
     add_operator_action(state, act)
     state.operator_action_results.put(str(act.number), True)

@@ -52,8 +52,8 @@ Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
 Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
-ComputerName = Annotated[
-    str, Meta(min_length=1, max_length=limits.COMPUTER_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
+DeviceName = Annotated[
+    str, Meta(min_length=1, max_length=limits.DEVICE_NAME_CHARS_MAX, extra_json_schema=NAME_SCHEMA)
 ]
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]

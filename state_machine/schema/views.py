@@ -14,7 +14,7 @@ from state_machine.schema.operations import ApiResponse, Done
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):
-    """The computers that have all of a version: `all` of them, those that are `online`, and keepers that hold it (`kept`)
+    """The devices that have all of a version: `all` of them, those that are `online`, and replicas that hold it (`kept`)
     of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
 
     all: int
@@ -38,10 +38,10 @@ class OwnPeerView(Struct, frozen=True, kw_only=True):
     running: bool
     current: bool  # the request comes from the session of this peer
     addresses: list[str]
-    name: str | None = None  # of its computer; null until the peer signs in
+    name: str | None = None  # of its device; null until the peer signs in
     copy_of: str | None = None  # the peer from whose home this one's was copied
     added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
-    added_through: str | None = None  # the name of a removed computer from which it came
+    added_through: str | None = None  # the name of a removed device from which it came
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
@@ -49,14 +49,14 @@ class SwarmPeer(Struct, frozen=True, kw_only=True):
     user: str
     addresses: list[str]
     complete: bool
-    quarantined: bool = False
-    computer: str = ""  # its name, in a sample, if `user` is an access key
+    banned: bool = False
+    device: str = ""  # its name, in a sample, if `user` is an access key
 
 
-class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    """`witnesses` are the members whose reports caused the quarantine. Only admins see them."""
+class BannedPeer(SwarmPeer, frozen=True, kw_only=True):
+    """`reporters` are the members whose reports caused the ban. Only admins see them."""
 
-    witnesses: list[str] = []
+    reporters: list[str] = []
 
 
 class UnconfirmedPeer(Struct, frozen=True, kw_only=True):
@@ -65,25 +65,25 @@ class UnconfirmedPeer(Struct, frozen=True, kw_only=True):
     running: bool
 
 
-class ComputerView(Struct, frozen=True, kw_only=True):
-    """`machine` is the same for all peers on one computer."""
+class DeviceView(Struct, frozen=True, kw_only=True):
+    """`machine` is the same for all peers on one device."""
 
     peer_id: str
     user: str
-    computer: str  # its name
+    device: str  # its name
     machine: str
     offline_since: str | None
 
 
-class HolderView(ComputerView, frozen=True, kw_only=True):
+class HolderView(DeviceView, frozen=True, kw_only=True):
     """A peer that has all of a version."""
 
-    counts: bool  # false after a day of silence, while it is locked out, and in quarantine
-    kept: bool  # by a keeper that counts
+    counts: bool  # false after a day of silence, while it is locked out, and in ban
+    kept: bool  # by a replica that counts
 
 
-class KeeperView(ComputerView, frozen=True, kw_only=True):
-    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in quarantine."""
+class ReplicaView(DeviceView, frozen=True, kw_only=True):
+    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in ban."""
 
     accepted: bool
     counts: bool
@@ -91,10 +91,10 @@ class KeeperView(ComputerView, frozen=True, kw_only=True):
     files: int  # that it has claimed
 
 
-class SyncStatusView(ComputerView, frozen=True, kw_only=True):
+class SyncStatusView(DeviceView, frozen=True, kw_only=True):
     """`why` is the follower's own text."""
 
-    standing: Literal["done", "fetching", "failed", "unwanted", "off"]
+    sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
     why: str
 
 
@@ -246,4 +246,4 @@ class RemovedView(Struct, frozen=True, kw_only=True):
     expired: bool
     purged: bool
     removal: int
-    keepers: list[ComputerView]
+    replicas: list[DeviceView]

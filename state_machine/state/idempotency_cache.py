@@ -24,7 +24,7 @@ import msgspec
 
 from state_machine import limits
 from state_machine.errors import Error
-from state_machine.outcomes import Applied, Outcome, Refused
+from state_machine.outcomes import Applied, Outcome, RuleRejection
 
 from .tables import Table
 from .undo_log import UndoLog
@@ -37,7 +37,7 @@ _QUEUES: Final = 64
 _ROW_BYTES: Final = 256  # The memory overhead of an entry, in addition to its two byte strings.
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final = msgspec.msgpack.Decoder(Applied | Refused)
+_decoder: Final = msgspec.msgpack.Decoder(Applied | RuleRejection)
 
 
 class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -68,7 +68,7 @@ class CachedOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def replay(self, request_hash: bytes, revision: int) -> Outcome:
         """Return the original outcome, or a rejection if the id was used for a different request."""
         if self.answer[:HASH_BYTES] != request_hash:
-            return Refused(Error.REQUEST_ID_REUSED, revision=revision)
+            return RuleRejection(Error.REQUEST_ID_REUSED, revision=revision)
         first: Outcome = _decoder.decode(memoryview(self.answer)[HASH_BYTES:])
         return msgspec.structs.replace(first, replayed=True)
 

@@ -88,7 +88,9 @@ class Slowloris:
 
 
 async def _main(host: str, port: str, connections_per_address: str, ca: str) -> None:
-    async with Slowloris(host, int(port), int(connections_per_address), ssl.create_default_context(cafile=ca)):
+    async with Slowloris(
+        host, int(port), int(connections_per_address), ssl.create_default_context(cafile=ca)
+    ):
         await asyncio.Event().wait()
 
 

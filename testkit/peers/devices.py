@@ -19,7 +19,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from msgspec.structs import replace
 
-from cluster.api.computer import VARIABLE as MACHINE_VARIABLE
+from cluster.api.device import VARIABLE as MACHINE_VARIABLE
 from cluster.client.client import TrackerClient
 from peer.daemon.lifecycle import Daemon
 from peer.session.engine import Engine
@@ -31,7 +31,7 @@ from trimaran.client import Client
 from trimaran.daemon.connection import Connection, connect_to_daemon
 from trimaran.daemon.routing import Clusters
 from trimaran.errors import TrimaranError
-from trimaran.reports import SyncFolder, Transfer, SharedFile
+from trimaran.reports import SharedFile, SyncFolder, Transfer
 from trimaran.rpc.files import Files, Links, Transfers, Trash
 from trimaran.rpc.replicas import Replicas
 from trimaran.rpc.sync import Sync
@@ -347,10 +347,10 @@ class Device(_AsyncView[Client]):
 
         return await eventually(status, condition)
 
-    async def until_held_back(self, name: str, code: str) -> SyncFolder:
+    async def until_skipped(self, name: str, code: str) -> SyncFolder:
         """Wait until the sync status lists a share as skipped, with this reason code."""
         return await self.until_sync(
-            lambda report: (name, code) in [(skipped.name, skipped.code) for skipped in report.held_back]
+            lambda report: (name, code) in [(skipped.name, skipped.code) for skipped in report.skipped]
         )
 
 

@@ -109,7 +109,7 @@ class PieceRequester:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     @property
-    def refused(self) -> int:
+    def rejected(self) -> int:
         return self.answers[401] + self.answers[403] + self.answers[404]
 
     async def _request_forever(self) -> None:

@@ -155,12 +155,12 @@ class Crew:
         Any action that is due has started by the time this returns.
         """
         for user in (*users, *users):
-            await self[user].internals.engine.keepers.by_group[GROUP].try_round(looks_at_all=True)
+            await self[user].internals.engine.replicas.by_group[GROUP].try_round(looks_at_all=True)
 
     def advance_clock(self, user: str, seconds: float) -> None:
         """Let time pass for one replica, but not for the trackers."""
         engine = self[user].internals.engine
-        since = engine.keepers.by_group[GROUP].holder.surplus_since
+        since = engine.replicas.by_group[GROUP].holder.surplus_since
         since |= {key: at - seconds for key, at in since.items()}
         for copy in engine.catalog.copies.values():
             if (kept := copy.kept) is not None:
@@ -170,7 +170,7 @@ class Crew:
 
     def suspended(self, user: str) -> AbstractAsyncContextManager[None]:
         """Keep a replica from making decisions, while it stays online."""
-        return self[user].internals.engine.keepers.by_group[GROUP].lock
+        return self[user].internals.engine.replicas.by_group[GROUP].lock
 
 
 def stored_contents(replica: Path) -> list[bytes]:

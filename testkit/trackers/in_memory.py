@@ -168,9 +168,9 @@ class Trackers:
         reply = await self.call("POST", "/v1/invites", body=body, session=admin)
         assert reply.status == 200, reply.body
 
-    async def login_with_key(self, group: str, secret: str, computer: str) -> str:
+    async def login_with_key(self, group: str, secret: str, device: str) -> str:
         """Sign in with an access key as the peer with this device name, and return the session."""
-        body = {"secret": secret, "peer_id": peer_id(computer), "csr_pem": "", "name": computer}
+        body = {"secret": secret, "peer_id": peer_id(device), "csr_pem": "", "name": device}
         reply = await self.call("POST", f"/v1/groups/{group}/sessions", body=body, key="")
         assert reply.status == 200, reply.body
         session: str = reply.json["session"]

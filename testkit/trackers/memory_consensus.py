@@ -18,8 +18,8 @@ from cluster.consensus import (
     NodeInfo,
     NodeStatus,
     ProposalOutcome,
-    Refusal,
     Rejected,
+    RejectionReason,
     ReplicatedStateMachine,
     Role,
     Unknown,
@@ -129,7 +129,9 @@ class MemoryConsensus:
                 barrier.set_result(None)
         self._barriers = [waiter for waiter in self._barriers if waiter[0] > self.applied]
 
-    def when_applied(self, index: int, position: int, future: asyncio.Future[ProposalOutcome], term: int) -> None:
+    def when_applied(
+        self, index: int, position: int, future: asyncio.Future[ProposalOutcome], term: int
+    ) -> None:
         if self.drop_results or future.done():
             return
         if index in self._results:
@@ -140,13 +142,13 @@ class MemoryConsensus:
     async def propose(self, command: bytes, *, deadline_seconds: float) -> ProposalOutcome:
         cluster = self._cluster
         if self.stopped:
-            return Rejected(Refusal.STOPPING)
+            return Rejected(RejectionReason.STOPPING)
         if self.cut_off or cluster.leader is None:
-            return Rejected(Refusal.NO_LEADER)
+            return Rejected(RejectionReason.NO_LEADER)
         if cluster.disk_full:
-            return Rejected(Refusal.DISK_FULL)
+            return Rejected(RejectionReason.DISK_FULL)
         if cluster.overloaded:
-            return Rejected(Refusal.OVERLOADED)
+            return Rejected(RejectionReason.OVERLOADED)
         future: asyncio.Future[ProposalOutcome] = asyncio.get_running_loop().create_future()
         cluster.gather(command, self, future)
         handle = asyncio.get_running_loop().call_later(deadline_seconds, _time_out, future)

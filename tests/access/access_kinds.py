@@ -19,7 +19,7 @@ from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.network.addresses import host_and_port
 from cluster.client.client import TrackerClient
 from cluster.client.errors import ApiProblem
-from peer.home.device_invites import new_computer_body
+from peer.home.device_invites import new_device_body
 from peer.home.saved_credentials import SavedCredentials
 from peer.swarm.messages import ListsBody
 from state_machine.commands import PublishVersion
@@ -134,7 +134,7 @@ async def _new_device_invite(world: World) -> str:
 
 async def device_invite(world: World) -> Probe:
     """The probe uses the key of Ana's peer, which causes a conflict and so leaves the invite unused."""
-    body = new_computer_body(
+    body = new_device_body(
         await _new_device_invite(world),
         SavedCredentials("ben", new_secret()),
         certificates.load_or_make_key(world.ana.home / "peer.key"),
@@ -153,7 +153,7 @@ async def device_invite(world: World) -> Probe:
 async def device_password(world: World) -> Probe:
     own = SavedCredentials("ben", new_secret())
     await world.anonymous.redeem_device_invite(
-        new_computer_body(await _new_device_invite(world), own, certificates.new_key())
+        new_device_body(await _new_device_invite(world), own, certificates.new_key())
     )
     return lambda: is_accepted(world.anonymous.login(own.user, own.password))
 

@@ -10,7 +10,16 @@ from typing import NamedTuple
 
 MEMBERSHIP = ("kick", "leave", "group deleted")
 SIGN_IN = ("disable", "password change", "password reset", "peer remove", "account recovery")
-ACTIONS = (*MEMBERSHIP, *SIGN_IN, "links off", "file removed", "rename", "CA rotation", "revoke", "made reader")
+ACTIONS = (
+    *MEMBERSHIP,
+    *SIGN_IN,
+    "links off",
+    "file removed",
+    "rename",
+    "CA rotation",
+    "revoke",
+    "made reader",
+)
 # These revoke whatever an admin has created.
 REVOKES_ADMIN_GRANTS = (*MEMBERSHIP, *SIGN_IN, "CA rotation", "revoke", "made reader")
 

@@ -23,7 +23,7 @@ from cluster.client.errors import ApiProblem
 from cluster.node.config import load_config
 from cluster.node.node import open_node
 from peer.home.identity import load_sign_in
-from peer.settings import PublicLinkAddress, PeerSettings
+from peer.settings import PeerSettings, PublicLinkAddress
 from state_machine.commands import PublishVersion
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device
@@ -59,7 +59,7 @@ class ServingPeer(Device):
             trackers=(tracker,),
             ca=Path(shutil.copy(ca, home)),
             listen=f"127.0.0.1:{port}",
-            guests=PublicLinkAddress(listen=f"127.0.0.1:{public_port}"),
+            public_links=PublicLinkAddress(listen=f"127.0.0.1:{public_port}"),
         )
         super().__init__(settings, user, PASSWORD, user)
         self.password = PASSWORD

@@ -120,7 +120,7 @@ async def test_a_disabled_users_peer_aborts_its_running_transfers(world: World) 
         await world.act("disable")
         with pytest.raises(aiohttp.ClientError):
             await asyncio.wait_for(download.read(), WAIT_SECONDS)
-    await until(lambda: member.cut and member.refused, WAIT_SECONDS)
+    await until(lambda: member.cut and member.rejected, WAIT_SECONDS)
 
 
 async def test_a_signed_out_peer_serves_nothing_after_starting_without_trackers(world: World) -> None:
@@ -129,7 +129,7 @@ async def test_a_signed_out_peer_serves_nothing_after_starting_without_trackers(
     await world.client_of(world.ben).logout()
     await world.laptop.renew(GROUP)
     await expect(probes, {"serving", "public link"}, "after the sign-out")
-    await until(lambda: (sign_in := load_sign_in(world.ben.home)) and sign_in.is_refused, WAIT_SECONDS)
+    await until(lambda: (sign_in := load_sign_in(world.ben.home)) and sign_in.is_rejected, WAIT_SECONDS)
     for peer in world.peers:
         await peer.stop()
     await world.tracker.aclose()

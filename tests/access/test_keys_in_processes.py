@@ -38,8 +38,8 @@ def ana(tmp_path: Path) -> Iterator[Person]:
 @pytest.mark.parametrize("variable", ["TRIMARAN_KEY", "TRIMARAN_KEY_FILE"])
 def test_an_empty_key_is_rejected(variable: str, tmp_path: Path) -> None:
     job = Person(tmp_path / "job", variables={variable: ""})
-    assert job.refusal("stop") == (Exit.USAGE, f"{variable} is set, but empty. Nothing was done.")
-    assert job.refusal("start", "--name", "job")[0] == Exit.USAGE
+    assert job.rejection("stop") == (Exit.USAGE, f"{variable} is set, but empty. Nothing was done.")
+    assert job.rejection("start", "--name", "job")[0] == Exit.USAGE
     with pytest.raises(UsageError, match="empty"):
         trimaran.connect(job.home, key="")
 
@@ -56,18 +56,18 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
             list(jobs.map(lambda to: job.answer("get", "crew/model@1", "--output", to), ("one", "two")))
         assert {(tmp_path / to / "model").read_bytes() for to in ("one", "two")} == {model.read_bytes()}
         read_only = "This access key may only read in crew. Nothing was shared."
-        assert job.refusal("share", str(model), "--group", "crew") == (Exit.DENIED, read_only)
-        assert Person(ana.home, variables=job.variables).refusal("ls", "crew")[0] == Exit.CONFLICT
+        assert job.rejection("share", str(model), "--group", "crew") == (Exit.DENIED, read_only)
+        assert Person(ana.home, variables=job.variables).rejection("ls", "crew")[0] == Exit.CONFLICT
         assert job.run("login", "ana", "--password-stdin", stdin="any password\n").returncode == Exit.CONFLICT
 
         # Revoking the key aborts a transfer that would take half an hour, and stops a syncing daemon.
         job.answer("sync", "add", "crew", str(synced.parent))
         wait_until(synced.exists, 60, "the synced file")
-        label = "{user}/{computer}".format(**job.answer("status"))
+        label = "{user}/{device}".format(**job.answer("status"))
         wait_until(lambda: label in ana.run("ls", "--peers", "crew/model").stdout, 60, "its name in `info`")
         assert "trimaran replica list" not in job.run("status").stdout
         for act in ("key revoke crew ci", "passwd", "group leave crew", "group delete crew"):
-            code, message = ana.refusal(*act.split())
+            code, message = ana.rejection(*act.split())
             assert code == Exit.USAGE
             assert "ci of crew (" in message
         job.answer("config", "limit_upload", "1k")
@@ -88,7 +88,7 @@ def test_a_key_works_on_fresh_devices_until_it_is_revoked(ana: Person, tmp_path:
         wait_until(lambda: not slow.is_alive and lock_holder(job.home) is None, 60, "the end of both peers")
         assert slow.exit_code == Exit.DENIED, slow.output()
         ended = "This access key was revoked or has expired."
-        assert pod.refusal("ls", "crew") == (Exit.DENIED, ended)
+        assert pod.rejection("ls", "crew") == (Exit.DENIED, ended)
         assert "TRIMARAN_KEY" in Person(job.home).run("status").stdout
 
         # With a new key, the sync resumes. A program publishes the next version with the same key.

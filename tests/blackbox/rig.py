@@ -164,7 +164,7 @@ class Person:
         assert done.code == 0, (argv, done)
         return done.json
 
-    def refused(self, code: int, *argv: str, **more: Any) -> dict[str, str]:
+    def rejected(self, code: int, *argv: str, **more: Any) -> dict[str, str]:
         done = self.run(*argv, **more)
         assert done.code == code, (argv, done)
         return done.error

@@ -28,33 +28,33 @@ def crew(owner: Person, group: str, *others: Person) -> None:
 
 def test_accounts(cluster: Cluster, tmp_path: Path) -> None:
     ana = Person(cluster.options, tmp_path / "ana", "people-ana")
-    ana.refused(4, "status")
-    ana.refused(4, "group", "list")
+    ana.rejected(4, "status")
+    ana.rejected(4, "group", "list")
     made = ana.ok("register", ana.name)
     assert made["user"] == ana.name
-    ana.refused(5, "register", ana.name)
+    ana.rejected(5, "register", ana.name)
     assert ana.ok("login", ana.name) == made
     assert ana.ok("status").items() >= (made | {"signed_in": True}).items()
 
     # A password comes from stdin or the environment, never from the arguments.
     other = {"TRIMARAN_PASSWORD": "not the password"}
-    ana.refused(4, "login", ana.name, environment=other)
-    ana.refused(4, "login", "nobody-of-this-name")
+    ana.rejected(4, "login", ana.name, environment=other)
+    ana.rejected(4, "login", "nobody-of-this-name")
     assert (
         ana.ok("login", ana.name, "--password-stdin", stdin=f"{PASSWORD}\n", environment=other)["user"]
         == ana.name
     )
-    ana.refused(2, "register", "people-short", environment={"TRIMARAN_PASSWORD": "short"})
-    ana.refused(2, "register", "bad\nname")
+    ana.rejected(2, "register", "people-short", environment={"TRIMARAN_PASSWORD": "short"})
+    ana.rejected(2, "register", "bad\nname")
 
     new = "a new password altogether"
-    ana.refused(4, "passwd", environment=other | {"TRIMARAN_NEW_PASSWORD": new})
+    ana.rejected(4, "passwd", environment=other | {"TRIMARAN_NEW_PASSWORD": new})
     assert ana.ok("passwd", environment={"TRIMARAN_NEW_PASSWORD": new}).keys() >= REVISION_ONLY
-    ana.refused(4, "login", ana.name)
+    ana.rejected(4, "login", ana.name)
     ana.environment["TRIMARAN_PASSWORD"] = new
     ana.ok("login", ana.name)
     assert ana.ok("logout").keys() >= REVISION_ONLY
-    ana.refused(4, "status")
+    ana.rejected(4, "status")
 
     # Two homes are two peers of the same user.
     elsewhere = Person(cluster.options, tmp_path / "elsewhere", ana.name)
@@ -65,12 +65,12 @@ def test_accounts(cluster: Cluster, tmp_path: Path) -> None:
 def test_register_is_rejected_in_another_users_home(person: MakePerson, tmp_path: Path) -> None:
     """The rejection must come before the account is created, or the name would be taken for the retry."""
     ana = person("owner-ana")
-    refusal = ana.refused(5, "register", "owner-eve")
-    assert ana.name in refusal["message"]
-    assert "--home" in refusal["hint"]
-    assert "TRIMARAN_HOME" in refusal["hint"]
+    rejection = ana.rejected(5, "register", "owner-eve")
+    assert ana.name in rejection["message"]
+    assert "--home" in rejection["hint"]
+    assert "TRIMARAN_HOME" in rejection["hint"]
     ana.ok("logout")
-    ana.refused(5, "register", "owner-eve")
+    ana.rejected(5, "register", "owner-eve")
     right = {"TRIMARAN_HOME": str(tmp_path / "home-of-eve")}
     assert ana.ok("register", "owner-eve", environment=right)["user"] == "owner-eve"
 
@@ -78,18 +78,18 @@ def test_register_is_rejected_in_another_users_home(person: MakePerson, tmp_path
 def test_groups(person: MakePerson) -> None:
     ana, ben, cho = person("groups-ana"), person("groups-ben"), person("groups-cho")
     ana.ok("group", "create", "sailors")
-    ana.refused(5, "group", "create", "sailors")
-    ana.refused(2, "group", "create", "bad\tname")
+    ana.rejected(5, "group", "create", "sailors")
+    ana.rejected(2, "group", "create", "bad\tname")
     (listed,) = [group for group in ben.ok("group", "list") if group["name"] == "sailors"]
     assert (listed["owner"], listed["members"], listed["role"]) == (ana.name, 1, None)
 
-    ben.refused(3, "member", "list", "no-such-group")
+    ben.rejected(3, "member", "list", "no-such-group")
 
     # Membership is checked first, so a non-member cannot tell what exists.
-    ben.refused(4, "ls", "sailors")
-    ben.refused(4, "ls", "no-such-group")
-    ben.refused(4, "ls", "--peers", "sailors/nothing")
-    ana.refused(3, "ls", "--peers", "sailors/nothing")
+    ben.rejected(4, "ls", "sailors")
+    ben.rejected(4, "ls", "no-such-group")
+    ben.rejected(4, "ls", "--peers", "sailors/nothing")
+    ana.rejected(3, "ls", "--peers", "sailors/nothing")
 
     # Join requests can be repeated, withdrawn, rejected and accepted.
     ben.ok("group", "join", "sailors")
@@ -103,13 +103,13 @@ def test_groups(person: MakePerson) -> None:
     dan = person("groups-dan")
     dan.ok("group", "join", "sailors")
     ana.ok("member", "remove", "sailors", dan.name)
-    ana.refused(3, "member", "accept", "sailors", dan.name)
-    assert "may ask again in 24 hours" in dan.refused(4, "group", "join", "sailors")["message"]
+    ana.rejected(3, "member", "accept", "sailors", dan.name)
+    assert "may ask again in 24 hours" in dan.rejected(4, "group", "join", "sailors")["message"]
     ben.ok("group", "join", "sailors")
     ana.ok("member", "accept", "sailors", ben.name)
-    ben.refused(5, "group", "join", "sailors")
+    ben.rejected(5, "group", "join", "sailors")
     cho.ok("group", "join", "sailors")
-    ben.refused(4, "member", "accept", "sailors", cho.name)
+    ben.rejected(4, "member", "accept", "sailors", cho.name)
     ana.ok("member", "accept", "sailors", cho.name)
     shown = ben.ok("member", "list", "sailors")
     assert (shown["name"], shown["owner"]) == ("sailors", ana.name)
@@ -121,23 +121,23 @@ def test_groups(person: MakePerson) -> None:
     assert all(member["since"] for member in shown["members"])
 
     # Roles limit who may manage members.
-    ben.refused(4, "member", "role", "sailors", ben.name, "admin")
-    ben.refused(4, "member", "remove", "sailors", cho.name)
+    ben.rejected(4, "member", "role", "sailors", ben.name, "admin")
+    ben.rejected(4, "member", "remove", "sailors", cho.name)
     ana.ok("member", "role", "sailors", ben.name, "admin")
     ana.ok("member", "role", "sailors", ben.name, "member")
     ana.ok("member", "role", "sailors", ben.name, "reader")
     assert ben.ok("member", "list", "sailors")["role"] == "reader"
-    assert ben.refused(4, "share", __file__, "--group", "sailors")["code"] == "read-only"
+    assert ben.rejected(4, "share", __file__, "--group", "sailors")["code"] == "read-only"
     ana.ok("member", "role", "sailors", ben.name, "member")
     ana.ok("member", "role", "sailors", ben.name, "admin")
-    ben.refused(4, "member", "remove", "sailors", ana.name)
+    ben.rejected(4, "member", "remove", "sailors", ana.name)
     ben.ok("member", "remove", "sailors", cho.name)
     assert cho.ok("member", "list", "sailors")["members"] == []
-    ana.refused(3, "member", "remove", "sailors", cho.name)
+    ana.rejected(3, "member", "remove", "sailors", cho.name)
     entries = ben.ok("group", "log", "sailors")
     assert any((ben.name, cho.name) == (entry["actor"], entry["parameters"].get("user")) for entry in entries)
     ana.ok("member", "role", "sailors", ben.name, "owner")
-    ana.refused(4, "group", "delete", "sailors")
+    ana.rejected(4, "group", "delete", "sailors")
 
     # When the owner leaves, the longest-serving admin takes over. When the last member leaves, the group is deleted.
     ben.ok("group", "leave", "sailors")
@@ -146,7 +146,7 @@ def test_groups(person: MakePerson) -> None:
     assert not [group for group in ana.ok("group", "list") if group["name"] == "sailors"]
     ana.ok("group", "create", "rowers")
     ana.ok("group", "delete", "rowers")
-    ana.refused(3, "member", "list", "rowers")
+    ana.rejected(3, "member", "list", "rowers")
 
 
 def test_member_commands_take_several_users(person: MakePerson) -> None:
@@ -163,7 +163,7 @@ def test_member_commands_take_several_users(person: MakePerson) -> None:
     assert accepted.code == 3
     assert listed("members") == {ana.name: "owner", ben.name: "reader", cho.name: "reader"}
     assert listed("requests") == {dan.name: "member"}
-    ana.refused(3, "member", "unban", "several", ben.name)
+    ana.rejected(3, "member", "unban", "several", ben.name)
 
     assert ana.run("member", "remove", "several", ben.name, dan.name).code == 0
     assert listed("members") == {ana.name: "owner", cho.name: "reader"}
@@ -181,7 +181,7 @@ def test_group_config_validates_and_converts_values(person: MakePerson) -> None:
         ["token_lifetime_seconds", "9d"],
         ["editors", "x"],
     ):
-        ana.refused(2, "group", "config", "configured", *wrong)
+        ana.rejected(2, "group", "config", "configured", *wrong)
     assert ana.ok("group", "config", "configured", "token-lifetime-seconds", "2h") == {
         "token_lifetime_seconds": 7200
     }
@@ -194,7 +194,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     ready = ana.start_peer()
     assert ready.keys() >= {"peer_id", "listen", "pid"}
     assert ready["peer_id"] == ana.ok("status")["peer_id"]
-    ana.refused(5, "start", "--foreground")
+    ana.rejected(5, "start", "--foreground")
 
     source = tmp_path / "grüße 文件.bin"
     source.write_bytes(bytes(range(256)) * 20_000)
@@ -202,8 +202,8 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     report = ana.ok("share", str(source), "--group", "files")
     assert (report["group"], report["name"], report["size_bytes"]) == ("files", source.name, 5_120_000)
     assert report["pieces"] >= 1
-    cho.refused(4, "share", str(source), "--group", "files")
-    ana.refused(3, "share", str(tmp_path / "none"), "--group", "files")
+    cho.rejected(4, "share", str(source), "--group", "files")
+    ana.rejected(3, "share", str(tmp_path / "none"), "--group", "files")
 
     (listed,) = ben.ok("ls", "files")
     assert listed["manifest_id"] == report["manifest_id"]
@@ -231,10 +231,10 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     other = tmp_path / "taken"
     other.mkdir()
     (other / source.name).write_bytes(b"something else")
-    ben.refused(5, "get", shared, "-o", str(other))
+    ben.rejected(5, "get", shared, "-o", str(other))
     assert (other / source.name).read_bytes() == b"something else"
-    ben.refused(3, "get", "files/none")
-    cho.refused(4, "get", shared)
+    ben.rejected(3, "get", "files/none")
+    cho.rejected(4, "get", shared)
 
     # Several names give one line each, and the exit code of the first failure.
     second = tmp_path / "second.txt"
@@ -254,7 +254,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
         == report["manifest_id"]
     )
     wait_for(lambda: ana.ok("ls", "--peers", shared)["seeders"] == 2, "the second seeder")
-    ben.refused(5, "share", str(second), "--group", "files", "--name", source.name)
+    ben.rejected(5, "share", str(second), "--group", "files", "--name", source.name)
     replaced = ana.ok(
         "share", str(second), "--group", "files", "--name", source.name, "--replace", "-m", "short"
     )
@@ -265,7 +265,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
         (2, "short"),
     ]
     assert ana.ok("group", "config", "files", "editors", "all") == {"editors": "all"}
-    ben.refused(4, "rm", f"{shared}@1")
+    ben.rejected(4, "rm", f"{shared}@1")
 
     # Listing, verifying, unsharing and deleting.
     row = ana.row("files", "second")
@@ -275,7 +275,7 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
     }
     assert (row["state"], row["done_bytes"]) == ("complete", 6)
     assert ana.ok("verify", "files/second")["state"] == "complete"
-    ana.refused(3, "verify", "files/none")
+    ana.rejected(3, "verify", "files/none")
     assert ana.ok("unshare", "files/second").keys() >= REVISION_ONLY
     ana_peer = ready["peer_id"]
     wait_for(
@@ -284,10 +284,10 @@ def test_files_with_running_peers(person: MakePerson, tmp_path: Path) -> None:
         ),
         "the seeder to be gone",
     )
-    ben.refused(4, "rm", "files/second")
+    ben.rejected(4, "rm", "files/second")
     assert ana.ok("rm", "files/second").keys() >= REVISION_ONLY
-    ana.refused(3, "rm", "files/second")
-    ana.refused(3, "ls", "--peers", "files/second")
+    ana.rejected(3, "rm", "files/second")
+    ana.rejected(3, "ls", "--peers", "files/second")
 
 
 @pytest.mark.smoke
@@ -330,7 +330,7 @@ def test_pause_resume_cancel_and_rate_limits(person: MakePerson, tmp_path: Path)
     ana.ok("share", str(source), "--group", "transfers")
     ben.start_peer()
     ben.ok("config", "limit_download", "2M")
-    ben.refused(2, "config", "limit_upload", "9" * 400)
+    ben.rejected(2, "config", "limit_upload", "9" * 400)
     assert ben.ok("config", "limit_download") == [{"key": "limit_download", "value": "2M", "source": "file"}]
     getting = subprocess.Popen(
         [COMMAND, "get", "transfers/big", "-o", str(tmp_path / "out"), "--json"],
@@ -354,8 +354,8 @@ def test_pause_resume_cancel_and_rate_limits(person: MakePerson, tmp_path: Path)
     finally:
         getting.kill()
         getting.communicate()
-    ben.refused(3, "transfer", "pause", "transfers/none")
-    ben.refused(3, "transfer", "cancel", "transfers/none")
+    ben.rejected(3, "transfer", "pause", "transfers/none")
+    ben.rejected(3, "transfer", "cancel", "transfers/none")
 
 
 def test_interrupted_download_keeps_its_progress(person: MakePerson, tmp_path: Path) -> None:
@@ -471,9 +471,9 @@ def test_a_port_in_use_is_a_conflict(person: MakePerson) -> None:
     ana = person("port-ana")
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        error = ana.refused(5, "start", "--foreground", "--listen", f"127.0.0.1:{port}")
+        error = ana.rejected(5, "start", "--foreground", "--listen", f"127.0.0.1:{port}")
     assert error["code"] == "cannot-listen"
-    ana.refused(2, "start", "--foreground", "--listen", "no-such-host.invalid:0")
+    ana.rejected(2, "start", "--foreground", "--listen", "no-such-host.invalid:0")
 
 
 def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
@@ -493,10 +493,10 @@ def test_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
         alone = run("cluster", "status", environment=cluster.options | {"TRIMARAN_TRACKERS": node["http"]})
         assert len(alone.json["nodes"]) == 3
     # Only operators can move the leader.
-    home = {"TRIMARAN_HOME": str(tmp_path / "stranger")}
+    home = {"TRIMARAN_HOME": str(tmp_path / "outsider")}
     follower = next(node["id"] for node in status["nodes"] if node["role"] == "follower")
-    refused = run("cluster", "move-leader", follower, environment=cluster.options | home)
-    assert refused.code in (2, 4), refused
+    rejected = run("cluster", "move-leader", follower, environment=cluster.options | home)
+    assert rejected.code in (2, 4), rejected
     operator = {"TRIMARAN_OPERATOR": str(cluster.data_dir)}
     moved = run("cluster", "move-leader", follower, environment=cluster.options | operator)
     assert moved.code == 0, moved

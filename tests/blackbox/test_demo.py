@@ -47,7 +47,7 @@ def test_demo_verifies_the_copy_and_cleans_up(tmp_path: Path) -> None:
     assert result["leader_killed"] != result["new_leader"]
     assert result["seeder_killed"] == "ben"
     assert {download["user"] for download in result["sources"]} == {"ana", "ben"}
-    assert isinstance(result["refused_after_kick_seconds"], float)
+    assert isinstance(result["rejected_after_kick_seconds"], float)
     assert result["got_after_sharer_was_lost"] is True
     pids = [int(pid) for pid in re.findall(r"process (\d+)", narration)]
     assert len(pids) == 6

@@ -52,7 +52,7 @@ def test_team_example_transfers_a_folder_and_rejects_uninvited_users(tmp_path: P
             ben.answer(*get)
             outsider = Person(tmp_path / "mal", host=hosts[1], variables={"TRIMARAN_PASSWORD": PASSWORD})
             cluster = ("--trackers", f"{hosts[0].address}:{port}", "--ca", str(ben.home / "ca.pem"))
-            assert outsider.refusal("register", "mal", *cluster)[0] == 4
+            assert outsider.rejection("register", "mal", *cluster)[0] == 4
         finally:
             ben.run("stop")
             ana.run("stop")

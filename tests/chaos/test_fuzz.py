@@ -65,7 +65,9 @@ def test_it_finds_a_rejection_that_is_not_rolled_back(monkeypatch: pytest.Monkey
             raise
 
     monkeypatch.setitem(RULES, c.RedeemDeviceInvite, keeps_its_changes)
-    assert "the state changed despite Refused" in str(first_failure(c.CreateInvite, c.RedeemDeviceInvite))
+    assert "the state changed despite RuleRejection" in str(
+        first_failure(c.CreateInvite, c.RedeemDeviceInvite)
+    )
 
 
 @pytest.mark.slow
@@ -76,7 +78,7 @@ def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
 
     def keeps_swarm_counts(state: State, name: str) -> None:
         with monkeypatch.context() as patch:
-            patch.setattr(state.quarantines, "_index", None)
+            patch.setattr(state.bans, "_index", None)
             drop_group(state, name)
 
     monkeypatch.setattr(State, "drop_group", keeps_swarm_counts)

@@ -38,7 +38,7 @@ async def setup(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Setup
 @pytest.mark.parametrize(("method", "fault"), [("kick", ""), ("kick", "paused"), ("remove file", "")])
 async def test_a_revocation_stops_the_seeder_from_serving(setup: Setup, method: str, fault: str) -> None:
     seen = await trial(setup, 1, method, fault)
-    assert seen.refused, seen  # Only the campaign asserts on the latency.
+    assert seen.rejected, seen  # Only the campaign asserts on the latency.
     if method == "kick":
         assert seen.bystander_bytes, "the other member lost its transfer"
 
@@ -139,7 +139,7 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
     # Repeated reports from one member do not ban an honest peer.
     for _ in range(6):
         await liar_member.trackers.report_peer(GROUP, SOURCE, manifest_id, setup.seeder.peer_id, "bad_piece")
-    assert not (await owner.list_quarantine(GROUP)).peers
+    assert not (await owner.list_bans(GROUP)).peers
     # The malicious seeder serves corrupt pieces, and each victim reports it.
     kept = setup.seeder.home / "manifests" / manifest_id
     manifest = Manifest.decode(kept.read_bytes(), manifest_id)
@@ -174,16 +174,14 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
                 await download_as_new_member(number)
 
         async def is_banned() -> bool:
-            return {peer.peer_id for peer in (await owner.list_quarantine(GROUP)).peers} == {
-                liar_member.peer_id
-            }
+            return {peer.peer_id for peer in (await owner.list_bans(GROUP)).peers} == {liar_member.peer_id}
 
         await until(is_banned, 10, "the malicious seeder is banned")
         # An ordinary member cannot lift a ban.
         with pytest.raises(TrackerError):
-            await liar_member.trackers.lift_quarantine(GROUP, liar_member.peer_id)
+            await liar_member.trackers.lift_ban(GROUP, liar_member.peer_id)
         await setup.seeder.run("member", "unban", GROUP, liar_member.peer_id)
-        assert not (await owner.list_quarantine(GROUP)).peers
+        assert not (await owner.list_bans(GROUP)).peers
     finally:
         await liar.stop()
         with contextlib.suppress(TrackerError):

@@ -33,7 +33,7 @@ def test_it_detects_replicas_that_rely_on_each_other_and_all_delete(monkeypatch:
     needs = CopyCounter.needs
 
     def needs_a_first_copy(counts: CopyCounter, peer_id: str, name: str, version: File) -> bool:
-        is_held = any(counts.has(holder, name, version) for holder in counts.keepers)
+        is_held = any(counts.has(holder, name, version) for holder in counts.replicas)
         return not is_held and needs(counts, peer_id, name, version)
 
     monkeypatch.setattr(CopyCounter, "needs", needs_a_first_copy)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.consensus import Applied, BarrierError, Consensus, NodeInfo, Refusal, Rejected, Unknown
+from cluster.consensus import Applied, BarrierError, Consensus, NodeInfo, Rejected, RejectionReason, Unknown
 from cluster.raft.node import open_node
 from cluster.raft.settings import RaftSettings
 from state_machine import codec, outcomes
@@ -100,7 +100,7 @@ async def test_denied_and_malformed_commands_are_applied_with_an_error_result(cl
     ):
         outcome = await cluster.nodes[0].propose(command, deadline_seconds=DEADLINE)
         assert isinstance(outcome, Applied)
-        assert isinstance(outcome.result, outcomes.Refused)
+        assert isinstance(outcome.result, outcomes.RuleRejection)
         assert outcome.result.describe().code is code
 
 
@@ -157,4 +157,4 @@ async def test_a_stopped_node_rejects_proposals(cluster: Cluster) -> None:
     await cluster.nodes[0].stop()
     outcome = await cluster.nodes[0].propose(user("late"), deadline_seconds=1.0)
     assert isinstance(outcome, Rejected)
-    assert outcome.refusal is Refusal.STOPPING
+    assert outcome.rejection is RejectionReason.STOPPING

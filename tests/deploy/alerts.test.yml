@@ -187,12 +187,12 @@ tests:
           - exp_labels: {severity: warning, job: trimaran, instance: n1}
             exp_annotations: {summary: The node at n1 diverged from the majority and reloaded its state.}
       - {eval_time: 90m, alertname: TrimaranApplyErrors, exp_alerts: []}
-  - name: a new file may be at risk for a while, and a keeper may sleep
+  - name: a new file may be at risk for a while, and a replica may sleep
     interval: 1m
     input_series:
       - {series: 'trimaran_files_at_risk{job="trimaran",instance="n1"}', values: '1x30 0x30 3x90'}
-      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="offline"}', values: '1x150'}
-      - {series: 'trimaran_keepers{job="trimaran",instance="n1",state="stale"}', values: '0x60 1x90'}
+      - {series: 'trimaran_replicas{job="trimaran",instance="n1",state="offline"}', values: '1x150'}
+      - {series: 'trimaran_replicas{job="trimaran",instance="n1",state="stale"}', values: '0x60 1x90'}
     alert_rule_test:
       - {eval_time: 70m, alertname: TrimaranFilesAtRisk, exp_alerts: []}
       - {eval_time: 50m, alertname: TrimaranReplicaUnhealthy, exp_alerts: []}

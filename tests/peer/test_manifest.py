@@ -179,13 +179,13 @@ def test_each_chunk_is_in_exactly_one_piece(sizes: list[int]) -> None:
     ],
 )  # fmt: skip
 def test_hostile_paths_are_rejected_at_share_and_at_download(path: str) -> None:
-    with pytest.raises(ManifestError) as refused:
+    with pytest.raises(ManifestError) as rejected:
         Manifest.of("folder", [FileEntry(path, 5, HASH)])
-    assert refused.value.path == path
+    assert rejected.value.path == path
     for changes in ({"files": [file(path)]}, {"empty_folders": [path]}, {"links": [[path, "x"]]}):
-        with pytest.raises(ManifestError) as refused:
+        with pytest.raises(ManifestError) as rejected:
             decode(forged(**{"files": [], **changes}))
-        assert refused.value.path == path
+        assert rejected.value.path == path
 
 
 def test_names_in_any_script_and_of_any_system_stay_unchanged() -> None:
@@ -213,11 +213,11 @@ def test_names_in_any_script_and_of_any_system_stay_unchanged() -> None:
 def test_paths_that_cannot_exist_together_are_rejected(
     files: list[str], empty: list[str], links: list[str]
 ) -> None:
-    with pytest.raises(ManifestError) as refused:
+    with pytest.raises(ManifestError) as rejected:
         decode(
             forged(files=list(map(file, files)), empty_folders=empty, links=[[path, "x"] for path in links])
         )
-    assert refused.value.path == "a"
+    assert rejected.value.path == "a"
 
 
 @pytest.mark.parametrize(
@@ -226,9 +226,9 @@ def test_paths_that_cannot_exist_together_are_rejected(
 )
 def test_links_that_could_escape_are_rejected(target: str) -> None:
     decode(forged(links=[["sub/link", "../a"]]))
-    with pytest.raises(ManifestError) as refused:
+    with pytest.raises(ManifestError) as rejected:
         decode(forged(links=[["sub/link", target]]))
-    assert refused.value.path == "sub/link"
+    assert rejected.value.path == "sub/link"
 
 
 def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:

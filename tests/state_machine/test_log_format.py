@@ -29,7 +29,9 @@ def describe_log_format() -> str:
             case inspect.StructType():
                 name = str(kind.tag or kind.cls.__name__)
                 encoding = "array" if kind.array_like else "map"
-                cluster_version = f", since level {kind.cls.min_cluster_version}" if issubclass(kind.cls, Command) else ""
+                cluster_version = (
+                    f", since level {kind.cls.min_cluster_version}" if issubclass(kind.cls, Command) else ""
+                )
                 fields = "".join(f"    {describe_field(field)}\n" for field in kind.fields)
                 structs[name] = f"{name} ({encoding}{cluster_version})\n{fields}"
                 return "command" if issubclass(kind.cls, Command) else name

@@ -11,9 +11,9 @@ from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.errors import Code
 from state_machine.machine import StateMachine
-from state_machine.outcomes import Applied, Refused
+from state_machine.outcomes import Applied, RuleRejection
 from state_machine.schema.invites import InvitedNode
-from state_machine.state.rows import computer_session_id
+from state_machine.state.rows import device_session_id
 from testkit.invites import device_invite, tracker_invite
 from testkit.state_digest import state_digest
 
@@ -29,9 +29,9 @@ def ok(machine: StateMachine, *commands: c.AnyCommand) -> Any:
     return outcome.value
 
 
-def refusal(machine: StateMachine, command: c.AnyCommand) -> Code:
+def rejection(machine: StateMachine, command: c.AnyCommand) -> Code:
     outcome = run(machine, command)
-    assert isinstance(outcome, Refused), outcome
+    assert isinstance(outcome, RuleRejection), outcome
     return outcome.describe().code
 
 
@@ -51,7 +51,7 @@ def use(peer_id: str, at_ms: int = 2) -> c.RedeemDeviceInvite:
 
 
 def session_of(peer_id: str) -> str:
-    return computer_session_id(peer_id, PASSWORD, "random")
+    return device_session_id(peer_id, PASSWORD, "random")
 
 
 def is_valid(machine: StateMachine, session_id: str) -> bool:
@@ -67,16 +67,16 @@ def names(machine: StateMachine) -> dict[str, str]:
 def test_names_are_unique_and_permanent(machine: StateMachine) -> None:
     ok(machine, link(), use(B), c.PutPeer(C, "ben", 1, "s", "pc"), c.PutPeer(A, "ben", 1, "first", "other"))
     assert names(machine) == {A: "pc", B: "pc-2", C: "pc-3"}
-    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", "\x1b[2J")) == Code.INVALID
-    too_long = "x" * (limits.COMPUTER_NAME_CHARS_MAX + 1)
-    assert refusal(machine, c.PutPeer(D, "ben", 1, "s", too_long)) == Code.OVER_LIMIT
+    assert rejection(machine, c.PutPeer(D, "ben", 1, "s", "\x1b[2J")) == Code.INVALID
+    too_long = "x" * (limits.DEVICE_NAME_CHARS_MAX + 1)
+    assert rejection(machine, c.PutPeer(D, "ben", 1, "s", too_long)) == Code.OVER_LIMIT
 
 
 def test_a_device_invite_works_once_and_until_it_expires(machine: StateMachine) -> None:
     ok(machine, link())
-    assert refusal(machine, use(B, at_ms=100)) == Code.DENIED
+    assert rejection(machine, use(B, at_ms=100)) == Code.DENIED
     ok(machine, use(B))
-    assert refusal(machine, use(C)) == Code.DENIED
+    assert rejection(machine, use(C)) == Code.DENIED
 
 
 TRACKER_LINK = tracker_invite(SECRET, 500)
@@ -84,9 +84,9 @@ TRACKER_LINK = tracker_invite(SECRET, 500)
 
 def test_a_tracker_invite_signs_in_once_and_keeps_its_own_expiry(machine: StateMachine) -> None:
     ok(machine, TRACKER_LINK, link())
-    assert refusal(machine, use(B, at_ms=500)) == Code.DENIED
+    assert rejection(machine, use(B, at_ms=500)) == Code.DENIED
     ok(machine, use(B, at_ms=499))
-    assert refusal(machine, use(C)) == Code.DENIED
+    assert rejection(machine, use(C)) == Code.DENIED
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_a_revoked_or_redeemed_tracker_invite_cannot_sign_in(
     machine: StateMachine, end: c.AnyCommand
 ) -> None:
     ok(machine, TRACKER_LINK, link(), end)
-    assert refusal(machine, use(B)) == Code.DENIED
+    assert rejection(machine, use(B)) == Code.DENIED
 
 
 def test_unused_device_invites_are_limited(machine: StateMachine) -> None:
@@ -124,7 +124,7 @@ def test_removing_the_device_that_stores_the_account_password_revokes_it(
     ok(machine, link(keeps=keeps), use(B), link(keeps=False), c.RemovePeer(A, "ben", 3, LATER_MS, LATER_MS))
     assert is_valid(machine, "one that the thief began with that password") is not keeps
     assert is_valid(machine, session_of(B))
-    assert refusal(machine, use(C)) == Code.DENIED
+    assert rejection(machine, use(C)) == Code.DENIED
 
 
 def test_a_chosen_password_survives_the_removal_of_the_device_that_stored_the_old_one(
@@ -207,7 +207,8 @@ def test_a_device_invite_that_is_rejected_late_changes_nothing(machine: StateMac
     ok(machine, c.PutPeer(B, "ben", 1, "unnamed"), link())
     before = state_digest(machine)
     assert (
-        refusal(machine, c.RedeemDeviceInvite("ben", SECRET, B, "a/b", PASSWORD, 2, LATER_MS)) == Code.INVALID
+        rejection(machine, c.RedeemDeviceInvite("ben", SECRET, B, "a/b", PASSWORD, 2, LATER_MS))
+        == Code.INVALID
     )
     assert state_digest(machine) == before
     assert is_valid(machine, "unnamed")

@@ -23,7 +23,7 @@ from state_machine.cluster_version import UnsupportedClusterVersionError
 from state_machine.errors import Error
 from state_machine.events import Change
 from state_machine.machine import RULES, StateMachine
-from state_machine.outcomes import Applied, Refused
+from state_machine.outcomes import Applied, RuleRejection
 from state_machine.state.snapshot import StateSnapshot
 from state_machine.state.undo_log import UndoLog
 from testkit.state_digest import state_digest
@@ -122,7 +122,7 @@ def fail_at_every_point(
         if exception is MemoryError:
             assert outcome is None and not reported, point
         else:
-            assert outcome == Refused(Error.INTERNAL, revision=untouched.revision), point
+            assert outcome == RuleRejection(Error.INTERNAL, revision=untouched.revision), point
             assert reported.pop() is fault and machine.internal_errors[0] == point + 1
             untouched.state.internal_errors = machine.internal_errors
         assert fingerprint(machine.state) == before and not changes, point

@@ -33,15 +33,15 @@ class Granted(World):
             self.ok(c.EnterGroup("g", secret, user, 9))
         self.ok(access_key("g", "ci", KEY, True, 0, "adm", 9))
         for user in ("adm", "mem", "two"):
-            self.ok(c.PutKeeper("g", self.peer[user], user, 9))
-        self.ok(c.AcceptKeeper("g", self.peer["mem"], "adm", 9))
-        self.ok(c.AcceptKeeper("g", self.peer["two"], "own", 9))
+            self.ok(c.PutReplica("g", self.peer[user], user, 9))
+        self.ok(c.AcceptReplica("g", self.peer["mem"], "adm", 9))
+        self.ok(c.AcceptReplica("g", self.peer["two"], "own", 9))
         self.ok(c.UpdateGroupSettings("g", "own", 9, public_links=True))
         self.public_link = queries.public_link_grant(self.state, "g", "f", "adm", "s")
         self.session_epoch = queries.session_epoch(self.state, "adm") or 0
 
     def has_active_replica(self, user: str) -> bool:
-        return self.peer[user] in CopyCounter(self.state, "g", 9, 1_000).keepers
+        return self.peer[user] in CopyCounter(self.state, "g", 9, 1_000).replicas
 
     def has_request(self, user: str) -> bool:
         return user in queries.list_join_requests(self.state, "g")
@@ -99,9 +99,9 @@ def test_grants_are_revoked_with_the_role_of_the_granter(loss: str) -> None:
 def test_a_demoted_admins_replica_waits_for_another_admin() -> None:
     world = Granted()
     world.ok(DEMOTE)
-    world.ok(c.PutKeeper("g", world.peer["adm"], "adm", 9))
+    world.ok(c.PutReplica("g", world.peer["adm"], "adm", 9))
     assert not world.has_active_replica("adm")
-    world.ok(c.AcceptKeeper("g", world.peer["adm"], "own", 9))
+    world.ok(c.AcceptReplica("g", world.peer["adm"], "own", 9))
     assert world.has_active_replica("adm")
 
 
@@ -115,14 +115,14 @@ def test_the_replica_of_another_admin_then_depends_on_that_admins_role() -> None
 
 
 def test_demotions_cannot_grow_the_list_of_replicas_without_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "KEEPERS_PER_GROUP_MAX", 1)
+    monkeypatch.setattr(limits, "REPLICAS_PER_GROUP_MAX", 1)
     world = World()
     for number in range(5):
         world.ok(c.PutPeer(peer_id(str(number)), "adm", 9))
-        run(world.machine, c.PutKeeper("g", peer_id(str(number)), "adm", 9))
+        run(world.machine, c.PutReplica("g", peer_id(str(number)), "adm", 9))
         world.ok(DEMOTE)
         world.ok(c.PromoteMember("g", "adm", "own", 9))
-    assert len(world.state.keepers.rows("g")) == 2
+    assert len(world.state.replicas.rows("g")) == 2
 
 
 @pytest.mark.parametrize(("invite_id", "remaining"), [(INVITE[:8], ["ida", "kim"]), ("all", ["ida"])])
@@ -154,7 +154,7 @@ def test_a_demoted_admins_report_no_longer_counts_against_an_admin() -> None:
 
     def report(user: str) -> bool:
         command = c.ReportPeer("g", "f", M0, world.peer["own"], "bad_piece", user, 9)
-        return bool(world.ok(command)["quarantined"])
+        return bool(world.ok(command)["banned"])
 
     assert not report("adm")
     world.ok(DEMOTE)

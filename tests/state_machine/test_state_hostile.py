@@ -14,10 +14,14 @@ from state_worlds import COMMANDS, HISTORY, copy_of, derived, load, request_hash
 
 from state_machine import codec, queries
 from state_machine import commands as c
-from state_machine.cluster_version import FIRST_CLUSTER_VERSION, CLUSTER_VERSION_MAX, UnsupportedClusterVersionError
+from state_machine.cluster_version import (
+    CLUSTER_VERSION_MAX,
+    FIRST_CLUSTER_VERSION,
+    UnsupportedClusterVersionError,
+)
 from state_machine.errors import Code
 from state_machine.machine import RULES, StateMachine
-from state_machine.outcomes import Applied, Refused
+from state_machine.outcomes import Applied, RuleRejection
 from state_machine.rules import maintenance
 from state_machine.schema import timestamps
 from state_machine.state import snapshot
@@ -48,9 +52,11 @@ def test_random_bytes_are_rejected(junk: list[bytes]) -> None:
     for data in junk:
         try:
             [outcome] = machine.apply([data])
-        except UnsupportedClusterVersionError:  # The random bytes happen to look like an entry of a newer release.
+        except (
+            UnsupportedClusterVersionError
+        ):  # The random bytes happen to look like an entry of a newer release.
             continue
-        assert isinstance(outcome, Refused)
+        assert isinstance(outcome, RuleRejection)
         assert outcome.describe().code == Code.MALFORMED
     assert state_digest(machine) == before
 
@@ -75,7 +81,7 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
     data = codec.encode(command, caller="ann", request_id=request_id(1), request_hash=request_hash("x"))
     before = state_digest(machine)
     outcomes = machine.apply([data[:cut] for cut in range(len(data))] + [data + b"\x00"])
-    assert {outcome.describe().code for outcome in outcomes if isinstance(outcome, Refused)} == {
+    assert {outcome.describe().code for outcome in outcomes if isinstance(outcome, RuleRejection)} == {
         Code.MALFORMED
     }
     assert not any(isinstance(outcome, Applied) for outcome in outcomes)
@@ -98,7 +104,7 @@ def test_a_truncated_command_is_malformed(command: c.AnyCommand) -> None:
 )
 def test_huge_and_deeply_nested_entries_are_rejected(data: bytes) -> None:
     [outcome] = StateMachine().apply([data])
-    assert isinstance(outcome, Refused)
+    assert isinstance(outcome, RuleRejection)
     assert len(outcome.describe().message) < 400
 
 
@@ -130,7 +136,11 @@ def test_the_cluster_version_never_decreases(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(maintenance, "CLUSTER_VERSION_MAX", CLUSTER_VERSION_MAX + 1)
     machine = StateMachine()
     assert machine.cluster_version == FIRST_CLUSTER_VERSION
-    assert run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX + 1)) == run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX)) == Applied(1)
+    assert (
+        run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX + 1))
+        == run(machine, c.RaiseClusterVersion(CLUSTER_VERSION_MAX))
+        == Applied(1)
+    )
     assert machine.cluster_version == CLUSTER_VERSION_MAX + 1
 
 
@@ -173,7 +183,7 @@ def test_a_timestamp_that_could_overflow_is_malformed(at_ms: int) -> None:
     run(machine, c.RequestJoin("g", "bob", 1))
     outcome = run(machine, c.RejectRequest("g", "bob", "ann", at_ms))
     assert state_digest(copy_of(machine)) == state_digest(machine)
-    assert isinstance(outcome, Refused) and outcome.describe().code == Code.MALFORMED
+    assert isinstance(outcome, RuleRejection) and outcome.describe().code == Code.MALFORMED
 
 
 def test_every_timestamp_in_a_command_is_bounded() -> None:

@@ -12,7 +12,7 @@ from state_machine import codec, limits
 from state_machine import commands as c
 from state_machine.errors import Code
 from state_machine.machine import StateMachine
-from state_machine.outcomes import Applied, Outcome, Refused
+from state_machine.outcomes import Applied, Outcome, RuleRejection
 from testkit.state_digest import state_digest
 
 NOW = 1_700_000_000_000
@@ -41,7 +41,7 @@ def test_a_rejection_is_cached_too() -> None:
     run(machine, c.CreateGroup("g", "ann", NOW))
     run(machine, register("bob"))
     again = run(machine, c.RequestJoin("g", "ann", NOW), **request)
-    assert isinstance(again, Refused)
+    assert isinstance(again, RuleRejection)
     assert again == msgspec.structs.replace(first, replayed=True)
 
 
@@ -50,7 +50,7 @@ def test_reusing_an_id_with_another_body_is_rejected() -> None:
     request = {"caller": "ann", "request_id": request_id(NOW)}
     run(machine, register("ann"), **request, request_hash=request_hash("a"))
     other = run(machine, register("bob"), **request, request_hash=request_hash("b"))
-    assert isinstance(other, Refused)
+    assert isinstance(other, RuleRejection)
     assert other.describe().code == Code.REQUEST_MISMATCH
     assert machine.revision == 1
 
@@ -70,7 +70,7 @@ def test_ids_are_scoped_to_the_caller() -> None:
 def test_an_id_that_is_not_a_uuid7_is_rejected(bad: str) -> None:
     machine = StateMachine()
     outcome = run(machine, register("ann"), caller="ann", request_id=bad, request_hash=request_hash("a"))
-    assert isinstance(outcome, Refused)
+    assert isinstance(outcome, RuleRejection)
     assert (outcome.describe().code, outcome.describe().field) == (Code.INVALID, "Idempotency-Key")
     assert machine.revision == 0
 
@@ -81,7 +81,7 @@ def test_an_id_without_a_request_hash_is_rejected(request_hash_: bytes) -> None:
     outcome = run(
         machine, register("ann"), caller="ann", request_id=request_id(NOW), request_hash=request_hash_
     )
-    assert isinstance(outcome, Refused)
+    assert isinstance(outcome, RuleRejection)
     assert outcome.describe().code == Code.INVALID
 
 
@@ -90,7 +90,7 @@ def test_an_id_from_the_future_is_rejected_and_can_be_retried_later() -> None:
     ahead = NOW + limits.REQUEST_ID_AHEAD_MS_MAX
     request = {"caller": "ann", "request_hash": request_hash("a")}
     late = run(machine, register("ann"), request_id=request_id(ahead + 1), **request)
-    assert isinstance(late, Refused)
+    assert isinstance(late, RuleRejection)
     assert late.describe().code == Code.INVALID
     assert isinstance(run(machine, register("ann"), request_id=request_id(ahead), **request), Applied)
 
@@ -107,7 +107,7 @@ def test_an_eviction_watermark_applies_only_to_its_caller(monkeypatch: pytest.Mo
             request_id=request_id(created_ms),
             request_hash=request_hash("a"),
         )
-        return outcome.describe().code if isinstance(outcome, Refused) else outcome.replayed
+        return outcome.describe().code if isinstance(outcome, RuleRejection) else outcome.replayed
 
     assert [ask("ann", 500), ask("ann", 600), ask("ann", 700)] == [False, False, False]
     assert ask("ann", 600) is True
@@ -135,7 +135,7 @@ def test_the_watermark_is_the_latest_evicted_timestamp(monkeypatch: pytest.Monke
     for created_ms in (900, 500, 1_000, 1_001, 1_002):
         assert isinstance(ask(created_ms), Applied)
     again = ask(900)
-    assert isinstance(again, Refused)
+    assert isinstance(again, RuleRejection)
     assert again.describe().code == Code.REQUEST_TOO_OLD
 
 
@@ -173,7 +173,7 @@ def test_pruning_merges_old_watermarks_into_the_global_one(monkeypatch: pytest.M
     assert ask("cia", 1_000)
     assert len(machine.state.requests.forgotten) == 2
     run(machine, c.Prune(800))
-    assert len(machine.state.requests.forgotten) == 2, "a slow clock is no reason to be refused"
+    assert len(machine.state.requests.forgotten) == 2, "a slow clock is no reason to be rejected"
     run(machine, c.Prune(800 + limits.REQUEST_WATERMARKS_KEPT_MS))
     assert len(machine.state.requests.forgotten) == 1
     assert not ask("ann", 500), "still never executed again"

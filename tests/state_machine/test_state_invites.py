@@ -10,7 +10,7 @@ from state_machine import commands as c
 from state_machine import limits, queries
 from state_machine.errors import Error
 from state_machine.machine import StateMachine
-from state_machine.outcomes import Applied, Refused
+from state_machine.outcomes import Applied, RuleRejection
 from state_machine.schema.invites import InvitedNode
 from testkit.invites import (
     access_key,
@@ -51,11 +51,11 @@ def test_all_invalid_invites_get_the_same_error(machine: StateMachine) -> None:
     run(machine, group_invite("g", "c" * 64, 1, 5, False, "ann", 2))
     run(machine, c.RegisterUser("cia", "h", 1))
     dead = {"used": SECRET, "revoked": OTHER, "expired": "c" * 64, "invented": "d" * 64}
-    refusals = [run(machine, c.EnterGroup("g", secret, "cia", 9)) for secret in dead.values()]
-    refusals.append(run(machine, c.EnterGroup("no such group", SECRET, "cia", 9)))
-    refusals += [run(machine, c.RegisterWithInvite(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
-    assert all(isinstance(outcome, Refused) for outcome in refusals)
-    assert all(refusal == refusals[0] for refusal in refusals)
+    rejections = [run(machine, c.EnterGroup("g", secret, "cia", 9)) for secret in dead.values()]
+    rejections.append(run(machine, c.EnterGroup("no such group", SECRET, "cia", 9)))
+    rejections += [run(machine, c.RegisterWithInvite(name, "h", "g", SECRET, 9)) for name in ("new", "ann")]
+    assert all(isinstance(outcome, RuleRejection) for outcome in rejections)
+    assert all(rejection == rejections[0] for rejection in rejections)
 
 
 def test_a_secret_grants_only_its_own_type(machine: StateMachine) -> None:
@@ -80,7 +80,7 @@ def test_a_user_manages_no_invites_of_operators_or_of_other_users(machine: State
         tracker_invite(SECRET, 99),
         device_invite(PEER, SECRET, 99, False, False, "ann", 1),
     ):
-        assert isinstance(run(machine, replace(create, actor="adm")), Refused)
+        assert isinstance(run(machine, replace(create, actor="adm")), RuleRejection)
         assert isinstance(run(machine, create), Applied)
         for invite_id in ("all", SECRET[:8]):
             run(machine, c.RevokeInvite(create.grant.type, invite_id, "ann", "adm", 2))
@@ -97,7 +97,7 @@ def test_all_is_an_ordinary_name_for_an_access_key(machine: StateMachine) -> Non
 
 def test_a_taken_name_does_not_use_up_the_invite(machine: StateMachine) -> None:
     taken = run(machine, c.RegisterWithInvite("bob", "h", "g", SECRET, 2))
-    assert isinstance(taken, Refused)
+    assert isinstance(taken, RuleRejection)
     assert taken.describe().code == "conflict"
     assert isinstance(run(machine, c.RegisterWithInvite("ben", "h", "g", SECRET, 2)), Applied)
     assert queries.membership(machine.state, "g", "ben") is not None
@@ -155,7 +155,7 @@ def test_an_admin_grants_the_named_role_even_if_the_request_has_changed(machine:
     run(machine, group_invite("g", "c" * 64, 1, 100, True, "ann", 1, is_read_only=True))
     run(machine, c.EnterGroup("g", "c" * 64, "bob", 2))
     too_much = run(machine, c.AcceptRequest("g", "bob", "ann", 3))
-    assert isinstance(too_much, Refused)
+    assert isinstance(too_much, RuleRejection)
     assert too_much.error == Error.JOIN_REQUEST_READ_ONLY
 
     run(machine, c.WithdrawRequest("g", "bob", 3))

@@ -12,7 +12,7 @@ from state_machine import limits, queries
 from state_machine.errors import Code, Error
 from state_machine.events import Change
 from state_machine.machine import StateMachine
-from state_machine.outcomes import AnnounceResult, Applied, FactDropped, Outcome, Refused
+from state_machine.outcomes import AnnounceResult, Applied, FactDropped, Outcome, RuleRejection
 from state_machine.rules.devices.announcements import plan_announcement
 from state_machine.schema.invites import InvitedNode
 from testkit.invites import account_invite, group_invite, tracker_invite
@@ -48,10 +48,10 @@ class World:
         assert isinstance(outcome, Applied), outcome
         return outcome.value
 
-    def no(self, command: c.AnyCommand) -> Refused:
+    def no(self, command: c.AnyCommand) -> RuleRejection:
         before, seen = state_digest(self.machine), len(self.changes)
         outcome = run(self.machine, command)
-        assert isinstance(outcome, Refused), outcome
+        assert isinstance(outcome, RuleRejection), outcome
         assert outcome.describe().message
         assert (state_digest(self.machine), len(self.changes)) == (before, seen), "no partial effect"
         return outcome
@@ -100,7 +100,7 @@ IN_GROUP = {
     "remove": lambda g, who: c.RemoveFile(g, "f", who, 9, 99),
     "remove what is not there": lambda g, who: c.RemoveFile(g, "nothing", who, 9, 99),
     "report": lambda g, who: c.ReportPeer(g, "f", M0, PEERS[2], "bad_piece", who, 9),
-    "lift": lambda g, who: c.LiftQuarantine(g, PEERS[2], who, 9),
+    "lift": lambda g, who: c.LiftBan(g, PEERS[2], who, 9),
 }
 
 
@@ -448,19 +448,19 @@ def test_three_members_ban_a_peer_and_an_admin_lifts_the_ban(world: World) -> No
     world.announce("mem", fact(), whole=True)
     # Repeated reports count once, and the peer's own user does not count.
     for who in ("two", "two", "mem", "adm", "two"):
-        assert not report(world, who, "bad_piece")["quarantined"]
+        assert not report(world, who, "bad_piece")["banned"]
     assert world.counts() == (1, 0)
-    assert report(world, "own", "bad_piece")["quarantined"]
+    assert report(world, "own", "bad_piece")["banned"]
     assert world.counts() == (0, 0)
     [peer] = queries.swarm_peers(world.state, "g", "f", M0) or []
-    assert peer.quarantined
-    assert [p.peer_id for p in queries.list_quarantine(world.state, "g")] == [world.peer["mem"]]
+    assert peer.banned
+    assert [p.peer_id for p in queries.list_bans(world.state, "g")] == [world.peer["mem"]]
     world.announce("mem", fact(), whole=True)
     assert world.counts() == (0, 0), "announcing again does not lift it"
-    assert world.no(c.LiftQuarantine("g", world.peer["mem"], "two", 9)).describe().code == Code.DENIED
-    world.ok(c.LiftQuarantine("g", world.peer["mem"], "adm", 9))
+    assert world.no(c.LiftBan("g", world.peer["mem"], "two", 9)).describe().code == Code.DENIED
+    world.ok(c.LiftBan("g", world.peer["mem"], "adm", 9))
     assert world.counts() == (1, 0)
-    assert not report(world, "own", "bad_piece")["quarantined"], "it begins from none"
+    assert not report(world, "own", "bad_piece")["banned"], "it begins from none"
 
 
 def test_a_removed_reporter_no_longer_counts(world: World) -> None:
@@ -468,7 +468,7 @@ def test_a_removed_reporter_no_longer_counts(world: World) -> None:
     report(world, "two", "bad_piece")
     report(world, "adm", "bad_piece")
     world.ok(c.KickMember("g", "two", "own", 9, 99))
-    assert not report(world, "own", "bad_piece")["quarantined"]
+    assert not report(world, "own", "bad_piece")["banned"]
 
 
 @pytest.mark.parametrize("fault", ["unreachable", "stalled"])
@@ -511,28 +511,28 @@ def test_signing_keys_are_added_retired_and_pruned(world: World) -> None:
 
 def test_outcomes_carry_the_revision(world: World) -> None:
     outcome: Outcome = run(world.machine, c.CreateGroup("g", "out", 9))
-    assert isinstance(outcome, Refused)
+    assert isinstance(outcome, RuleRejection)
     assert outcome.revision == world.machine.revision
 
 
 def test_reports_are_of_limited_number_by_design() -> None:
-    assert limits.QUARANTINE_WITNESSES >= 3 > limits.UNREACHABLE_WITNESSES >= 2
+    assert limits.BAN_REPORTERS >= 3 > limits.UNREACHABLE_REPORTERS >= 2
 
 
 def test_reporters_are_named_and_ignored_after_a_ban_is_lifted(world: World) -> None:
     world.announce("mem", fact(), whole=True)
-    witnesses = ("two", "adm", "own")
-    for who in witnesses:
+    reporters = ("two", "adm", "own")
+    for who in reporters:
         report(world, who, "bad_piece")
-    [peer] = queries.list_quarantine(world.state, "g")
-    assert peer.witnesses == list(witnesses)
+    [peer] = queries.list_bans(world.state, "g")
+    assert peer.reporters == list(reporters)
     log = [(entry.actor, entry.action) for entry in queries.group_log(world.state, "g")]
-    assert log[-4:] == [*((who, "report_bad_piece") for who in witnesses), ("", "ban")]
-    world.ok(c.LiftQuarantine("g", world.peer["mem"], "adm", 9))
-    for at_ms, is_quarantined in ((10, False), (9 + limits.WITNESSES_IGNORED_MS, True)):
-        for who in witnesses:
+    assert log[-4:] == [*((who, "report_bad_piece") for who in reporters), ("", "ban")]
+    world.ok(c.LiftBan("g", world.peer["mem"], "adm", 9))
+    for at_ms, is_banned in ((10, False), (9 + limits.REPORTERS_IGNORED_MS, True)):
+        for who in reporters:
             world.ok(c.ReportPeer("g", "f", M0, world.peer["mem"], "bad_piece", who, at_ms))
-        assert bool(queries.list_quarantine(world.state, "g")) == is_quarantined
+        assert bool(queries.list_bans(world.state, "g")) == is_banned
 
 
 def test_members_cannot_ban_the_peer_of_an_admin(world: World) -> None:
@@ -540,12 +540,12 @@ def test_members_cannot_ban_the_peer_of_an_admin(world: World) -> None:
     world.ok(c.RequestJoin("g", "out", 9))
     world.ok(c.AcceptRequest("g", "out", "own", 9))
     for who in ("mem", "two", "out"):
-        assert not report(world, who, "bad_piece", of="own")["quarantined"]
+        assert not report(world, who, "bad_piece", of="own")["banned"]
     for who in ("mem", "two"):
         world.ok(c.PromoteMember("g", who, "own", 9))
     for who in ("adm", "mem", "two"):
-        quarantined = report(world, who, "bad_piece", of="own")["quarantined"]
-    assert quarantined
+        banned = report(world, who, "bad_piece", of="own")["banned"]
+    assert banned
 
 
 def test_two_members_hide_a_peer_only_once_a_day(world: World) -> None:

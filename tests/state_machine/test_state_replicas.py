@@ -22,7 +22,7 @@ from testkit.trackers.in_memory import peer_id
 
 M0, M1, M2 = MANIFESTS[:3]
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
-KEEPERS = ("own", "adm", "two")
+REPLICAS = ("own", "adm", "two")
 
 
 class Fleet(World):
@@ -32,10 +32,10 @@ class Fleet(World):
         super().__init__()
         self.now_ms = DAY
         self.has("mem", M0, kept=False)
-        for user in KEEPERS:
+        for user in REPLICAS:
             self.has(user)
-            self.ok(c.PutKeeper("g", self.peer[user], user, self.now_ms))
-        self.ok(c.AcceptKeeper("g", self.peer["two"], "own", self.now_ms))
+            self.ok(c.PutReplica("g", self.peer[user], user, self.now_ms))
+        self.ok(c.AcceptReplica("g", self.peer["two"], "own", self.now_ms))
 
     def has(self, user: str, *manifests: str, kept: bool = True, machine: str = "", name: str = "f") -> None:
         facts = tuple(c.Fact("g", name, manifest_id, True, kept=kept) for manifest_id in manifests)
@@ -95,7 +95,7 @@ def test_copies_on_one_device_count_once(fleet: Fleet) -> None:
 
 @pytest.mark.parametrize("impersonated", ["own", "mem"], ids=["the other replica", "the author"])
 def test_a_false_device_id_exempts_no_replica(fleet: Fleet, impersonated: str) -> None:
-    fleet.ok(c.RemoveKeeper("g", fleet.peer["adm"], "adm", 9))
+    fleet.ok(c.RemoveReplica("g", fleet.peer["adm"], "adm", 9))
     fleet.has("two", M0, machine=impersonated)
     assert fleet.claims("two")
 
@@ -108,15 +108,15 @@ def test_a_false_device_id_exempts_no_replica(fleet: Fleet, impersonated: str) -
 
 
 def test_a_redundant_replica_on_the_same_device_is_released_and_does_not_claim_again(fleet: Fleet) -> None:
-    fleet.keep(*KEEPERS)
+    fleet.keep(*REPLICAS)
     fleet.has("two", M0, machine="adm")
-    assert [fleet.releases(user) for user in KEEPERS] == [False, True, False]
+    assert [fleet.releases(user) for user in REPLICAS] == [False, True, False]
     fleet.has("adm")
     assert not fleet.claims("adm")
 
 
 def test_an_excess_claim_is_rejected_until_an_earlier_claim_times_out(fleet: Fleet) -> None:
-    assert [fleet.claims(user) for user in KEEPERS] == [True, True, False]
+    assert [fleet.claims(user) for user in REPLICAS] == [True, True, False]
     fleet.now_ms += 9 * MINUTE
     assert fleet.claims("own")
     assert not fleet.claims("two")
@@ -171,15 +171,15 @@ def test_removing_an_offline_replica_drops_its_copies_until_it_returns(
     fleet.keep("own", "two")
     fleet.off("two")
     for user in ("own", "two"):
-        fleet.ok(c.RemoveKeeper("g", fleet.peer[user], "adm", 9))
+        fleet.ok(c.RemoveReplica("g", fleet.peer[user], "adm", 9))
     assert fleet.count().all == 2
     fleet.has("two", M0)
     assert fleet.count().all == 3
 
 
 def test_only_one_of_two_concurrent_releases_is_granted(fleet: Fleet) -> None:
-    fleet.keep(*KEEPERS)
-    assert [fleet.releases(user) for user in KEEPERS] == [True, False, False]
+    fleet.keep(*REPLICAS)
+    assert [fleet.releases(user) for user in REPLICAS] == [True, False, False]
     assert fleet.count().kept == 2
 
 
@@ -188,9 +188,9 @@ def test_only_one_of_two_concurrent_releases_is_granted(fleet: Fleet) -> None:
     ["is offline", "has a working copy", "lacks a version", "is banned", "is a twin", "has just returned"],
 )
 def test_only_copies_on_online_replicas_permit_a_release(fleet: Fleet, other: str) -> None:
-    fleet.keep(*KEEPERS)
+    fleet.keep(*REPLICAS)
     fleet.replace(M1)
-    for user in KEEPERS:
+    for user in REPLICAS:
         fleet.has(user, M0, M1)
     if other == "is offline":
         fleet.off("two")
@@ -213,14 +213,14 @@ def test_only_copies_on_online_replicas_permit_a_release(fleet: Fleet, other: st
 
 def test_a_members_replica_does_not_count_until_it_is_accepted(fleet: Fleet) -> None:
     own = fleet.peer["mem"]
-    fleet.ok(c.PutKeeper("g", own, "mem", 9))
+    fleet.ok(c.PutReplica("g", own, "mem", 9))
     fleet.has("mem", M0)
     for command in (
         fleet.change("mem", [("f", 1)]),
-        c.AcceptKeeper("g", own, "mem", 9),
-        c.RemoveKeeper("g", fleet.peer["two"], "mem", 9),
-        c.PutKeeper("g", fleet.peer["own"], "mem", 9),
-        c.PutKeeper("g", fleet.peer["out"], "out", 9),
+        c.AcceptReplica("g", own, "mem", 9),
+        c.RemoveReplica("g", fleet.peer["two"], "mem", 9),
+        c.PutReplica("g", fleet.peer["own"], "mem", 9),
+        c.PutReplica("g", fleet.peer["out"], "out", 9),
         c.ChangeClaims("g", fleet.peer["two"], (), ("f",), True, DAY, "mem", 9),
         c.UpdateGroupSettings("g", "mem", 9, replication_factor=1),
         c.RestoreFile("g", "f", None, "mem", 9),
@@ -231,7 +231,7 @@ def test_a_members_replica_does_not_count_until_it_is_accepted(fleet: Fleet) -> 
 
 
 @pytest.mark.parametrize(
-    "end", ["kick", "leave", "user deleted", "peer removed", "keeper removed", "group deleted"]
+    "end", ["kick", "leave", "user deleted", "peer removed", "replica removed", "group deleted"]
 )
 def test_a_replica_is_removed_with_its_users_permissions(fleet: Fleet, end: str) -> None:
     fleet.keep("two")
@@ -241,12 +241,12 @@ def test_a_replica_is_removed_with_its_users_permissions(fleet: Fleet, end: str)
         "leave": c.LeaveGroup("g", "two", 9, 99),
         "user deleted": c.DeleteUser("two", 9, 99),
         "peer removed": c.RemovePeer(fleet.peer["two"], "two", 9, 99, 99),
-        "keeper removed": c.RemoveKeeper("g", fleet.peer["two"], "two", 9),
+        "replica removed": c.RemoveReplica("g", fleet.peer["two"], "two", 9),
         "group deleted": c.DeleteGroup("g", "own", 9, 99),
     }
     fleet.off("two")
     fleet.ok(commands[end])
-    assert (fleet.state.keepers.get("g", fleet.peer["two"]), len(fleet.state.claims)) == (None, 0)
+    assert (fleet.state.replicas.get("g", fleet.peer["two"]), len(fleet.state.claims)) == (None, 0)
 
 
 def test_claims_follow_a_rename(fleet: Fleet) -> None:
@@ -331,7 +331,7 @@ def test_new_peers_do_not_evict_an_offline_replica(fleet: Fleet) -> None:
     fleet.off("own")
     for number in range(limits.PEERS_PER_USER_MAX):
         fleet.ok(c.PutPeer(peer_id(str(number)), "own", 9))
-    assert fleet.state.keepers.get("g", fleet.peer["own"]) is not None
+    assert fleet.state.replicas.get("g", fleet.peer["own"]) is not None
 
 
 def test_the_copies_of_a_device_that_never_returns_are_pruned(fleet: Fleet) -> None:
@@ -345,16 +345,16 @@ def test_the_copies_of_a_device_that_never_returns_are_pruned(fleet: Fleet) -> N
 def test_limits(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """`CLAIMS_PER_REQUEST_MAX` is a limit of the API."""
 
-    def keeper(user: str, number: int) -> c.PutKeeper:
+    def replica(user: str, number: int) -> c.PutReplica:
         fleet.ok(c.PutPeer(peer_id(f"{user}{number}"), user, 9))
-        return c.PutKeeper("g", peer_id(f"{user}{number}"), user, 9)
+        return c.PutReplica("g", peer_id(f"{user}{number}"), user, 9)
 
-    for number in range(limits.WAITING_KEEPERS_PER_USER_MAX):
-        fleet.ok(keeper("mem", number))
-    assert fleet.no(keeper("mem", 99)).describe().code == Code.OVER_LIMIT
-    for number in range(limits.KEEPERS_PER_GROUP_MAX - len(KEEPERS)):
-        fleet.ok(keeper("own", number))
-    assert fleet.no(keeper("own", 99)).describe().code == Code.OVER_LIMIT
+    for number in range(limits.WAITING_REPLICAS_PER_USER_MAX):
+        fleet.ok(replica("mem", number))
+    assert fleet.no(replica("mem", 99)).describe().code == Code.OVER_LIMIT
+    for number in range(limits.REPLICAS_PER_GROUP_MAX - len(REPLICAS)):
+        fleet.ok(replica("own", number))
+    assert fleet.no(replica("own", 99)).describe().code == Code.OVER_LIMIT
     assert (
         fleet.no(c.UpdateGroupSettings("g", "own", 9, replication_factor=0)).describe().code == Code.INVALID
     )
@@ -368,13 +368,13 @@ def test_limits(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     assert [file.name for file in copy_of(fleet.machine).state.removed_files.rows("g").values()] == ["b", "c"]
 
 
-_keeper = st.sampled_from(KEEPERS)
+_replica = st.sampled_from(REPLICAS)
 _acts = st.one_of(
-    st.tuples(st.just("has"), _keeper, st.sets(st.sampled_from([M0, M1, M2]))),
-    st.tuples(st.just("has"), _keeper, st.just({M0, M1, M2})),
-    st.tuples(st.just("claim"), _keeper, st.integers(1, 3)),
-    st.tuples(st.just("release"), _keeper, st.none()),
-    st.tuples(st.just("off"), _keeper, st.sampled_from([0, HOUR, 2 * DAY])),
+    st.tuples(st.just("has"), _replica, st.sets(st.sampled_from([M0, M1, M2]))),
+    st.tuples(st.just("has"), _replica, st.just({M0, M1, M2})),
+    st.tuples(st.just("claim"), _replica, st.integers(1, 3)),
+    st.tuples(st.just("release"), _replica, st.none()),
+    st.tuples(st.just("off"), _replica, st.sampled_from([0, HOUR, 2 * DAY])),
     st.tuples(st.just("publish"), st.none(), st.sampled_from([M0, M1, M2])),
     st.tuples(st.just("copies"), st.none(), st.integers(1, 3)),
 )
@@ -385,9 +385,9 @@ _acts = st.one_of(
 def test_no_release_leaves_a_version_under_replicated(acts: list[tuple[str, str, object]]) -> None:
     """The test tracks independently which replicas have each version, are online, and may delete."""
     fleet = Fleet()
-    fleet.keep(*KEEPERS)
-    held = {user: {M0} for user in KEEPERS}
-    running, bound, listed, copies = set(KEEPERS), set(KEEPERS), {M0}, 2
+    fleet.keep(*REPLICAS)
+    held = {user: {M0} for user in REPLICAS}
+    running, bound, listed, copies = set(REPLICAS), set(REPLICAS), {M0}, 2
     for act, user, value in acts:
         if act == "has" and isinstance(value, set):
             held[user] = value & listed

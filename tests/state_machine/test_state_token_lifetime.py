@@ -79,7 +79,11 @@ def test_a_member_cannot_keep_admins_from_removing_files(monkeypatch: pytest.Mon
 
 def test_a_revocation_is_acknowledged_only_by_the_peers_user_and_not_in_advance() -> None:
     machine = cluster()
-    ok(machine, c.AcknowledgeRevocations(PEERS[0], "ann", 10**9), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
+    ok(
+        machine,
+        c.AcknowledgeRevocations(PEERS[0], "ann", 10**9),
+        c.KickMember("g", "bob", "ann", 0, EXPIRY_MS),
+    )
     (kick,) = queries.revocations(machine.state, "g")
     ok(machine, c.AcknowledgeRevocations(PEERS[0], "bob", kick.epoch), c.PutPeer(PEERS[2], "ann", 0, "s2"))
     assert [peer.peer_id for peer in queries.unconfirmed_peers(machine.state, "g", kick)] == [PEERS[0]]

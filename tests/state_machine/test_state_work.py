@@ -11,10 +11,18 @@ from state_machine import limits
 from state_machine.errors import Error
 from state_machine.events import Change
 from state_machine.machine import StateMachine
-from state_machine.outcomes import Applied, Refused
+from state_machine.outcomes import Applied, RuleRejection
 from state_machine.schema.invites import GroupGrant, KeyGrant
 from state_machine.state.meter import METER
-from state_machine.state.rows import ReplicaAssignment, SwarmEntry, Keeper, Peer, RemovedFile, keeper_key, swarm_key
+from state_machine.state.rows import (
+    Peer,
+    RemovedFile,
+    Replica,
+    ReplicaAssignment,
+    SwarmEntry,
+    replica_key,
+    swarm_key,
+)
 from testkit.invites import access_key, group_invite
 from testkit.trackers.in_memory import peer_id
 
@@ -47,7 +55,7 @@ class World:
 
     def error(self, command: c.AnyCommand) -> Error:
         outcome = run(self.machine, command)
-        assert isinstance(outcome, Refused), outcome
+        assert isinstance(outcome, RuleRejection), outcome
         return outcome.error
 
     def add_file(self, name: str, versions: int = 1) -> None:
@@ -64,12 +72,14 @@ class World:
 
     def hold(self, peers: list[str], name: str, version: int = 1) -> None:
         for peer in peers:
-            self.state.swarm_entries.put(swarm_key("g", name, manifest(version)), peer, SwarmEntry(True, kept=True))
+            self.state.swarm_entries.put(
+                swarm_key("g", name, manifest(version)), peer, SwarmEntry(True, kept=True)
+            )
 
     def replicate(self, peers: list[str], name: str, versions: int) -> None:
         for peer in peers:
-            self.state.keepers.put("g", peer, Keeper("eve", accepted_by="eve"))
-            self.state.claims.put(keeper_key("g", peer), name, ReplicaAssignment(1, 0))
+            self.state.replicas.put("g", peer, Replica("eve", accepted_by="eve"))
+            self.state.claims.put(replica_key("g", peer), name, ReplicaAssignment(1, 0))
         for version in range(1, versions + 1):
             self.hold(peers, name, version)
 
@@ -171,7 +181,7 @@ def test_replacing_and_removing_devices_does_not_visit_each_group_for_each_devic
     original, *clones = world.add_peers("eve", limits.PEERS_PER_USER_MAX, online=False)
     for clone in clones:
         world.state.peers.put(clone, replace(world.state.peers.get(clone), copy_of=original))
-    world.state.keepers.put("g", original, Keeper("eve"))
+    world.state.replicas.put("g", original, Replica("eve"))
     assert world.cost(c.PutPeer(peer_id("new"), "eve", 0)) < 5_000
     assert world.cost(c.RemovePeer(original, "eve", 0, session_expiry_ms=9, token_expiry_ms=9)) < 90_000
     assert list(world.state.peers_of("eve")) == [peer_id("new")]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-import peer.rpc.dispatch  # noqa: F401 - loads all performers
+import peer.rpc.dispatch  # noqa: F401 - loads all handlers
 import trimaran
 from peer.rpc.host import HANDLERS
 from trimaran.errors import Exit, TrimaranError, UsageError
@@ -19,14 +19,14 @@ from trimaran.rpc.method import RPC_METHODS
 
 def test_each_rpc_method_has_one_handler_with_the_same_parameters() -> None:
     assert RPC_METHODS.keys() == HANDLERS.keys()
-    for name, verb in RPC_METHODS.items():
-        _, *declared = inspect.signature(verb.method).parameters
+    for name, method in RPC_METHODS.items():
+        _, *declared = inspect.signature(method.function).parameters
         _, *performed = inspect.signature(HANDLERS[name]).parameters.values()
         assert sorted(declared) == sorted(parameter.name for parameter in performed), name
         assert all(parameter.default is parameter.empty for parameter in performed), (
             f"{name} has a second default"
         )
-        assert verb.types, name
+        assert method.types, name
 
 
 @pytest.mark.parametrize("exit_code", [code for code in Exit if 1 < code < 130])

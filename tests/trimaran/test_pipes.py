@@ -202,9 +202,9 @@ def test_a_nightly_share_keeps_one_copy_and_all_versions(ana: Person) -> None:
         if "late" not in [file.name for file in client.ls()]:
             client.share(folder / "log.txt", name="late")
 
-    with pytest.raises(ConflictError) as refused:
+    with pytest.raises(ConflictError) as rejected:
         client.share_stream(io.BytesIO(b"precious"), "late", on_progress=take_the_name)
-    assert shell(ana, refused.value.details[0].partition("from there: ")[2] + " --replace").returncode == 0
+    assert shell(ana, rejected.value.details[0].partition("from there: ")[2] + " --replace").returncode == 0
     assert client.open("crew/late").read() == b"precious"
 
 

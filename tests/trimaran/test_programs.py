@@ -235,10 +235,11 @@ assert not client.share("model", "lab").is_group_new
         two = Person(ben.folder / "home-of-ben")
         foreign = ["--trackers", options_of_home(lab.home).trackers, "--ca", str(lab.home / "ca.pem")]
         assert (
-            "different cluster" in two.refusal("share", str(ben.folder / "model"), "-g", "crew", *foreign)[1]
+            "different cluster"
+            in two.rejection("share", str(ben.folder / "model"), "-g", "crew", *foreign)[1]
         )
         lab.answer("group", "delete", "lab")
-        assert "no longer exists" in two.refusal("group", "create", "lab")[1]
+        assert "no longer exists" in two.rejection("group", "create", "lab")[1]
         two.answer("group", "create", "lab")
         assert lab.answer("group", "list") == [], "the name no longer leads to that cluster"
     finally:

@@ -9,7 +9,7 @@ import pytest
 
 from trimaran.errors import Exit, TrimaranError
 from trimaran.formatting import format_duration, format_rate, format_size, printable
-from trimaran.reports import Progress, DownloadSource, State
+from trimaran.reports import DownloadSource, Progress, State
 from trimaran_cli.output import Output
 from trimaran_cli.progress import WAIT_SECONDS_MIN, ProgressDisplay
 
@@ -68,7 +68,7 @@ def test_each_result_is_one_json_document_on_one_line(capsysbinary: pytest.Captu
     Output(json=True).answer({"revision": 3}, "never")
     first, second = capsysbinary.readouterr().out.splitlines()
     assert orjson.loads(first) == [
-        {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "computer": "", "address": ""}
+        {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "device": "", "address": ""}
     ]
     assert orjson.loads(second) == {"revision": 3}
 

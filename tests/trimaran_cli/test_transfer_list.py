@@ -8,7 +8,7 @@ import sys
 import msgspec
 import pytest
 
-from trimaran.reports import Transfer, State
+from trimaran.reports import State, Transfer
 from trimaran.rpc.files import Transfers
 from trimaran_cli.commands.files import transfer
 from trimaran_cli.commands.files.transfer import print_rows

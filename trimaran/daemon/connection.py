@@ -32,11 +32,11 @@ from trimaran.protocol import (
     Failure,
     Result,
     build,
-    encode_message,
     daemon_stopped,
+    encode_message,
     short_path,
 )
-from trimaran.rpc.method import Verb
+from trimaran.rpc.method import RpcMethod
 from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
 
 ACCEPT_SECONDS_MAX: Final = 30.0  # How long a call waits for a daemon that is starting or exiting.
@@ -76,7 +76,7 @@ class Connection:
                 with suppress(OSError):
                     sock.shutdown(socket.SHUT_WR)
 
-    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+    def call(self, method: RpcMethod, arguments: dict[str, Any]) -> Any:
         """Call an RPC method and return its result. An on-demand daemon of another build is replaced first.
 
         Raises `TrimaranError`, or whatever a callback raises.
@@ -89,18 +89,18 @@ class Connection:
                 hint="Create a new one with `trimaran.connect`.",
             )
         try:
-            return self._call_when_accepted(verb, arguments)
+            return self._call_when_accepted(method, arguments)
         except TrimaranError as error:
             # If the code on disk changed after this process loaded it, the client is the outdated side, and
             # restarting the daemon would not help.
             is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
             if not is_daemon_outdated or not ask_to_exit(self._options.home_folder, if_idle=False):
                 raise
-        return self._call_when_accepted(verb, arguments)
+        return self._call_when_accepted(method, arguments)
 
-    def _call_when_accepted(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+    def _call_when_accepted(self, method: RpcMethod, arguments: dict[str, Any]) -> Any:
         """Make the call, and retry for up to `ACCEPT_SECONDS_MAX` while the daemon is starting or exiting."""
-        data = verb.encode(arguments)
+        data = method.encode(arguments)
         deadline = time.monotonic() + ACCEPT_SECONDS_MAX
         while not self.is_closed:
             options = self.options
@@ -109,8 +109,8 @@ class Connection:
                     self._calls[sock] = os.getpid()
                     try:
                         if not self.is_closed:
-                            message = encode_message(Call(verb.name, data, build(), options))
-                            return _exchange(sock, verb, message, arguments, options.home_folder)
+                            message = encode_message(Call(method.name, data, build(), options))
+                            return _exchange(sock, method, message, arguments, options.home_folder)
                     finally:
                         del self._calls[sock]
             except TrimaranError as error:
@@ -130,7 +130,9 @@ class Connection:
         raise _not_accepted()
 
 
-def _exchange(sock: socket.socket, verb: Verb, message: bytes, arguments: dict[str, Any], home: Path) -> Any:
+def _exchange(
+    sock: socket.socket, method: RpcMethod, message: bytes, arguments: dict[str, Any], home: Path
+) -> Any:
     """Send a call, run its callbacks, and return its result."""
     with _cancelled_on_error(sock):
         with suppress(OSError):  # A failed send shows up below as a missing response.
@@ -142,10 +144,10 @@ def _exchange(sock: socket.socket, verb: Verb, message: bytes, arguments: dict[s
             elif isinstance(response, Event):
                 callback = arguments[response.callback]
                 if callback is not None:
-                    callback(verb.decode_event(response.callback, response.value))
+                    callback(method.decode_event(response.callback, response.value))
             response = _receive(sock)
     if isinstance(response, Result):
-        return msgspec.convert(response.result, verb.types["return"])
+        return msgspec.convert(response.result, method.types["return"])
     if not isinstance(accepted, Accepted):
         if response is None:
             raise _not_accepted()

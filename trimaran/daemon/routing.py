@@ -16,7 +16,7 @@ from trimaran.errors import NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
 from trimaran.home import home_of_group, other_homes
 from trimaran.rpc.groups import Groups
-from trimaran.rpc.method import Routing, Verb
+from trimaran.rpc.method import Routing, RpcMethod
 from trimaran.settings import options_of_home
 
 
@@ -49,27 +49,27 @@ class Clusters:
         for connection in (self.first, *self._others.values()):
             connection.close()
 
-    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any:
+    def call(self, method: RpcMethod, arguments: dict[str, Any]) -> Any:
         """Send a call to the cluster or clusters that its routing selects, and return the result."""
-        if verb.routing is Routing.EACH_CLUSTER:
+        if method.routing is Routing.EACH_CLUSTER:
             connections = (self.first, *self.others())
-            return [row for connection in connections for row in connection.call(verb, arguments)]
-        if verb.routing is Routing.ANY_CLUSTER:
+            return [row for connection in connections for row in connection.call(method, arguments)]
+        if method.routing is Routing.ANY_CLUSTER:
             for other in self.others():
                 with suppress(NotFoundError):
-                    return other.call(verb, arguments)
-        if arguments.get("group", "") is None and NoneType in get_args(verb.types["group"]):
+                    return other.call(method, arguments)
+        if arguments.get("group", "") is None and NoneType in get_args(method.types["group"]):
             arguments = arguments | {"group": self.only_group()}
         target = arguments.get("group") or arguments.get("shared")
         if "entry" in arguments:
             target = arguments["entry"].group
         if not isinstance(target, str):
-            return self.first.call(verb, arguments)
+            return self.first.call(method, arguments)
         group = target.partition("/")[0]
         connection = self.of_group(group)
-        if connection is not self.first and verb.routing is Routing.UNAMBIGUOUS_GROUP:
+        if connection is not self.first and method.routing is Routing.UNAMBIGUOUS_GROUP:
             self._reject_if_ambiguous(group, connection)
-        return connection.call(verb, arguments)
+        return connection.call(method, arguments)
 
     def only_group(self) -> str:
         """Return the user's only group. Raises TrimaranError if there are none or several."""

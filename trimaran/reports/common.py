@@ -27,12 +27,12 @@ class InvitesRevoked(Done, frozen=True, kw_only=True):
     invites_revoked: int
 
 
-class Computer(Struct, frozen=True, kw_only=True):
+class Device(Struct, frozen=True, kw_only=True):
     """A user's device. One physical machine can have several, one for each home."""
 
     peer_id: str
     user: str
-    computer: str  # The device's name.
+    device: str  # The device's name.
     machine: str  # An id that all peers on one physical machine share.
     # None while the device is online.
     offline_since: str | None

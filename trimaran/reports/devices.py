@@ -94,7 +94,7 @@ class Status(Struct, frozen=True, kw_only=True):
     user: str
     signed_in: bool  # False if the session has expired or was revoked.
     peer_id: str
-    computer: str | None = None  # The name in `devices.list`. None while no tracker is reachable.
+    device: str | None = None  # The name in `devices.list`. None while no tracker is reachable.
     copied_home: str | None = None  # A warning if this home is a copy or has been copied.
     pid: int | None
     since: str | None
@@ -107,7 +107,7 @@ class Status(Struct, frozen=True, kw_only=True):
     trackers_health: str  # Describes the quorum, and the effect of another failure.
     requests: list[PendingRequest]
     # Covers your first 50 groups, except where you are a reader or use an access key.
-    safety: list[RedundancyStatus] = []
+    redundancy: list[RedundancyStatus] = []
     key_warnings: list[str] = []  # Describes access keys that have expired or expire soon.
     tracker_reached_at: str | None = None  # When another member last reached this home's tracker.
     own_tracker: str = ""  # Describes whether members can reach this home's tracker.
@@ -145,7 +145,7 @@ class JoinResult(Struct, frozen=True, kw_only=True):
     """
 
     user: str
-    computer: str | None = None
+    device: str | None = None
     groups: list[str] = []
     group: str | None = None
     role: Role | None = None

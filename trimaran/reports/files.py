@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from .common import Computer, Kind
+from .common import Device, Kind
 
 
 class Entry(Struct, frozen=True, kw_only=True):
@@ -90,7 +90,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
     at_risk: bool  # Whether fewer than two of the devices were online within the last day.
 
 
-class Holder(Computer, frozen=True, kw_only=True):
+class Holder(Device, frozen=True, kw_only=True):
     """A device that has a complete copy of a version."""
 
     counts: bool  # False after a day offline, and while the device is locked out or banned.
@@ -107,7 +107,7 @@ class DeletedShare(Struct, frozen=True, kw_only=True):
     removed_by: str
     removed_at: str
     retained_until: str
-    keepers: list[Computer]  # The replicas that hold it. Without any, it cannot be restored.
+    replicas: list[Device]  # The replicas that hold it. Without any, it cannot be restored.
 
 
 class SharedFile(Struct, frozen=True, kw_only=True):
@@ -139,12 +139,12 @@ class SwarmPeer(Struct, frozen=True, kw_only=True):
     user: str
     addresses: list[str]
     complete: bool
-    quarantined: bool = False
-    computer: str = ""  # The device's name. Set only in `FileInfo`, if `user` is an access key.
+    banned: bool = False
+    device: str = ""  # The device's name. Set only in `FileInfo`, if `user` is an access key.
 
 
-class QuarantinedPeer(SwarmPeer, frozen=True, kw_only=True):
-    witnesses: list[str] = []  # The members who reported the peer. Only admins see them.
+class BannedPeer(SwarmPeer, frozen=True, kw_only=True):
+    reporters: list[str] = []  # The members who reported the peer. Only admins see them.
 
 
 class RenamedFile(SharedFile, frozen=True, kw_only=True):

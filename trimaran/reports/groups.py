@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from .common import Done, Role
 from .files import (
-    QuarantinedPeer,
+    BannedPeer,
 )
 
 # The changes that support a dry run. "member" and "reader" are role changes, and "unkeep" removes a replica.
@@ -36,7 +36,7 @@ class MemberList(Struct, frozen=True, kw_only=True):
     member_count: int
     members: list[Member]
     requests: list[JoinRequest] = []  # Only admins see join requests.
-    banned: list[QuarantinedPeer] = []
+    banned: list[BannedPeer] = []
 
 
 class Removal(Done, frozen=True, kw_only=True):
@@ -110,7 +110,7 @@ class AccessKey(Struct, frozen=True, kw_only=True):
     made_by: str
     made_at: str
     expires_at: str | None
-    computers: int  # The devices that used the key within the last hour.
+    devices: int  # The devices that used the key within the last hour.
     running: int = 0  # The devices that use the key now.
     is_expired: bool = False
     warning: str | None = None  # Set if other devices cannot use the key.
@@ -131,5 +131,5 @@ class Impact(Struct, frozen=True, kw_only=True):
 
     links: int = 0  # The number of group invites.
     keys: list[AccessKey] = []
-    keepers: list[str] = []  # Each is USER/DEVICE.
+    replicas: list[str] = []  # Each is USER/DEVICE.
     last_copies: list[str] = []  # Human-readable warnings about files that would lose their last copy.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from .common import Computer
+from .common import Device
 from .sync import SkippedShare
 
 
@@ -21,14 +21,16 @@ class LocalReplica(Struct, frozen=True, kw_only=True):
 
     group: str
     folder: str
-    room_bytes: int  # The quota. 0 is unlimited.
+    quota_bytes: int  # The quota. 0 is unlimited.
     used_bytes: int = 0
     files: int = 0
     # The number of shares that are still to be downloaded.
     coming: int = 0
     is_full: bool = False
-    held_back: list[SkippedShare] = []
-    elsewhere: list[ReplicaFile] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
+    skipped: list[SkippedShare] = []
+    elsewhere: list[
+        ReplicaFile
+    ] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
     # Orphans: shares that the trackers no longer know, as after a restore from a snapshot. They stay until you
     # restore or purge them.
     forgotten: list[ReplicaFile] = []
@@ -37,7 +39,7 @@ class LocalReplica(Struct, frozen=True, kw_only=True):
     reason_code: str = ""
 
 
-class Keeper(Computer, frozen=True, kw_only=True):
+class Replica(Device, frozen=True, kw_only=True):
     """A replica of a group, as the trackers see it."""
 
     accepted: bool
@@ -51,7 +53,7 @@ class ReplicaList(Struct, frozen=True, kw_only=True):
 
     copies: int  # The group's replication factor.
     wanted: int  # The effective factor, which is lower while too few devices have a replica that counts.
-    keepers: list[Keeper]
+    replicas: list[Replica]
 
 
 class LastCopies(Struct, frozen=True, kw_only=True):
@@ -72,6 +74,6 @@ class RedundancyStatus(Struct, frozen=True, kw_only=True):
     files: int
     at_risk: int
     sentence: str  # A human-readable summary, with the suggested fix.
-    waiting_keepers: list[str] = []  # The replicas that await an admin's approval, as USER/DEVICE.
+    waiting_replicas: list[str] = []  # The replicas that await an admin's approval, as USER/DEVICE.
     reason: str = ""  # The part of `sentence` that says why there is no redundancy.
-    needs_keeper: bool = False  # Whether the fix is to add a replica.
+    needs_replica: bool = False  # Whether the fix is to add a replica.

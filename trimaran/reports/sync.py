@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from trimaran.hints import command_line
 
-from .common import Computer
+from .common import Device
 from .transfers import (
     Conflict,
 )
@@ -19,7 +19,7 @@ SyncMode = Literal["receive-only", "mirror", "send-only"]
 class SkippedShare(Struct, frozen=True, kw_only=True):
     """A share that a synced folder or a replica skips. `code` is stable, and `why` is human-readable.
 
-    Codes are those of errors (such as "no-space", "no-room" and "target-exists"), those of `Progress.reason_code`, and
+    Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "changed-locally", "pinned", "paused",
     "superseded", "send-only", "rename-blocked", "hook-running", "hook-failed" and "too-many-versions".
     """
@@ -46,7 +46,7 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     here: int = 0
     # The number of shares that are still to be downloaded.
     coming: int = 0
-    held_back: list[SkippedShare] = []
+    skipped: list[SkippedShare] = []
     behind_since: str | None = None  # When the oldest missing version was shared.
     conflicts: list[Conflict] = []
     old_versions: int = 0  # The number of files in the trash.
@@ -59,7 +59,7 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     unlisted_reason: str = ""  # Why `rollout` does not list this device.
 
 
-class DeviceSyncStatus(Computer, frozen=True, kw_only=True):
+class DeviceSyncStatus(Device, frozen=True, kw_only=True):
     """The sync status of one device in a rollout. `why` is untrusted text from that device."""
 
     sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
@@ -68,7 +68,7 @@ class DeviceSyncStatus(Computer, frozen=True, kw_only=True):
     @property
     def label(self) -> str:
         """USER/DEVICE, or only the device's name if it uses an access key, whose user name is internal."""
-        return self.computer if self.user.startswith("key:") else f"{self.user}/{self.computer}"
+        return self.device if self.user.startswith("key:") else f"{self.user}/{self.device}"
 
     @property
     def words(self) -> str:

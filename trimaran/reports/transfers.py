@@ -40,7 +40,7 @@ class ShareResult(Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     is_group_new: bool = False  # Whether this call created the group.
     version: int = 0  # Versions are numbered from 1.
-    keepers: int | None = None  # The number of replicas that hold it. Set only with `wait`.
+    replicas: int | None = None  # The number of replicas that hold it. Set only with `wait`.
     # Whether the share is queued until a tracker is reachable. It then has no manifest or pieces yet.
     is_waiting: bool = False
     saved_at: str = ""  # For `share_stream`, the file in which the input was saved.
@@ -53,7 +53,7 @@ class DownloadSource(Struct, frozen=True, kw_only=True):
     bytes: int
     pieces: int
     user: str = ""
-    computer: str = ""  # The device's name, if `user` is an access key and a tracker has supplied it.
+    device: str = ""  # The device's name, if `user` is an access key and a tracker has supplied it.
     address: str = ""  # The first URL that the peer advertises.
 
 
@@ -86,7 +86,7 @@ class DownloadResult(Struct, frozen=True, kw_only=True):
     trashed_changes: list[str] = []  # The paths of the trashed files that had local changes.
     outdated_files: int = 0  # Files outside the selection that are still at another version.
     # Up to 10 unsafe paths, such as `.vscode`, that an update added to the working copy.
-    obeyed: list[str] = []
+    unsafe_paths: list[str] = []
 
 
 class DownloadOptions(Struct, frozen=True, kw_only=True):
@@ -147,7 +147,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     sources: list[DownloadSource] = []
     message: str = ""
     arriving_bytes: int = 0  # Bytes received for pieces that are still incomplete.
-    # Why a download waits: "no-peers", "unreachable", "quarantined", "missing-pieces", "busy", "token-rejected",
+    # Why a download waits: "no-peers", "unreachable", "banned", "missing-pieces", "busy", "token-rejected",
     # "token-expired", "wrong-pieces", "queued" or "directory-missing". `message` is the human-readable form.
     reason_code: str = ""
 

@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import RpcNamespace, verb
+from trimaran.rpc.method import RpcNamespace, rpc
 
 
 class Devices(RpcNamespace):
-    @verb(page=True)
+    @rpc(web_ui=True)
     def remove(self, device: str) -> r.Done:
         """Remove one of your devices, by name or peer id, and revoke your unused invites and your access keys.
 
         The device is locked out at once. So are homes that were copied from it, except this one.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def impact(self, peer_id: str = "") -> r.Impact:
         """Report the impact of removing this device or, without `peer_id`, of changing your password."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def residual_access(self) -> r.ResidualAccess:
         """Report the access that the last removed device may still have: peers that serve it, and a tracker."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def list(self) -> list[r.OwnDevice]:
         """List your devices. Each home in which you have logged in counts as one."""

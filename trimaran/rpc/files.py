@@ -10,7 +10,7 @@ from typing import Final, Literal
 from trimaran import reports as r
 from trimaran.errors import UnfinishedError, usage_error
 from trimaran.hints import command_line
-from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
 from trimaran.values import Source, source_of
 
 WEEK_SECONDS = 7 * 86_400
@@ -21,15 +21,15 @@ ENTRIES_MAX: Final = 10_000  # The page size of `browse`.
 
 
 class Files(RpcNamespace):
-    @verb(page=True)
+    @rpc(web_ui=True)
     def info(self, shared: str) -> r.FileInfo:
         """Return a share with the peers that have it."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def stat(self, shared: str) -> r.Entry:
         """Describe GROUP/NAME[@N][/PATH]. A symbolic link is not followed."""
 
-    @verb()
+    @rpc()
     def browse(
         self,
         shared: str,
@@ -65,15 +65,15 @@ class Files(RpcNamespace):
             )
         return self._find_file(shared)
 
-    @verb()
+    @rpc()
     def _find_file(self, shared: str) -> r.Entry:
         """Resolve a name to a file."""
 
-    @verb()
+    @rpc()
     def _follow(self, entry: r.Entry) -> r.Entry:
         """Resolve an entry to a file."""
 
-    @verb()
+    @rpc()
     def _reach(self, shared: str, depth: int | None, offset: int, limit: int) -> r.ResolvedTree:
         """Resolve a path, and return one page of the entries up to `depth` levels below it, following links.
 
@@ -105,7 +105,7 @@ class Files(RpcNamespace):
                 if error.code != "peer-ended" or restarts > RESTARTS_MAX:
                     raise
 
-    @verb()
+    @rpc()
     def _read(self, entry: r.Entry, start: int, end: int, on_data: Callable[[bytes], None]) -> None:
         """Stream a range once, without resuming after a crash of the daemon."""
 
@@ -123,14 +123,14 @@ class Files(RpcNamespace):
             yield from found.entries
             offset, total = offset + ENTRIES_MAX, found.total
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def deleted(self, group: str) -> list[r.DeletedShare]:
         """List a group's deleted shares with the replicas that hold them, oldest first.
 
         Members who are not admins see only the shares that were deleted after they joined.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def forget(self, group: str) -> int:
         """Remove the local shares, downloads and sync state of a group that was deleted or that you have left.
 
@@ -139,19 +139,19 @@ class Files(RpcNamespace):
 
 
 class Transfers(RpcNamespace):
-    @verb(page=True)
+    @rpc(web_ui=True)
     def pause(self, shared: str) -> r.Done:
         """Pause a download. Complete pieces are kept and still served."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def resume(self, shared: str) -> r.Done:
         """Resume a paused download."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def cancel(self, shared: str) -> r.Done:
         """Cancel a download, and delete its partial data."""
 
-    @verb(routing=Routing.EACH_CLUSTER)
+    @rpc(routing=Routing.EACH_CLUSTER)
     def list(self) -> list[r.Transfer]:
         """List the downloads and shares of this device."""
 
@@ -159,11 +159,11 @@ class Transfers(RpcNamespace):
 class Trash(RpcNamespace):
     """Files on this device that an update has replaced or deleted. They are retained for 30 days."""
 
-    @verb(routing=Routing.EACH_CLUSTER)
+    @rpc(routing=Routing.EACH_CLUSTER)
     def list(self, below: AnyPath | None = None) -> list[r.TrashEntry]:
         """List the trash, oldest first. `below` selects the items that were at or below that path."""
 
-    @verb(routing=Routing.ANY_CLUSTER)
+    @rpc(routing=Routing.ANY_CLUSTER)
     def restore(self, what: AnyPath, to: AnyPath | None = None) -> builtins.list[r.TrashEntry]:
         """Restore the item with this id, or the newest copy of each file at or below this path.
 
@@ -171,13 +171,13 @@ class Trash(RpcNamespace):
         `stored_at` is each item's current location.
         """
 
-    @verb(routing=Routing.EACH_CLUSTER)
+    @rpc(routing=Routing.EACH_CLUSTER)
     def empty(self, below: AnyPath | None = None) -> builtins.list[r.TrashEntry]:
         """Permanently delete the items in the trash, and return them."""
 
 
 class Links(RpcNamespace):
-    @verb()
+    @rpc()
     def create(
         self,
         shared: str,
@@ -191,10 +191,10 @@ class Links(RpcNamespace):
         `torrent` is the path of a new .torrent file to write, with the link as its web seed (BEP 19).
         """
 
-    @verb(page=True, routing=Routing.ANY_CLUSTER)
+    @rpc(web_ui=True, routing=Routing.ANY_CLUSTER)
     def revoke(self, link: str) -> r.PublicLinkInfo:
         """Revoke a public link, given by its id or URL, and abort the transfers that use it."""
 
-    @verb(page=True, routing=Routing.EACH_CLUSTER)
+    @rpc(web_ui=True, routing=Routing.EACH_CLUSTER)
     def list(self) -> list[r.PublicLinkInfo]:
         """List the public links of this device."""

@@ -5,31 +5,31 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran import reports as r
-from trimaran.rpc.method import Routing, RpcNamespace, verb
+from trimaran.rpc.method import Routing, RpcNamespace, rpc
 
 
 class Groups(RpcNamespace):
-    @verb(page=True)
+    @rpc(web_ui=True)
     def create(self, group: str) -> r.Done:
         """Create a group. You become its owner."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def join(self, group: str) -> r.Done:
         """Ask to join a group. To use an invite, call `Client.join`."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def leave(self, group: str) -> r.Removal:
         """Leave a group, or withdraw your join request. The longest-serving admin, or else member, succeeds an owner."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def delete(self, group: str) -> r.Done:
         """Delete a group and its file list (owner). Downloaded files stay."""
 
-    @verb()
+    @rpc()
     def log(self, group: str) -> list[r.LogEntry]:
         """Return the group's audit log, oldest entry first (admins)."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def config(self, group: str, changes: r.GroupSettings | None = None) -> r.GroupSettings:
         """Apply `changes` to the group's settings, and return all settings by name (members).
 
@@ -37,18 +37,18 @@ class Groups(RpcNamespace):
         such as "true" or "12h". Raises `UsageError` for an unknown setting or an invalid value.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def impact(self, group: str, act: r.DryRunAction, whom: str = "") -> r.Impact:
         """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
         `whom` is a member or, for "unkeep", a replica. The default is you, or this device.
         """
 
-    @verb()
+    @rpc()
     def watch(self, *, on_change: Callable[[r.Change], None] | None) -> None:
         """Call `on_change` for each change to your groups in the primary cluster, until Ctrl-C or until it raises."""
 
-    @verb(routing=Routing.EACH_CLUSTER)
+    @rpc(routing=Routing.EACH_CLUSTER)
     def list(self, *, own: bool = False) -> list[r.Group]:
         """List all groups or, with `own`, those that you are in or have asked to join.
 
@@ -59,7 +59,7 @@ class Groups(RpcNamespace):
 class Invites(RpcNamespace):
     """Invites to a group (admins), or with `device=True` and no group, invites for your own next device."""
 
-    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def create(
         self,
         group: str = "",
@@ -78,17 +78,17 @@ class Invites(RpcNamespace):
         A device invite signs one device in as you. It lasts 15 minutes by default, and at most a day.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def revoke(self, invite_id: str, group: str = "", *, device: bool = False) -> r.InvitesRevoked:
         """Revoke an invite, or with "all" every one. Raises `NotFoundError` for an unknown id."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def list(self, group: str = "", *, device: bool = False) -> list[r.Invite]:
         """List the invites that can still be used, oldest first."""
 
 
 class Keys(RpcNamespace):
-    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def create(
         self, group: str, name: str, *, write: bool = False, valid_seconds: int | None = None
     ) -> r.AccessKey:
@@ -98,10 +98,10 @@ class Keys(RpcNamespace):
         admin, change your password, or remove one of your devices.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def revoke(self, group: str, name: str) -> r.Done:
         """Revoke an access key (admins). Online peers stop sending to its devices at once."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def list(self, group: str) -> list[r.AccessKey]:
         """List the access keys of a group (admins)."""

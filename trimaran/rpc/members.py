@@ -5,25 +5,25 @@ from __future__ import annotations
 from typing import Literal
 
 from trimaran import reports as r
-from trimaran.rpc.method import RpcNamespace, verb
+from trimaran.rpc.method import RpcNamespace, rpc
 
 
 class Members(RpcNamespace):
-    @verb()
+    @rpc()
     def list(self, group: str) -> r.MemberList:
         """List a group's members, banned devices and, for admins, join requests.
 
         A non-member gets only the owner and the number of members.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def accept(self, group: str, user: str, role: Literal["member", "reader"] = "member") -> r.Done:
         """Accept a user's join request, and grant this role (admins).
 
         Raises `ConflictError` if `role` is "member" and the user was invited as a reader.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def remove(self, group: str, user: str) -> r.Removal:
         """Remove another member, or reject a join request (admins).
 
@@ -31,22 +31,22 @@ class Members(RpcNamespace):
         the user at once. A rejected user can ask again after a day.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def reject_all(self, group: str) -> r.Done:
         """Reject all join requests (admins)."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def unconfirmed_peers(self, group: str, user: str) -> r.UnconfirmedPeers:
         """List the devices that have not confirmed a member's removal (admins). Waits up to 3 seconds for online ones."""
 
-    @verb()
+    @rpc()
     def unban(self, group: str, user: str) -> r.Done:
         """Unban the devices of a user, or one device if `user` is a peer id (admins).
 
         A device is banned when several members report corrupt pieces from it. Raises `NotFoundError` if none is banned.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def role(self, group: str, user: str, role: r.Role) -> r.Done:
         """Change a member's role. Does nothing if the member has that role already.
 

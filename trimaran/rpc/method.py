@@ -37,11 +37,11 @@ class Routing(Enum):
 
 
 @dataclass(frozen=True)
-class Verb:
+class RpcMethod:
     """The declaration of an RPC method, which the client and the daemon share."""
 
     name: str  # For example "members.remove".
-    method: Callable[..., Any]
+    function: Callable[..., Any]
     # Whether the web UI may call it.
     is_for_web_ui: bool
     routing: Routing
@@ -49,11 +49,11 @@ class Verb:
     @functools.cached_property
     def types(self) -> dict[str, Any]:
         """The type of each parameter by name, and the result's type under "return"."""
-        return get_type_hints(self.method)
+        return get_type_hints(self.function)
 
     def bind(self, *positional: Any, **named: Any) -> dict[str, Any]:
         """Return a call's arguments by name, including defaults. Raises TypeError if they do not match the signature."""
-        bound = inspect.signature(self.method).bind(None, *positional, **named)
+        bound = inspect.signature(self.function).bind(None, *positional, **named)
         bound.apply_defaults()
         return {name: value for name, value in bound.arguments.items() if name != "self"}
 
@@ -84,7 +84,7 @@ class Verb:
 class RpcTransport(Protocol):
     """A transport that sends a call to a daemon and returns the result."""
 
-    def call(self, verb: Verb, arguments: dict[str, Any]) -> Any: ...
+    def call(self, method: RpcMethod, arguments: dict[str, Any]) -> Any: ...
 
 
 class RpcNamespace:
@@ -94,7 +94,7 @@ class RpcNamespace:
         self._caller = caller
 
 
-RPC_METHODS: Final[dict[str, Verb]] = {}  # All declared methods, by name.
+RPC_METHODS: Final[dict[str, RpcMethod]] = {}  # All declared methods, by name.
 
 
 def name_of(method: Callable[..., Any]) -> str:
@@ -102,11 +102,11 @@ def name_of(method: Callable[..., Any]) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", method.__qualname__).lower().replace("._", ".")
 
 
-def verb(*, page: bool = False, routing: Routing = Routing.GROUP) -> Callable[[Method], Method]:
-    """Declare a method of an `RpcNamespace` as an RPC method. With `page`, the web UI may call it."""
+def rpc(*, web_ui: bool = False, routing: Routing = Routing.GROUP) -> Callable[[Method], Method]:
+    """Declare a method of an `RpcNamespace` as an RPC method. With `web_ui`, the web UI may call it."""
 
     def declare(method: Method) -> Method:
-        declared = Verb(name_of(method), method, page, routing)
+        declared = RpcMethod(name_of(method), method, web_ui, routing)
         RPC_METHODS[declared.name] = declared
 
         @functools.wraps(method)

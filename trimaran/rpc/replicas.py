@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from trimaran import reports as r
-from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
 
 
 class Replicas(RpcNamespace):
     """A `device` is named as DEVICE, as USER/DEVICE, or by its peer id."""
 
-    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def add(
         self, group: str, folder: AnyPath | None = None, *, quota_bytes: int | None = None
     ) -> r.LocalReplica:
@@ -19,26 +19,26 @@ class Replicas(RpcNamespace):
         a member who is no admin counts only after `approve`.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def remove(self, group: str, device: str | None = None) -> None:
         """Remove the replica on this device, or on another `device` (its user, and admins). Its files stay on disk."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def approve(self, group: str, device: str) -> r.Done:
         """Let a member's replica count (admins). Other replicas may then delete what it reports to have."""
 
-    @verb(page=True, routing=Routing.EACH_CLUSTER)
+    @rpc(web_ui=True, routing=Routing.EACH_CLUSTER)
     def local(self) -> list[r.LocalReplica]:
         """List the replicas on this device."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def redundancy(self, group: str) -> r.RedundancyStatus:
         """Report whether a group tolerates the loss of any one device (members). Raises if no tracker answers."""
 
-    @verb()
-    def last_copies(self, group: str, *, computer: str = "this") -> r.LastCopies:
-        """Count what only one `computer` has: "this", a device, or "all" of your devices together."""
+    @rpc()
+    def last_copies(self, group: str, *, device: str = "this") -> r.LastCopies:
+        """Count what only one `device` has: "this", a device, or "all" of your devices together."""
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def list(self, group: str) -> r.ReplicaList:
         """List the replicas of a group, with its replication factor (members)."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from trimaran import reports as r
-from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, verb
+from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
 
 
 class Sync(RpcNamespace):
-    @verb(page=True, routing=Routing.UNAMBIGUOUS_GROUP)
+    @rpc(web_ui=True, routing=Routing.UNAMBIGUOUS_GROUP)
     def add(
         self,
         shared: str,
@@ -40,10 +40,10 @@ class Sync(RpcNamespace):
         change. Its options are `exclude`, `allow_secrets` and `dereference`, as in `Client.share`.
         """
 
-    @verb(page=True)
+    @rpc(web_ui=True)
     def remove(self, shared: str) -> None:
         """Stop syncing GROUP, or the send-only share GROUP/NAME. The files stay, and are still served."""
 
-    @verb(routing=Routing.EACH_CLUSTER)
+    @rpc(routing=Routing.EACH_CLUSTER)
     def list(self) -> list[r.SyncFolder]:
         """List the synced folders, with their conflicts and skipped shares."""

@@ -35,7 +35,7 @@ def config(
     with CommandClient(common) as client:
         entries = client.config(key, value)
     if key is not None and value is None:
-        out.answer(entries, entries[0].value)
+        out.result(entries, entries[0].value)
         return
     rows = [(entry.key, entry.value or "-", entry.source, SETTINGS[entry.key].help) for entry in entries]
     out.result_table(entries, ("SETTING", "VALUE", "SOURCE", "DESCRIPTION"), rows, empty="")

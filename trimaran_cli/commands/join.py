@@ -75,25 +75,25 @@ def join(
         report = with_name(name, use_link)
     tracker = report.tracker
     if report.group is None and tracker is None:
-        out.answer(
-            {"user": report.user, "computer": report.computer, "groups": report.groups},
-            f"Logged in as {report.user} on the device {report.computer}. "
+        out.result(
+            {"user": report.user, "device": report.device, "groups": report.groups},
+            f"Logged in as {report.user} on the device {report.device}. "
             f"Your groups: {', '.join(report.groups) or 'none yet'}.",
         )
     elif tracker is None:
         fields = ["user", "group", "role", "asked"]
         if not report.asked:
             fields += ["members", "files"]
-        out.answer(
+        out.result(
             {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
         )
     elif tracker.admitted:
-        out.answer(
+        out.result(
             tracker,
             f"This device now runs a tracker, and is logged in as {report.user}. {tracker.health}",
         )
     else:
-        out.answer(
+        out.result(
             tracker,
             f"This device is logged in as {report.user}. The other trackers cannot reach its tracker at {tracker.raft} yet. "
             "Open that port in the firewall, and the tracker will join automatically.",

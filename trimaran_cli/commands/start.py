@@ -77,7 +77,7 @@ def start(
             )
             report = start_as(name=name) if foreground else with_name(name, lambda name: start_as(name=name))
         if foreground:
-            out.answer(
+            out.result(
                 report, f"The daemon of {report.user} listens on {report.listen} (process {report.pid})."
             )
         else:
@@ -101,7 +101,7 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
             lines.append(
                 f"To start it at boot, without a login: {shell_line('loginctl', 'enable-linger', login_name())}"
             )
-    out.answer(report, lambda: out.lines(*lines))
+    out.result(report, lambda: out.lines(*lines))
 
 
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
@@ -140,4 +140,4 @@ def stop(*, common: CommonOptions = DEFAULTS) -> None:
         message = f"Stopped {stopped}. To start again: {command_line('start')}"
     else:
         message = "The daemon is not running."
-    Output.of(common).answer({"stopped": was_running}, message)
+    Output.of(common).result({"stopped": was_running}, message)

@@ -8,7 +8,7 @@ from state_machine.schema.names import is_key_user
 from trimaran.client import Client
 from trimaran.formatting import format_time
 from trimaran.hints import NEW_KEY, command_line
-from trimaran.reports import SyncFolder, Transfer, RedundancyStatus, Status, PendingRequest
+from trimaran.reports import PendingRequest, RedundancyStatus, Status, SyncFolder, Transfer
 from trimaran_cli.client import show_each_cluster
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
@@ -54,7 +54,7 @@ def status_rows(status: Status, client: Client) -> list[tuple[str, str]]:
         "Daemon": [_daemon(status), status.copied_home],
         "Network": [status.reachability],
         "Trackers": [status.trackers_health, status.own_tracker],
-        "Redundancy": [line for safety in status.safety for line in _redundancy(safety)],
+        "Redundancy": [line for report in status.redundancy for line in _redundancy(report)],
         "Access keys": status.key_warnings,
         "Requests": [request_line(request) for request in status.requests],
         "Sync": _sync(folders),
@@ -68,7 +68,7 @@ def status_rows(status: Status, client: Client) -> list[tuple[str, str]]:
 
 def _user(status: Status) -> str:
     if status.signed_in:
-        return f"{status.user} on {status.computer}" if status.computer else status.user
+        return f"{status.user} on {status.device}" if status.device else status.user
     if is_key_user(status.user):
         return f"{status.user}: the access key was revoked or has expired. {NEW_KEY}"
     return (
@@ -82,12 +82,12 @@ def _daemon(status: Status) -> str:
     return f"running since {format_time(status.since)} (pid {status.pid})"
 
 
-def _redundancy(safety: RedundancyStatus) -> list[str]:
-    lines = [safety.sentence]
-    for device in safety.waiting_keepers[:PROBLEMS_SHOWN_MAX]:
-        command = command_line("replica approve", safety.group, device)
-        if not safety.sentence.endswith(command):
-            lines.append(f"{safety.group}: the replica on {device} awaits an admin's approval: {command}")
+def _redundancy(report: RedundancyStatus) -> list[str]:
+    lines = [report.sentence]
+    for device in report.waiting_replicas[:PROBLEMS_SHOWN_MAX]:
+        command = command_line("replica approve", report.group, device)
+        if not report.sentence.endswith(command):
+            lines.append(f"{report.group}: the replica on {device} awaits an admin's approval: {command}")
     return lines
 
 
@@ -104,7 +104,7 @@ def _sync(folders: list[SyncFolder]) -> list[str]:
         problems += [f"{folder.group}/{failure.name}: {failure.why}" for failure in folder.command_failures]
         problems += [
             f"{folder.group}/{share.name} is skipped: {share.why}"
-            for share in folder.held_back
+            for share in folder.skipped
             if not share.is_intentional
         ]
     return lines + abridged(problems, PROBLEMS_SHOWN_MAX, f"see: {command_line('sync list')}")

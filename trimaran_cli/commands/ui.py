@@ -35,7 +35,7 @@ def ui(
     out = Output.of(common)
 
     def show(address: str) -> None:
-        out.answer({"address": address}, f"Web UI: {address}")
+        out.result({"address": address}, f"Web UI: {address}")
         if not print_only and _has_screen():
             webbrowser.open(address)
 

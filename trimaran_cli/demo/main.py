@@ -36,7 +36,7 @@ async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: C
     if picture:
         narrator.save_picture(Path(picture))
     if out.json:
-        out.answer(document, "")
+        out.result(document, "")
     if not document["equal"]:
         raise IntegrityError(
             "The copy differs from the original.",

@@ -56,7 +56,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     if not message or seconds > LAST_BYTE_SECONDS_MAX:
         raise TrimaranError(
             "ana's peer kept sending to a user who is no longer a member.",
-            code="not-refused",
+            code="not-rejected",
             hint="Run the demo again with --keep, and report its folder.",
         )
     narrator.tell(

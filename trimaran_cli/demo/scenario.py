@@ -54,7 +54,7 @@ class Scenario:
             "seconds": report.seconds,
             "received_bytes": report.received_bytes,
             "sources": report.sources,
-            "refused_after_kick_seconds": revocation_seconds,
+            "rejected_after_kick_seconds": revocation_seconds,
             **killed,
         }
 

@@ -9,7 +9,9 @@ milliseconds since the Unix epoch. Fields named `..._at` are RFC 3339 timestamps
 """
 
 from state_machine.schema.fields import *
-from state_machine.schema.operations import ApiResponse, Done, Page
+from state_machine.schema.operations import ApiResponse as ApiResponse
+from state_machine.schema.operations import Done as Done
+from state_machine.schema.operations import Page as Page
 from state_machine.schema.views import *
 
 from .files import *

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 
 from state_machine.schema.fields import (
     Address,
-    ComputerName,
+    DeviceName,
     InviteGroup,
     InviteSecret,
     NodeId,
@@ -53,7 +53,7 @@ class InviteView(Struct, frozen=True, kw_only=True):
     """An invite, with the fields of its grant. The id of an access key is its name.
 
     `used` counts the redemptions, and `uses` is their limit. `user` is the name under which an access key or
-    an invited device acts. For an access key, `computers` counts the devices that were online within the last
+    an invited device acts. For an access key, `devices` counts the devices that were online within the last
     hour, and `running` counts the devices that are online now. `node` is the node that has redeemed a tracker
     invite: it has the CA's key, but is not a member yet.
     """
@@ -72,7 +72,7 @@ class InviteView(Struct, frozen=True, kw_only=True):
     name: str = ""
     write: bool = False
     user: str = ""
-    computers: int = 0
+    devices: int = 0
     running: int = 0
     node: str = ""
 
@@ -177,14 +177,14 @@ class RegisterWithInvite(Operation[GroupEntryResponse]):
     password: Password
 
 
-class NewComputerBody(Body, frozen=True, kw_only=True):
+class NewDeviceBody(Body, frozen=True, kw_only=True):
     """A new device. It then signs in with its own password, which must have at least 128 random bits."""
 
     user: UserName
     secret: InviteSecret
     peer_id: PeerId
     csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
-    name: ComputerName
+    name: DeviceName
     password_hash: Sha256
 
 
@@ -192,14 +192,14 @@ class NewComputerBody(Body, frozen=True, kw_only=True):
 class RedeemDeviceInvite(Operation[Done]):
     """Add a device with a device invite, and give the device its own password."""
 
-    body: NewComputerBody
+    body: NewDeviceBody
 
 
 class KeySessionBody(Body, frozen=True, kw_only=True):
     secret: InviteSecret
     peer_id: PeerId
     csr_pem: Annotated[str, Meta(max_length=8192)]  # Proves that the caller has the peer's key.
-    name: ComputerName
+    name: DeviceName
 
 
 class KeySessionResponse(SessionResponse, frozen=True, kw_only=True):

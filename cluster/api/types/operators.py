@@ -60,7 +60,7 @@ class OperatorActionView(Struct, frozen=True, kw_only=True):
     address: str
     action: str  # The name of the API operation, such as remove_node.
     parameters: dict[str, str]
-    outcome: Literal["done", "refused"] | None = None
+    outcome: Literal["done", "rejected"] | None = None
 
 
 class OperatorsLogResponse(Page, frozen=True, kw_only=True):

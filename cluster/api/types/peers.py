@@ -18,7 +18,7 @@ from state_machine.schema.fields import (
     PeerId,
 )
 from state_machine.schema.operations import ApiResponse, Body, Done, Operation, Page, Route
-from state_machine.schema.views import OwnPeerView, QuarantinedPeer, SwarmPeer
+from state_machine.schema.views import BannedPeer, OwnPeerView, SwarmPeer
 
 
 class PeerResponse(ApiResponse, frozen=True, kw_only=True):
@@ -207,11 +207,11 @@ class ShowSwarm(Operation[SwarmResponse]):
 
 
 class BansResponse(Page, frozen=True, kw_only=True):
-    peers: list[QuarantinedPeer]
+    peers: list[BannedPeer]
 
 
-@Route("GET", "/v1/groups/{group}/quarantine", role="member", allows_keys=True)
-class ListQuarantine(Operation[BansResponse]):
+@Route("GET", "/v1/groups/{group}/bans", role="member", allows_keys=True)
+class ListBans(Operation[BansResponse]):
     """List the banned peers."""
 
     group: str

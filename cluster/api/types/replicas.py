@@ -10,7 +10,14 @@ from state_machine import limits
 from state_machine.commands import ClaimsResponse as ClaimsResponse
 from state_machine.schema.fields import FileName, Message, OptionalVersion, PeerId, Revision
 from state_machine.schema.operations import ApiResponse, Body, Operation, Page, Route
-from state_machine.schema.views import CopyCount, AssignmentView, HolderView, KeeperView, RolloutResponse, WeakVersion
+from state_machine.schema.views import (
+    AssignmentView,
+    CopyCount,
+    HolderView,
+    ReplicaView,
+    RolloutResponse,
+    WeakVersion,
+)
 
 
 class CopiesResponse(Page, frozen=True, kw_only=True):
@@ -36,11 +43,11 @@ class ReplicasResponse(ApiResponse, frozen=True, kw_only=True):
 
     copies: int
     wanted: int
-    keepers: list[KeeperView]
+    replicas: list[ReplicaView]
 
 
-@Route("GET", "/v1/groups/{group}/keepers", role="member", allows_keys=True)
-class ListKeepers(Operation[ReplicasResponse]):
+@Route("GET", "/v1/groups/{group}/replicas", role="member", allows_keys=True)
+class ListReplicas(Operation[ReplicasResponse]):
     """List the replicas of a group."""
 
     group: str
@@ -109,7 +116,7 @@ class AssignmentsResponse(ApiResponse, frozen=True, kw_only=True):
 
 @Route(
     "POST",
-    "/v1/groups/{group}/keepers/{peer_id}/duties",
+    "/v1/groups/{group}/replicas/{peer_id}/assignments",
     role="member",
     own_peer=True,
     retry="safe",

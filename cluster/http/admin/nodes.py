@@ -28,7 +28,7 @@ def _device_id_in_cluster(service: Service) -> str:
 
     The status is public, so the id must not let anyone recognize the same device in another cluster.
     """
-    return hashlib.sha256(f"{service.settings.cluster_id} {service.computer_id}".encode()).hexdigest()[:32]
+    return hashlib.sha256(f"{service.settings.cluster_id} {service.device_id}".encode()).hexdigest()[:32]
 
 
 @handler
@@ -112,7 +112,9 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
         )
     for retirement in service.retirements(node_id):
         await service.write_idempotent(retirement)
-    return t.RemoveNodeResponse(revoked_operators=await revoke_operators_of(service, node_id, request.operator))
+    return t.RemoveNodeResponse(
+        revoked_operators=await revoke_operators_of(service, node_id, request.operator)
+    )
 
 
 @handler

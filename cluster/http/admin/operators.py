@@ -92,7 +92,9 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
 
 
-async def run_audited(handle: Callable[[], Awaitable[_Result]], service: Service, request: Request) -> _Result:
+async def run_audited(
+    handle: Callable[[], Awaitable[_Result]], service: Service, request: Request
+) -> _Result:
     """Run an operator's handler with write-ahead audit logging.
 
     The request is recorded before the handler runs, so that no action goes unrecorded, and the outcome is
@@ -119,7 +121,7 @@ async def _record_outcome(service: Service, request: Request, entry_number: int,
     If the write fails, the operator still gets the response.
     """
     log.info(
-        "operator %s: %s was %s", request.operator.name, request.route.name, "done" if is_done else "refused"
+        "operator %s: %s was %s", request.operator.name, request.route.name, "done" if is_done else "rejected"
     )
     await service.try_write(FinishOperatorAction(entry_number, is_done))
 

@@ -39,7 +39,9 @@ async def list_groups(
 
 
 @handler
-async def show_group(service: Service, request: Request, args: t.ShowGroup | t.ListMembers) -> t.GroupResponse:
+async def show_group(
+    service: Service, request: Request, args: t.ShowGroup | t.ListMembers
+) -> t.GroupResponse:
     """Show a group. A non-member sees only its name, its owner and the number of members."""
     state = service.machine.state
     group = queries.show_group(state, args.group, request.user)

@@ -57,7 +57,9 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
     command = c.CreateInvite(grant, args.secret_hash, expires_ms, user, now_ms, None, keeps_account_password)
     # The request hash is written to the Raft log, so it must not depend on the password.
-    outcome = await service.write(request, command, request_hash=request.request_hash({"load_saved_password": ""}))
+    outcome = await service.write(
+        request, command, request_hash=request.request_hash({"load_saved_password": ""})
+    )
     return _created(service, outcome)
 
 
@@ -159,7 +161,7 @@ def _view(service: Service, invite: Invite[AnyGrant]) -> t.InviteView:
     if isinstance(grant, KeyGrant):
         peers = state.peers_by_user.get(invite.key_user, ())
         running = sum(peer_id in state.leases for peer_id in peers)
-        fields |= {"user": invite.key_user, "computers": len(peers), "running": running}
+        fields |= {"user": invite.key_user, "devices": len(peers), "running": running}
     elif isinstance(grant, TrackerGrant) and grant.used_by is not None:
         fields["node"] = grant.used_by.node_id
     return msgspec.convert(fields, t.InviteView)

@@ -264,12 +264,12 @@ async def report_peer(service: Service, request: Request, args: c.ReportPeer) ->
 
 
 @handler
-async def list_quarantine(service: Service, request: Request, args: t.ListQuarantine) -> t.BansResponse:
+async def list_bans(service: Service, request: Request, args: t.ListBans) -> t.BansResponse:
     membership = require_member(service, request)
     peers, cursor = paginate(
         service,
         request,
-        queries.list_quarantine(service.machine.state, args.group, with_witnesses=membership.is_admin),
+        queries.list_bans(service.machine.state, args.group, with_reporters=membership.is_admin),
         key=lambda peer: (0, peer.peer_id),
         view=lambda peer: peer,
         is_urgent=True,

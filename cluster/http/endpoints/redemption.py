@@ -23,7 +23,7 @@ from cluster.http.handlers import handler
 from cluster.service.auth.sessions import key_inactive_error
 from cluster.service.authority import Authority, AuthorityError
 from cluster.service.peers.key_peers import session_id_of
-from cluster.service.problems import ProblemError, command_refused
+from cluster.service.problems import ProblemError, command_rejected
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine.commands import (
@@ -34,7 +34,7 @@ from state_machine.commands import (
     RegisterWithInvite,
 )
 from state_machine.errors import Error
-from state_machine.outcomes import Refused
+from state_machine.outcomes import RuleRejection
 from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, TrackerGrant
 
 
@@ -143,10 +143,10 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         # entries.
         invite = service.machine.state.invites_of(TrackerGrant).get(secret_hash)
         if invite is None:
-            raise command_refused(Refused(Error.INVITE_INVALID))
+            raise command_rejected(RuleRejection(Error.INVITE_INVALID))
         issuing_node = invite.issuer.node_id if invite.issuer else None
         if issuing_node is not None and issuing_node not in service.members():
-            raise command_refused(Refused(Error.INVITE_INVALID))
+            raise command_rejected(RuleRejection(Error.INVITE_INVALID))
         response = await authority.certify_node(body)
     account = None
     if body.account is not None:

@@ -48,7 +48,7 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
 @handler
 async def show_risk(service: Service, request: Request, args: t.ShowRisk) -> t.RiskResponse:
     """Assess the group's redundancy by scanning the versions of all its files."""
-    replicas = await list_keepers(service, request, t.ListKeepers(args.group))
+    replicas = await list_replicas(service, request, t.ListReplicas(args.group))
     risk = redundancy.RiskAssessment(group_row(service.machine.state, args.group).kept_since_ms)
     async for copy_counter, name, history in file_histories(service, args.group, request):
         risk.add(copy_counter, name, history)
@@ -89,14 +89,16 @@ async def count_last_copies(
 
 
 @handler
-async def list_keepers(service: Service, request: Request, args: t.ListKeepers) -> t.ReplicasResponse:
+async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
     copy_counter = service.copy_counter(args.group)
     replicas = redundancy.replica_views(service.machine.state, copy_counter, args.group)
-    return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, keepers=replicas)
+    return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, replicas=replicas)
 
 
 @handler
-async def list_assignments(service: Service, request: Request, args: t.ListAssignments) -> t.AssignmentsResponse:
+async def list_assignments(
+    service: Service, request: Request, args: t.ListAssignments
+) -> t.AssignmentsResponse:
     """Return a replica's assignments for the requested files, stopping early at the work limit."""
     copy_counter, state, group = require_replica(service, request), service.machine.state, args.group
     service.row_rate.admit(request)

@@ -10,7 +10,7 @@ from base64 import urlsafe_b64encode
 
 from cluster.api import types as t
 from cluster.api.tokens import Claims
-from cluster.http.endpoints.users import require_signing, cap_at_key_expiry
+from cluster.http.endpoints.users import cap_at_key_expiry, require_signing
 from cluster.http.handlers import handler
 from cluster.http.pagination import paginate
 from cluster.service.access import peer_not_bound_error
@@ -79,7 +79,9 @@ async def list_revocations(
 
 
 @handler
-async def list_unaware_peers(service: Service, request: Request, args: t.ListUnawarePeers) -> t.UnawarePeersResponse:
+async def list_unaware_peers(
+    service: Service, request: Request, args: t.ListUnawarePeers
+) -> t.UnawarePeersResponse:
     """List the peers that have not confirmed the revocation of a user's tokens."""
     state = service.machine.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
@@ -93,7 +95,9 @@ async def list_unaware_peers(service: Service, request: Request, args: t.ListUna
 
 
 @handler
-async def acknowledge_revocations(service: Service, request: Request, args: t.AcknowledgeRevocations) -> t.Done:
+async def acknowledge_revocations(
+    service: Service, request: Request, args: t.AcknowledgeRevocations
+) -> t.Done:
     """Record that a peer has stored all revocations up to an epoch."""
     peer_id, epoch = args.peer_id, args.epoch
     if epoch > (service.machine.state.acknowledged_epochs.get(peer_id) or 0):
@@ -102,7 +106,9 @@ async def acknowledge_revocations(service: Service, request: Request, args: t.Ac
 
 
 @handler
-async def list_signing_keys(service: Service, request: Request, _: t.ListSigningKeys) -> t.SigningKeysResponse:
+async def list_signing_keys(
+    service: Service, request: Request, _: t.ListSigningKeys
+) -> t.SigningKeysResponse:
     keys = [
         t.SigningKeyView(
             key_id=key_id,

@@ -24,7 +24,7 @@ from state_machine.commands import (
 )
 from state_machine.schema.timestamps import rfc3339
 from state_machine.state.idempotency_cache import request_key
-from state_machine.state.rows import computer_session_id
+from state_machine.state.rows import device_session_id
 
 
 @handler
@@ -77,7 +77,7 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionR
     session_id, fast_hash = secrets.token_urlsafe(18), hash_of(args.password)
     # A device's own password is random, so a fast hash is enough. Other passwords need the argon2 check.
     if peer_id := queries.peer_with_password(state, args.user, fast_hash):
-        session_id = computer_session_id(peer_id, fast_hash, session_id)
+        session_id = device_session_id(peer_id, fast_hash, session_id)
     is_correct = peer_id or await check_password(service, request, args.user, args.password, password_hash)
     if not is_correct or epoch is None:
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")

@@ -42,21 +42,21 @@ class MembershipChanges:
     def add(self, node: NodeInfo, deadline: float, on_outcome: OnOutcome) -> None:
         """Add a node as a learner, or update a member's addresses. The outcome is `done` once it is a voter."""
         current = self._membership.current
-        refusal = self._reason_to_reject()
+        rejection = self._reason_to_reject()
         found = current.find(node.node_id)
         if found is not None and found.key_fingerprint != node.key_fingerprint:
-            refusal = f"Node {node.node_id} is already a member with a different key. Remove it first."
+            rejection = f"Node {node.node_id} is already a member with a different key. Remove it first."
         elif any(
             removed.node_id == node.node_id
             and removed.key_fingerprint == node.key_fingerprint
             and removed.key_fingerprint
             for removed in current.removed
         ):
-            refusal = f"Node {node.node_id} was removed. Empty its data folder to add it as a new node."
-        elif refusal is None and current.learners and found is None:
-            refusal = "Another node is being added. Try again when it has become a voter."
-        if refusal is not None:
-            on_outcome("refused", refusal)
+            rejection = f"Node {node.node_id} was removed. Empty its data folder to add it as a new node."
+        elif rejection is None and current.learners and found is None:
+            rejection = "Another node is being added. Try again when it has become a voter."
+        if rejection is not None:
+            on_outcome("refused", rejection)
             return
         if found == node:
             is_appended = True
@@ -76,21 +76,21 @@ class MembershipChanges:
             on_outcome("busy", reason)
             return
         current = self._membership.current
-        refusal = self._reason_to_reject()
+        rejection = self._reason_to_reject()
         found = current.find(node_id)
-        if refusal is None and node_id == self._state.node_id:
-            refusal = "The leader cannot remove itself. Transfer leadership first."
-        elif refusal is None and found is not None and found in current.voters:
+        if rejection is None and node_id == self._state.node_id:
+            rejection = "The leader cannot remove itself. Transfer leadership first."
+        elif rejection is None and found is not None and found in current.voters:
             remaining = [voter.node_id for voter in current.voters if voter.node_id != node_id]
             reachable = sum(
                 voter == self._state.node_id or self._state.is_reachable(voter) for voter in remaining
             )
             if reachable <= len(remaining) / 2:
-                refusal = f"Removing {node_id} would leave no majority of reachable nodes."
-        if refusal is None and found is None and not current.is_removed(node_id):
-            refusal = f"There is no node {node_id}."
-        if refusal is not None:
-            on_outcome("refused", refusal)
+                rejection = f"Removing {node_id} would leave no majority of reachable nodes."
+        if rejection is None and found is None and not current.is_removed(node_id):
+            rejection = f"There is no node {node_id}."
+        if rejection is not None:
+            on_outcome("refused", rejection)
             return
         if found is not None and not self._append(current.without(found)):
             on_outcome("refused", "The leader's disk is full. Nothing was changed.")

@@ -33,16 +33,16 @@ class ForwardedBatches:
         """Queue or reject a batch. Return whether it was queued."""
         state = self._state
         if not state.is_leader or m.term != state.term:
-            refusal = NO_LEADER
+            rejection = NO_LEADER
         elif state.disk_full:
-            refusal = DISK_FULL
+            rejection = DISK_FULL
         elif self._size_bytes > state.settings.queue_bytes_max:
-            refusal = OVERLOADED
+            rejection = OVERLOADED
         else:
             self._batches.append((node_id, m.term, (m.origin, m.sequence, m.commands)))
             self._size_bytes += sum(map(len, m.commands))
             return True
-        self._reject(node_id, m.term, m.origin, m.sequence, refusal)
+        self._reject(node_id, m.term, m.origin, m.sequence, rejection)
         return False
 
     def take(self, bytes_max: int) -> tuple[list[Batch], int]:
@@ -68,13 +68,13 @@ class ForwardedBatches:
             taken_bytes += size_bytes
         return batches, taken_bytes
 
-    def reject_all(self, refusal: Rejected) -> None:
+    def reject_all(self, rejection: Rejected) -> None:
         while self._batches:
             node_id, term, (origin, sequence, _) = self._batches.popleft()
-            self._reject(node_id, term, origin, sequence, refusal)
+            self._reject(node_id, term, origin, sequence, rejection)
         self._size_bytes = 0
 
-    def _reject(self, node_id: str, term: int, origin: int, sequence: int, refusal: Rejected) -> None:
+    def _reject(self, node_id: str, term: int, origin: int, sequence: int, rejection: Rejected) -> None:
         """Reject a batch, unless an earlier duplicate of it was appended or may still be appended.
 
         In that case the sender learns the outcome from the log.
@@ -83,5 +83,5 @@ class ForwardedBatches:
             return
         if any((origin, sequence) == batch[:2] for _, _, batch in self._batches):
             return
-        message = ForwardRejected(origin, sequence, refusal.refusal.value, refusal.message)
+        message = ForwardRejected(origin, sequence, rejection.rejection.value, rejection.message)
         self._state.host.send(node_id, message)

@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-from cluster.consensus import Refusal, Rejected, Unknown
+from cluster.consensus import Rejected, RejectionReason, Unknown
 
 NO_LEADER = Rejected(
-    Refusal.NO_LEADER, "No leader accepted the request in time. Nothing was changed; try again."
+    RejectionReason.NO_LEADER, "No leader accepted the request in time. Nothing was changed; try again."
 )
 OVERLOADED = Rejected(
-    Refusal.OVERLOADED, "Too many requests are queued. Nothing was changed; try again later."
+    RejectionReason.OVERLOADED, "Too many requests are queued. Nothing was changed; try again later."
 )
-STOPPING = Rejected(Refusal.STOPPING, "This node is stopping. Nothing was changed; try another node.")
-DISK_FULL = Rejected(Refusal.DISK_FULL, "The node's disk is full. Nothing was changed; free some space.")
+STOPPING = Rejected(RejectionReason.STOPPING, "This node is stopping. Nothing was changed; try another node.")
+DISK_FULL = Rejected(
+    RejectionReason.DISK_FULL, "The node's disk is full. Nothing was changed; free some space."
+)
 MAJORITY_FULL = Rejected(
-    Refusal.DISK_FULL,
+    RejectionReason.DISK_FULL,
     "A majority of the nodes have full disks. Nothing was changed; free some space on them.",
 )
 DIVERGED = Rejected(
-    Refusal.DIVERGED, "This node is reloading its state. Nothing was changed; try another node."
+    RejectionReason.DIVERGED, "This node is reloading its state. Nothing was changed; try another node."
 )
 NOT_A_MEMBER = Rejected(
-    Refusal.NOT_A_MEMBER, "This node was removed from the cluster. Nothing was changed; try another node."
+    RejectionReason.NOT_A_MEMBER,
+    "This node was removed from the cluster. Nothing was changed; try another node.",
 )
 
 DEADLINE_PASSED = Unknown("The request timed out. It may still take effect.")

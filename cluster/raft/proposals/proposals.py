@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from cluster.consensus import Applied, ProposalOutcome, Refusal, Rejected
+from cluster.consensus import Applied, ProposalOutcome, Rejected, RejectionReason
 from cluster.raft.algorithm.raft import Raft
 from cluster.raft.disk import DiskFullError
 from cluster.raft.entries import encode_batches
@@ -78,26 +78,26 @@ class Proposals:
         self._applied_term = 0
         self._is_scheduled = False
         self._results: list[tuple[OnOutcome, ProposalOutcome]] = []  # Applied, but not yet reported.
-        self._refusal: Rejected | None = None  # If set, the outcome of every new proposal.
+        self._rejection: Rejected | None = None  # If set, the outcome of every new proposal.
 
     # -- submitting
 
     def submit(self, command: bytes, deadline: float, on_outcome: OnOutcome) -> None:
         """Propose a command. `on_outcome` is called exactly once, and never before this method returns."""
-        refusal = self._reason_to_reject(len(command))
-        if refusal is not None:
-            self._runtime.call_soon(lambda: on_outcome(refusal))
+        rejection = self._reason_to_reject(len(command))
+        if rejection is not None:
+            self._runtime.call_soon(lambda: on_outcome(rejection))
             return
         self._queue.append(QueuedCommand(command, deadline, on_outcome))
         self.propose_soon()
 
     def _reason_to_reject(self, size_bytes: int) -> Rejected | None:
         settings, queue = self._settings, self._queue
-        if self._refusal is not None:
-            return self._refusal
+        if self._rejection is not None:
+            return self._rejection
         if size_bytes > settings.command_bytes_max:
             return Rejected(
-                Refusal.TOO_LARGE,
+                RejectionReason.TOO_LARGE,
                 f"The request exceeds the limit of {settings.command_bytes_max} bytes. Nothing was changed.",
             )
         if self._state.disk_full:
@@ -220,10 +220,10 @@ class Proposals:
         batch = self._in_flight.get(m.sequence) if m.origin == self._origin else None
         if batch is None:
             return
-        if m.refusal == Refusal.NO_LEADER:
+        if m.rejection == RejectionReason.NO_LEADER:
             self._put_back(batch)
         else:
-            self._end_batch(batch, Rejected(Refusal(m.refusal), m.message))
+            self._end_batch(batch, Rejected(RejectionReason(m.rejection), m.message))
 
     # -- outcomes
 
@@ -284,13 +284,13 @@ class Proposals:
         for item in self._queue.take_expired(self._runtime.now()):
             self._end(item, NO_LEADER)
 
-    def reject_queued(self, refusal: Rejected) -> None:
+    def reject_queued(self, rejection: Rejected) -> None:
         for item in self._queue.take_all():
-            self._end(item, refusal)
+            self._end(item, rejection)
 
-    def reject_new(self, refusal: Rejected) -> None:
+    def reject_new(self, rejection: Rejected) -> None:
         """Reject all future proposals."""
-        self._refusal = refusal
+        self._rejection = rejection
 
     @property
     def is_idle(self) -> bool:
@@ -299,7 +299,7 @@ class Proposals:
 
     def abandon(self) -> None:
         """Complete all pending proposals, because the node is stopping."""
-        self.reject_new(self._refusal or STOPPING)
+        self.reject_new(self._rejection or STOPPING)
         self.reject_queued(STOPPING)
         for batch in list(self._in_flight.values()):
             self._end_batch(batch, NODE_STOPPED)

@@ -95,7 +95,10 @@ def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:
 
 
 def load_snapshot(
-    read: Callable[[int, int], bytes], meta: SnapshotMeta, state_machine: ReplicatedStateMachine, chunk_bytes: int
+    read: Callable[[int, int], bytes],
+    meta: SnapshotMeta,
+    state_machine: ReplicatedStateMachine,
+    chunk_bytes: int,
 ) -> None:
     """Restore `state_machine` from a snapshot whose payload `read(offset, length)` returns.
 

@@ -84,7 +84,12 @@ def read_folder(folder: Path, identity: Identity, state_machine: ReplicatedState
 
 
 async def write_folder(
-    folder: Path, identity: Identity, state_machine: ReplicatedStateMachine, member: NodeInfo, index: int, term: int
+    folder: Path,
+    identity: Identity,
+    state_machine: ReplicatedStateMachine,
+    member: NodeInfo,
+    index: int,
+    term: int,
 ) -> None:
     """Create the data folder of a new single-node cluster, with a snapshot of `state_machine` at (index, term).
 

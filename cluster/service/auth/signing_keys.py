@@ -138,7 +138,9 @@ class NodeKeys:
                 self._create()
 
     async def _retire_others(self, now_ms: int) -> None:
-        lifetime_seconds = max(self._settings.session_seconds, longest_token_lifetime_seconds(self._machine.state))
+        lifetime_seconds = max(
+            self._settings.session_seconds, longest_token_lifetime_seconds(self._machine.state)
+        )
         until_ms = now_ms + round((lifetime_seconds + self._settings.skew_seconds) * 1000)
         for key_id, row in list(self._machine.state.signing_keys.items()):
             if row.node_id != self._node_id or key_id == self._current:

@@ -17,9 +17,9 @@ from cluster.api import problems as kinds
 from cluster.service.peers.leases import EXPIRED_PER_COMMAND_MAX
 from cluster.service.rate_limits import CHANGES_BURST_SECONDS, KeyRateLimit, RateLimit
 from cluster.service.settings import ServiceSettings
-from state_machine.commands import AnyCommand, ExpirePeers, RemoveKeyPeers, PutKeyPeer
+from state_machine.commands import AnyCommand, ExpirePeers, PutKeyPeer, RemoveKeyPeers
 from state_machine.machine import StateMachine
-from state_machine.rules.devices.access_keys import is_due, eviction_candidates
+from state_machine.rules.devices.access_keys import eviction_candidates, is_due
 
 PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete offline peers.
 _DELETIONS_PER_COMMAND_MAX: Final = 256

@@ -111,7 +111,7 @@ class SwarmSamples:
         peers = queries.swarm_peers(state, group, name, manifest_id) or []
         if len(peers) <= SWARM_SAMPLE_PEERS:
             return peers
-        peers = [peer for peer in peers if not peer.quarantined]
+        peers = [peer for peer in peers if not peer.banned]
         if len(peers) <= SWARM_SAMPLE_PEERS:
             return peers
         by_user: defaultdict[str, list[SwarmPeer]] = defaultdict(list)
@@ -119,7 +119,7 @@ class SwarmSamples:
         for peer in seeders:
             by_user[peer.user].append(peer)
         leechers = [peer for peer in peers if not peer.complete]
-        version, replicas = state.version_with(group, name, manifest_id), state.keepers.rows(group)
+        version, replicas = state.version_with(group, name, manifest_id), state.replicas.rows(group)
         sharers = []
         if version:
             for peer in by_user.get(version.shared_by, []):

@@ -43,7 +43,7 @@ from cluster.service.watch.fair_queue import FairQueue
 from cluster.service.watch.frames import Batch, frame
 from cluster.service.watch.history import HistoryGoneError, WatchHistory
 from cluster.service.watch.swarm_rate import SwarmEventLimiter
-from cluster.service.watch.views import Scope, prefixes_of, audience_path
+from cluster.service.watch.views import Scope, audience_path, prefixes_of
 from state_machine import queries
 from state_machine.events import Change
 from state_machine.machine import StateMachine
@@ -221,7 +221,12 @@ class WatchHub:
         if since < self._history.floor:
             raise HistoryGoneError
         watcher = Watcher(
-            session, quota_owner_of(self._machine.state, session.user), frozenset(prefixes), sink, since, since
+            session,
+            quota_owner_of(self._machine.state, session.user),
+            frozenset(prefixes),
+            sink,
+            since,
+            since,
         )
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)

@@ -22,7 +22,7 @@ from cluster.api.invite_links import (
     parse_access_key,
 )
 from cluster.client.errors import TrackerError, Unavailable
-from cluster.client.pinned_ca import WrongClusterError, first_reachable_url, fetch_ca
+from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from peer.home.account import tracker_client
 from peer.home.home import check_kind_of_home, has_signed_in
 from peer.home.identity import load_sign_in
@@ -31,7 +31,7 @@ from peer.home.settings_file import save_new_addresses, save_trackers
 from peer.rpc.admin import invites
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX
 from peer.rpc.admin.redemption import matches_ca_pin
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import KeyGrant
 from state_machine.schema.names import ANY_KEY
@@ -43,23 +43,23 @@ from trimaran.rpc.groups import Keys
 from trimaran.settings import HomeOptions
 
 
-@performs(Keys.create)
+@handles(Keys.create)
 async def create(host: Host, group: str, name: str, write: bool, valid_seconds: int | None) -> r.AccessKey:
     created = await invites.issue(host, KeyGrant(group, name, write), valid_seconds)
     return msgspec.convert(created | {"key": created["link"]}, r.AccessKey)
 
 
-@performs(Keys.list)
+@handles(Keys.list)
 async def list_keys(host: Host, group: str) -> list[t.InviteView]:
     return (await host.read(t.ListInvites("key", group))).invites
 
 
-@performs(Keys.revoke)
+@handles(Keys.revoke)
 async def revoke(host: Host, group: str, name: str) -> t.Done:
     return await host.write(RevokeInvite("key", name, group))
 
 
-@performs(Account.use_key)
+@handles(Account.use_key)
 async def use_key(host: Host, key: str) -> None:
     try:
         link = parse_access_key(key)
@@ -101,7 +101,7 @@ def _is_signed_in_with(home: Path, key: InviteLink) -> bool:
     account, sign_in = saved_credentials(home), load_sign_in(home)
     if account is None or sign_in is None or (account.user, account.password) != (sign_in.user, str(key)):
         return False
-    return not sign_in.is_refused and datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC)
+    return not sign_in.is_rejected and datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC)
 
 
 async def _sign_in_first(host: Host, key: InviteLink) -> None:

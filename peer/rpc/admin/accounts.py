@@ -16,16 +16,16 @@ from peer.home.account import signed_in, stored_sign_in
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import delete_credentials, saved_credentials
 from peer.home.settings_file import save_new_addresses, save_trackers
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from trimaran.errors import TrimaranError, usage_error
-from trimaran.reports import Done, OnNote, SavedAccount, LoginResult
+from trimaran.reports import Done, LoginResult, OnNote, SavedAccount
 from trimaran.rpc.account import Account
 from trimaran.settings import HomeOptions, is_cluster_of_home
 
 log = logging.getLogger("trimaran.peer")
 
 
-@performs(Account.register)
+@handles(Account.register)
 async def register(host: Host, user: str, password: str, invite: str, on_note: OnNote) -> LoginResult:
     session = await host.session()
     await session.register(user, password, invite)
@@ -38,7 +38,7 @@ async def register(host: Host, user: str, password: str, invite: str, on_note: O
     return report
 
 
-@performs(Account.login)
+@handles(Account.login)
 async def login(host: Host, user: str, password: str | None, on_note: OnNote) -> LoginResult:
     home = host.settings.home
     saved_password = load_saved_password(host.options, user)
@@ -60,22 +60,22 @@ async def run_tracker_for_sign_in(host: Host) -> None:
         log.warning("the home's tracker failed to start: %s", error)
 
 
-@performs(Account._sign_in)
+@handles(Account._sign_in)
 async def sign_in(host: Host, user: str, password: str) -> LoginResult:
     return await (await host.session()).login(user, password)
 
 
-@performs(Account.logout)
+@handles(Account.logout)
 async def logout(host: Host) -> Done:
     return Done(revision=await (await host.session()).logout())
 
 
-@performs(Account.whoami)
+@handles(Account.whoami)
 async def whoami(host: Host) -> LoginResult:
     return await (await host.session()).whoami()
 
 
-@performs(Account.saved)
+@handles(Account.saved)
 async def saved(host: Host) -> SavedAccount:
     sign_in = load_sign_in(host.options.home_folder)
     if sign_in is None:
@@ -85,7 +85,7 @@ async def saved(host: Host) -> SavedAccount:
     )
 
 
-@performs(Account.change_password)
+@handles(Account.change_password)
 async def change_password(host: Host, new_password: str, password: str | None) -> Done:
     saved_password = load_saved_password(host.options, stored_sign_in(host.options).user)
     revision = await (await host.session()).change_password(

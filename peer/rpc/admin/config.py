@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from peer.home.settings_file import save_settings
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.settings import peer_addresses
 from trimaran.client import Client
 from trimaran.reports import Limits
@@ -17,7 +17,7 @@ from trimaran.settings import CLUSTER_KEYS, SETTINGS, ConfigEntry, find_setting
 _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_bytes_per_second"}
 
 
-@performs(Client._config)
+@handles(Client._config)
 async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
     if key is not None:
         find_setting(key)
@@ -27,7 +27,7 @@ async def config(host: Host, key: str | None, value: str | None) -> list[ConfigE
     return [entry for entry in entries.values() if key in (None, entry.key)]
 
 
-@performs(Client.limits)
+@handles(Client.limits)
 async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> Limits:
     rates = {"limit_upload": up_bytes_per_second, "limit_download": down_bytes_per_second}
     if changes := {key: str(rate) for key, rate in rates.items() if rate is not None}:

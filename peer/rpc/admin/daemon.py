@@ -26,7 +26,7 @@ from peer.home.saved_credentials import generate_credentials, saved_credentials
 from peer.home.settings_file import save_trackers
 from peer.rpc.admin import config, groups, replication
 from peer.rpc.admin.key_expiry import admin_warnings, own_key_warnings
-from peer.rpc.host import Host, Port, call_daemon, performs
+from peer.rpc.host import Host, Port, call_daemon, handles
 from state_machine.limits import USER_NAME_CHARS_MAX
 from state_machine.schema.names import is_key_user, name_error
 from trimaran.client import Client
@@ -59,7 +59,7 @@ NO_TRACKER: Final = (
 )
 
 
-@performs(Client._start)
+@handles(Client._start)
 async def start(
     host: Host,
     overrides: dict[str, ConfigEntry],
@@ -155,7 +155,7 @@ def warn_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) ->
         on_note(f"Ignoring --name: this home already has the account {sign_in.user}.")
 
 
-@performs(Client.status)
+@handles(Client.status)
 async def status(host: Host) -> Status:
     """Collect the state of this device, the trackers and the user's groups. Works while the trackers are offline."""
     home = host.options.home_folder
@@ -168,8 +168,8 @@ async def status(host: Host) -> Status:
     names = None
     requests = []
     is_signed_in = True
-    safety = []
-    computers: list[t.OwnPeerView] = []
+    redundancy = []
+    devices: list[t.OwnPeerView] = []
     key_warnings: list[str] = []
     try:
         async with host.account() as account:
@@ -179,7 +179,7 @@ async def status(host: Host) -> Status:
             roles = {group.name: group.role for group in (await quick.list_own_groups()).groups if group.role}
             names = list(roles)
             own_peers = await quick.list_peers()
-            computers = own_peers.peers
+            devices = own_peers.peers
             administered = [name for name in names if roles[name] in ("owner", "admin")][
                 : replication.GROUPS_CHECKED_MAX
             ]
@@ -188,11 +188,11 @@ async def status(host: Host) -> Status:
         # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
         writable = [name for name in names if roles[name] != "reader"]
         if writable and not is_key_user(sign_in.user):
-            safety = await replication.redundancy_of(
+            redundancy = await replication.redundancy_of(
                 host, writable, await replication.tracker_redundancy_problem(host, views)
             )
     except TrimaranError as error:
-        is_signed_in = error.code != "unauthenticated" and not sign_in.is_refused
+        is_signed_in = error.code != "unauthenticated" and not sign_in.is_rejected
     reached = reached_at(home)
     if nodes:
         trackers_health = describe_tracker_health(nodes, may_invite=has_tracker(home))
@@ -202,8 +202,8 @@ async def status(host: Host) -> Status:
         user=sign_in.user,
         signed_in=is_signed_in,
         peer_id=own.peer_id,
-        computer=next((device.name for device in computers if device.peer_id == own.peer_id), None),
-        copied_home=_describe_clones(home, own.peer_id, computers),
+        device=next((device.name for device in devices if device.peer_id == own.peer_id), None),
+        copied_home=_describe_clones(home, own.peer_id, devices),
         pid=peer.pid if peer else None,
         since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
         listen=own.listen,
@@ -214,7 +214,7 @@ async def status(host: Host) -> Status:
         trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,
         trackers_health=trackers_health,
         requests=requests,
-        safety=safety,
+        redundancy=redundancy,
         key_warnings=key_warnings,
         tracker_reached_at=reached.isoformat() if reached else None,
         own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
@@ -222,20 +222,20 @@ async def status(host: Host) -> Status:
     )
 
 
-def _describe_clones(home: Path, peer_id: str, computers: list[t.OwnPeerView]) -> str | None:
+def _describe_clones(home: Path, peer_id: str, devices: list[t.OwnPeerView]) -> str | None:
     """Describe whether this home is a clone of another device's home, or has been cloned. Return None if neither."""
-    names = {device.peer_id: device.name or device.peer_id for device in computers}
+    names = {device.peer_id: device.name or device.peer_id for device in devices}
     sentences = []
     if (folder := set_aside_folder(home)).exists() and not has_tracker(home):
         sentences.append(
             f"This home's tracker runs on another device, so the copy here is disabled. You can delete {folder}."
         )
-    for device in computers:
+    for device in devices:
         if device.peer_id == peer_id and device.copy_of in names:
             sentences.append(
                 f"This home was cloned from {names[device.copy_of]}, and now runs with its own key as the device {device.name}."
             )
-    if clones := [names[device.peer_id] for device in computers if device.copy_of == peer_id]:
+    if clones := [names[device.peer_id] for device in devices if device.copy_of == peer_id]:
         sentences.append(
             f"This home was cloned to {', '.join(clones)}. Each clone has its own key. "
             f"If that was not you, change your password: {command_line('passwd')}"
@@ -254,20 +254,20 @@ def _unreachable_hint(home: Path) -> str:
     return f"If the trackers have moved, ask an admin for a new invite and run: {command_line('join')}"
 
 
-@performs(Client.trackers)
+@handles(Client.trackers)
 async def trackers(host: Host) -> t.StatusResponse:
     with translated_errors():
         async with host.trackers() as client:
             return await client.within(TRACKER_SECONDS_MAX).status()
 
 
-@performs(Client.ui)
+@handles(Client.ui)
 async def open_page(host: Host) -> str:
     host.needed_until = time.monotonic() + BROWSER_SECONDS
     return await host.open_page()
 
 
-@performs(Client._keep_serving)
+@handles(Client._keep_serving)
 async def keep_serving(host: Host) -> None:
     """Keep the daemon and its engine running until the client disconnects."""
     await host.engine()

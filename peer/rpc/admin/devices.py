@@ -7,7 +7,7 @@ import asyncio
 from cluster.api import types as t
 from peer.embedded_tracker.node import node_id_of
 from peer.rpc.admin import members
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine.schema.names import is_peer_id
 from trimaran import reports as r
 from trimaran.errors import NotFoundError
@@ -15,12 +15,12 @@ from trimaran.hints import command_line
 from trimaran.rpc.devices import Devices
 
 
-@performs(Devices.list)
+@handles(Devices.list)
 async def list_devices(host: Host) -> list[t.OwnPeerView]:
     return (await host.read(t.ListPeers())).peers
 
 
-@performs(Devices.remove)
+@handles(Devices.remove)
 async def remove(host: Host, device: str) -> t.Done:
     peer_id = device
     if not is_peer_id(device):
@@ -34,7 +34,7 @@ async def remove(host: Host, device: str) -> t.Done:
     return await host.write(t.RemovePeer(peer_id))
 
 
-@performs(Devices.residual_access)
+@handles(Devices.residual_access)
 async def residual_access(host: Host) -> r.ResidualAccess:
     async with host.account() as account:
         own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]

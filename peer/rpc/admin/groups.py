@@ -13,8 +13,8 @@ from cluster.client.errors import HistoryGone
 from cluster.client.watch_stream import Heartbeat
 from peer.home.account import stored_sign_in
 from peer.home.group_routes import forget_group
-from peer.rpc.host import Host, performs
-from peer.rpc.offline import CachedState, query_or_cached, known
+from peer.rpc.host import Host, handles
+from peer.rpc.offline import CachedState, known, query_or_cached
 from state_machine import commands as c
 from state_machine.errors import read_only_hint
 from state_machine.schema.names import is_key_user
@@ -22,14 +22,14 @@ from state_machine.schema.operations import Operation
 from trimaran.errors import ConflictError, DeniedError, NotFoundError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import groups_of
-from trimaran.reports import Change, GroupSettings, Removal, PendingRequest
+from trimaran.reports import Change, GroupSettings, PendingRequest, Removal
 from trimaran.rpc.groups import Groups
 from trimaran.values import parse_time
 
 GROUP_SECONDS_MAX = 3.0
 
 
-@performs(Groups.create)
+@handles(Groups.create)
 async def create(host: Host, group: str) -> t.Done:
     # The client routes calls by group name, so this call may have reached the home of a secondary cluster without
     # the user's knowledge.
@@ -56,7 +56,7 @@ async def is_missing(host: Host, group: str) -> bool:
     return False
 
 
-async def refuse_reader(host: Host, group: str, *, is_offline: bool = False) -> None:
+async def reject_reader(host: Host, group: str, *, is_offline: bool = False) -> None:
     """Raise `DeniedError` early if the user is known to be a reader. The trackers make the binding check later."""
     role = None
     if is_offline:
@@ -75,7 +75,7 @@ async def refuse_reader(host: Host, group: str, *, is_offline: bool = False) -> 
         )
 
 
-@performs(Groups.list)
+@handles(Groups.list)
 async def list_or_cached(host: Host, own: bool) -> list[t.GroupView]:
     if own:
         return await query_or_cached(host, lambda: list_groups(host, own), CachedState.groups)
@@ -86,12 +86,12 @@ async def list_groups(host: Host, own: bool) -> list[t.GroupView]:
     return (await host.read(t.ListGroups(own=own))).groups
 
 
-@performs(Groups.join)
+@handles(Groups.join)
 async def join(host: Host, group: str) -> t.Done:
     return await host.write(c.RequestJoin(group))
 
 
-@performs(Groups.leave)
+@handles(Groups.leave)
 async def leave(host: Host, group: str) -> Removal:
     removal = await remove_member_or_request(host, c.LeaveGroup(group), c.WithdrawRequest(group))
     await asyncio.to_thread(forget_group, host.options.home_folder, group)
@@ -116,7 +116,7 @@ async def remove_member_or_request(
     return Removal(revision=done.revision, was_member=True, invites_revoked=invites_revoked)
 
 
-@performs(Groups.delete)
+@handles(Groups.delete)
 async def delete(host: Host, group: str) -> t.Done:
     done = await host.write(c.DeleteGroup(group))
     await asyncio.to_thread(forget_group, host.options.home_folder, group)
@@ -134,12 +134,12 @@ async def waiting_requests(host: Host) -> list[PendingRequest]:
         ]
 
 
-@performs(Groups.log)
+@handles(Groups.log)
 async def log(host: Host, group: str) -> list[t.LogView]:
     return (await host.read(t.GroupLog(group))).entries
 
 
-@performs(Groups.config)
+@handles(Groups.config)
 async def config(host: Host, group: str, changes: GroupSettings | None) -> GroupSettings:
     if changes:
         await host.write(_settings_update(group, changes))
@@ -167,7 +167,7 @@ def _settings_update(group: str, changes: GroupSettings) -> c.UpdateGroupSetting
     return c.UpdateGroupSettings(group, **{name: getattr(settings, name) for name in changes})
 
 
-@performs(Groups.watch)
+@handles(Groups.watch)
 async def watch(host: Host, on_change: Callable[[Change], None]) -> None:
     """Report changes to the user's groups until cancelled.
 

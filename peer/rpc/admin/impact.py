@@ -14,18 +14,18 @@ import msgspec
 
 from cluster.api import types as t
 from peer.rpc.admin import access_keys, accounts, groups, invites, replication
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, TrimaranError
 from trimaran.formatting import format_count, format_names
 from trimaran.rpc.devices import Devices
 from trimaran.rpc.groups import Groups
 
-COMPUTERS_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of the group.
+DEVICES_COUNTED_MAX: Final = 4  # Per member. Each count scans all files of the group.
 NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 
-@performs(Groups.impact)
+@handles(Groups.impact)
 async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, whom: str) -> r.Impact:
     """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "unkeep", a device.
 
@@ -50,17 +50,17 @@ async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, wh
     own_links = sum(invite.made_by == user for invite in links)
     if act == "member":
         return _report(links=own_links, keys=keys)
-    keepers = [
-        replica for replica in (await replication.keepers(host, group)).keepers if replica.user == user
+    replicas = [
+        replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
     ]
     if act == "leave":
-        return _report(own_links, keys, keepers, await _last_copies(host, group, "all"))
+        return _report(own_links, keys, replicas, await _last_copies(host, group, "all"))
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
     revoked = sum(act == "kick" or not invite.read_only for invite in links)
-    return _report(revoked, keys, keepers, await _last_copies_of_member(host, group, user, keepers))
+    return _report(revoked, keys, replicas, await _last_copies_of_member(host, group, user, replicas))
 
 
-@performs(Devices.impact)
+@handles(Devices.impact)
 async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
@@ -80,16 +80,16 @@ async def _keys(host: Host, group: str) -> list[t.InviteView]:
     return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
 
 
-async def _last_copies(host: Host, group: str, computer: str, subject: str = "") -> list[str]:
+async def _last_copies(host: Host, group: str, device: str, subject: str = "") -> list[str]:
     """Return warnings about the last copies on a device, which is "this", "all" (the user's) or a peer id."""
     try:
-        found = await replication.last_copies(host, group, computer)
+        found = await replication.last_copies(host, group, device)
     except NotFoundError:
         return []  # The group has no such device or replica.
     except TrimaranError:
         return [NOT_COUNTED]
     subjects = {"this": "This device has", "all": "Your devices have"}
-    subject = subject or subjects.get(computer, "That device has")
+    subject = subject or subjects.get(device, "That device has")
     at_risk = []
     if found.files:
         are_all_named = found.files == len(found.names)
@@ -101,23 +101,25 @@ async def _last_copies(host: Host, group: str, computer: str, subject: str = "")
     return [f"{subject} the last copy of {what} in {group}." for what in at_risk]
 
 
-async def _last_copies_of_member(host: Host, group: str, user: str, keepers: list[t.KeeperView]) -> list[str]:
+async def _last_copies_of_member(
+    host: Host, group: str, user: str, replicas: list[t.ReplicaView]
+) -> list[str]:
     """Return warnings about the last copies on another member's devices.
 
     The trackers do not list those devices, so this checks the member's replicas and the holders of files at risk.
     """
-    computers = {replica.peer_id: replica.computer for replica in keepers}
+    devices = {replica.peer_id: replica.device for replica in replicas}
     try:
         async with host.account() as account:
             trackers = account.trackers.within(replication.RISK_SECONDS_MAX)
             for name in (await trackers.show_risk(group)).names:
                 holders = (await trackers.list_copies(group, name)).holders
-                computers |= {holder.peer_id: holder.computer for holder in holders if holder.user == user}
+                devices |= {holder.peer_id: holder.device for holder in holders if holder.user == user}
     except TrimaranError:
         return [NOT_COUNTED]
     return [
         sentence
-        for peer_id, name in list(computers.items())[:COMPUTERS_COUNTED_MAX]
+        for peer_id, name in list(devices.items())[:DEVICES_COUNTED_MAX]
         for sentence in await _last_copies(host, group, peer_id, f"{user}/{name} has")
     ]
 
@@ -125,12 +127,12 @@ async def _last_copies_of_member(host: Host, group: str, user: str, keepers: lis
 def _report(
     links: int = 0,
     keys: Sequence[t.InviteView] = (),
-    keepers: Sequence[t.KeeperView] = (),
+    replicas: Sequence[t.ReplicaView] = (),
     last: Sequence[str] = (),
 ) -> r.Impact:
     return r.Impact(
         links=links,
         keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
-        keepers=[f"{replica.user}/{replica.computer}" for replica in keepers],
+        replicas=[f"{replica.user}/{replica.device}" for replica in replicas],
         last_copies=list(last),
     )

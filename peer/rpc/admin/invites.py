@@ -11,7 +11,7 @@ from cluster.api import types as t
 from cluster.api.invite_links import hash_of
 from cluster.client.link_addresses import new_link, reach_warning
 from peer.rpc.admin.accounts import load_saved_password
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine.commands import RevokeInvite
 from state_machine.schema.invites import GroupGrant, KeyGrant, UserInviteType
 from trimaran import reports as r
@@ -50,7 +50,7 @@ def _invite_type(group: str, device: bool) -> UserInviteType:
     return "device" if device else "group"
 
 
-@performs(Invites.create)
+@handles(Invites.create)
 async def create(
     host: Host,
     group: str,
@@ -70,11 +70,11 @@ async def create(
     return msgspec.convert(await issue(host, grant, valid_seconds), r.Invite)
 
 
-@performs(Invites.list)
+@handles(Invites.list)
 async def list_invites(host: Host, group: str, device: bool) -> list[t.InviteView]:
     return (await host.read(t.ListInvites(_invite_type(group, device), group))).invites
 
 
-@performs(Invites.revoke)
+@handles(Invites.revoke)
 async def revoke(host: Host, invite_id: str, group: str, device: bool) -> t.InvitesRevokedResponse:
     return await host.write(RevokeInvite(_invite_type(group, device), invite_id, group))

@@ -20,16 +20,16 @@ from cluster.api.types import StatusResponse
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from peer.home.account import signed_in, stored_sign_in, tracker_client
-from peer.home.group_routes import forget_group, add_group_route
+from peer.home.group_routes import add_group_route, forget_group
 from peer.rpc.admin.accounts import run_tracker_for_sign_in
 from peer.rpc.admin.daemon import TRACKER_SECONDS_MAX, warn_unused_name
 from peer.rpc.admin.redemption import matches_ca_pin, redeem_invite
-from peer.rpc.host import Host, Port, call_daemon, performs
+from peer.rpc.host import Host, Port, call_daemon, handles
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import restart_daemon
 from trimaran.errors import ConflictError, TrimaranError, usage_error
 from trimaran.hints import command_line, shell_line
-from trimaran.home import primary_home, has_tracker, home_of_group, other_homes, tracker_folder
+from trimaran.home import has_tracker, home_of_group, other_homes, primary_home, tracker_folder
 from trimaran.reports import JoinResult, NewTracker, OnNote, SharedFile
 from trimaran.settings import HomeOptions, options_of_home, uses_cluster_of_home
 
@@ -37,7 +37,7 @@ ADMITTED_SECONDS_MAX: Final = 20.0
 POLL_SECONDS: Final = 0.2
 
 
-@performs(Client.join)
+@handles(Client.join)
 async def join(
     host: Host,
     link: str,
@@ -72,10 +72,10 @@ async def join(
         tracker = await _wait_for_new_tracker(options)
         report = JoinResult(user=stored_sign_in(options).user)
         with suppress(TrackerError):  # The tracker was created even if the cluster is unreachable now.
-            report = await _report_computer(options, first, on_note)
+            report = await _report_device(options, first, on_note)
         return msgspec.structs.replace(report, tracker=tracker)
     if parsed.type == "device":
-        return await _report_computer(options, first, on_note)
+        return await _report_device(options, first, on_note)
     is_named = await _route_group_to(home, first, parsed.subject, on_note)
     return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
 
@@ -147,15 +147,15 @@ async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: 
     return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
 
 
-async def _report_computer(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinResult:
+async def _report_device(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinResult:
     async with signed_in(options) as account:
         groups = [view.name for view in (await account.trackers.list_own_groups()).groups if view.role]
         peers = (await account.trackers.list_peers()).peers
     if options.home_folder != first.home_folder:
         for group in groups:
             await _route_group_to(options.home_folder, first, group, on_note)
-    computer = next((peer.name for peer in peers if peer.current), None)
-    return JoinResult(user=account.user, computer=computer, groups=groups)
+    device = next((peer.name for peer in peers if peer.current), None)
+    return JoinResult(user=account.user, device=device, groups=groups)
 
 
 def _check_has_no_tracker(home: Path) -> None:

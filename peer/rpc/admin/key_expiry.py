@@ -40,8 +40,8 @@ async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list
     for key in keys:
         if not key.expires_at:
             continue
-        if key.is_expired and key.computers:
-            state = f"has expired, which disconnected {format_count(key.computers, 'device')}"
+        if key.is_expired and key.devices:
+            state = f"has expired, which disconnected {format_count(key.devices, 'device')}"
         elif not key.is_expired and expires_soon(key.made_at, key.expires_at):
             state = (
                 f"expires on {format_time(key.expires_at)}, with {format_count(key.running, 'device')} online"

@@ -10,7 +10,7 @@ import msgspec
 from cluster.api import types as t
 from peer.home.account import stored_sign_in
 from peer.rpc.admin.groups import remove_member_or_request
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine import commands as c
 from state_machine.schema.names import is_peer_id
 from trimaran import reports as r
@@ -21,23 +21,23 @@ from trimaran.rpc.members import Members
 CONFIRM_PAUSES_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.5)  # Online peers confirm a removal within these pauses.
 
 
-@performs(Members.list)
+@handles(Members.list)
 async def list_members(host: Host, group: str) -> r.MemberList:
     async with host.account() as account:
         shown = await account.trackers.show_group(group)
-        banned = (await account.trackers.list_quarantine(group)).peers if shown.role else []
+        banned = (await account.trackers.list_bans(group)).peers if shown.role else []
         is_admin = shown.role in ("owner", "admin")
         requests = (await account.trackers.list_join_requests(group)).requests if is_admin else []
     fields = msgspec.structs.asdict(shown) | {"requests": requests, "banned": banned}
     return msgspec.convert(fields, r.MemberList, from_attributes=True)
 
 
-@performs(Members.accept)
+@handles(Members.accept)
 async def accept(host: Host, group: str, user: str, role: Literal["member", "reader"]) -> t.Done:
     return await host.write(c.AcceptRequest(group, user, role=role))
 
 
-@performs(Members.remove)
+@handles(Members.remove)
 async def remove(host: Host, group: str, user: str) -> r.Removal:
     if user == stored_sign_in(host.options).user:
         raise usage_error(
@@ -47,12 +47,12 @@ async def remove(host: Host, group: str, user: str) -> r.Removal:
     return await remove_member_or_request(host, c.KickMember(group, user), c.RejectRequest(group, user))
 
 
-@performs(Members.reject_all)
+@handles(Members.reject_all)
 async def reject_all(host: Host, group: str) -> t.Done:
     return await host.write(c.RejectAllRequests(group))
 
 
-@performs(Members.unconfirmed_peers)
+@handles(Members.unconfirmed_peers)
 async def unconfirmed_peers(host: Host, group: str, user: str) -> r.UnconfirmedPeers:
     return await unaware_peers_in(host, [group], user)
 
@@ -75,12 +75,12 @@ async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.Unconf
     )
 
 
-@performs(Members.unban)
+@handles(Members.unban)
 async def unban(host: Host, group: str, user: str) -> t.Done:
     # A peer id never matches a user, because a banned member could have chosen another device's id as a user name.
     if is_peer_id(user):
-        return await host.write(c.LiftQuarantine(group, user))
-    banned = (await host.read(t.ListQuarantine(group))).peers
+        return await host.write(c.LiftBan(group, user))
+    banned = (await host.read(t.ListBans(group))).peers
     results = [await unban(host, group, peer.peer_id) for peer in banned if peer.user == user]
     if not results:
         raise NotFoundError(
@@ -91,7 +91,7 @@ async def unban(host: Host, group: str, user: str) -> t.Done:
     return results[-1]
 
 
-@performs(Members.role)
+@handles(Members.role)
 async def set_role(host: Host, group: str, user: str, role: r.Role) -> t.Done:
     listed = await host.read(t.ListMembers(group))
     current = next((member.role for member in listed.members if member.user == user), None)

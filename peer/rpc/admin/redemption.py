@@ -18,19 +18,19 @@ from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, pin_of
 from cluster.api.types import GroupEntryResponse, NewAccount
 from cluster.client.errors import ApiProblem, TrackerError
-from cluster.client.pinned_ca import WrongClusterError, first_reachable_url, fetch_ca
+from cluster.client.pinned_ca import WrongClusterError, fetch_ca, first_reachable_url
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.node import join_as_tracker
 from peer.errors import translate_tracker_error
 from peer.home.account import signed_in, tracker_client
-from peer.home.device_invites import new_computer_body
+from peer.home.device_invites import new_device_body
 from peer.home.home import KEY_FILE, check_home_owner
 from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import (
     SavedCredentials,
     delete_credentials,
-    save_credentials,
     generate_credentials,
+    save_credentials,
     saved_credentials,
 )
 from peer.home.settings_file import replace_trackers, save_trackers
@@ -64,7 +64,7 @@ async def redeem_invite(
         candidate = await _with_cluster_of(options, link, staging)
         account, asked = None, False
         if link.type == "device":
-            account = await _add_computer(candidate, link, staging, on_note)
+            account = await _add_device(candidate, link, staging, on_note)
             candidate = options if account is None else candidate
         elif load_sign_in(home) is None:
             candidate, account, asked = await _use_signed_out(
@@ -106,7 +106,9 @@ async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path
     """Return the options with the invite's cluster. Raises `TrimaranError` if they or the tracker belong to another."""
     if options.tracker_urls:
         # An account in the invite's cluster would overwrite the only copy of the home's password.
-        would_lose_account = saved_credentials(options.home_folder) is not None and not is_cluster_of_home(options)
+        would_lose_account = saved_credentials(options.home_folder) is not None and not is_cluster_of_home(
+            options
+        )
         if matches_ca_pin(options, link) and not would_lose_account:
             return await _with_address_of(options, link)
         other = "this home" if matches_ca_pin(options, link) else "the configured trackers"
@@ -163,7 +165,7 @@ def _drop_address_if_void(
     return before
 
 
-async def _add_computer(
+async def _add_device(
     options: HomeOptions, link: InviteLink, staging: Path, on_note: OnNote
 ) -> SavedCredentials | None:
     """Redeem a device invite and save the device's password in the home. Return None if already logged in."""
@@ -184,7 +186,7 @@ async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging:
     account = saved_credentials(staging)  # An interrupted command may have redeemed the invite already.
     if account is None or account.user != link.subject or await _session_of(options, account) is None:
         account = generate_credentials(staging, link.subject)
-        body = new_computer_body(link.secret, account, certificates.load_or_make_key(key_file))
+        body = new_device_body(link.secret, account, certificates.load_or_make_key(key_file))
         try:
             async with tracker_client(options) as client:
                 await client.redeem_device_invite(body)
@@ -264,9 +266,7 @@ async def _use_signed_out(
             delete_credentials(staging)
         if isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("conflict", "user"):
             taken = translate_tracker_error(error)
-            taken.hint = (
-                f"Choose another name. If the account is yours, you need a device invite. {DEVICE_INVITE_HINT}"
-            )
+            taken.hint = f"Choose another name. If the account is yours, you need a device invite. {DEVICE_INVITE_HINT}"
             if link.type == "tracker" and link.subject == name:
                 taken.hint = "Choose another name. If the account is yours, omit --name."
             raise taken from error

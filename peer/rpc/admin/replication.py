@@ -23,7 +23,7 @@ from peer.errors import translated_errors
 from peer.home.records import GroupKey
 from peer.rpc.admin import groups
 from peer.rpc.folders import require_folder
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine import commands as c
 from state_machine.schema.names import is_peer_id
 from trimaran import reports as r
@@ -54,7 +54,7 @@ NODE_SECONDS_MAX: Final = 2.0
 # --- the replica on this device -------------------------------------------------------------------
 
 
-@performs(Replicas.add)
+@handles(Replicas.add)
 async def keep(
     host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
 ) -> r.LocalReplica:
@@ -62,38 +62,38 @@ async def keep(
     with translated_errors():
         await engine.agent.ensure_token(group)
     key = GroupKey(group, engine.agent.credentials.require_group_id(group))
-    folder = folder or engine.keepers.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
+    folder = folder or engine.replicas.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await asyncio.to_thread(require_folder, folder)
-    await engine.keepers.check_folder(key, folder)
+    await engine.replicas.check_folder(key, folder)
     # Fail before the group relies on the replica.
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
-    await host.write(c.PutKeeper(group, engine.peer_id))
+    await host.write(c.PutReplica(group, engine.peer_id))
     if quota_bytes is None:
-        before = engine.keepers.by_group.get(group)
-        quota_bytes = before.keeping.room_bytes if before is not None else 0
-    return await engine.keepers.keep(key, folder, quota_bytes)
+        before = engine.replicas.by_group.get(group)
+        quota_bytes = before.keeping.quota_bytes if before is not None else 0
+    return await engine.replicas.keep(key, folder, quota_bytes)
 
 
-@performs(Replicas.remove)
+@handles(Replicas.remove)
 async def remove_replica(host: Host, group: str, device: str | None) -> None:
     if device is not None:
         peer_id = await _find_replica(host, group, device)
-        await host.write(c.RemoveKeeper(group, peer_id))
+        await host.write(c.RemoveReplica(group, peer_id))
         return
     engine = await host.engine()
-    if group not in engine.keepers.by_group:
+    if group not in engine.replicas.by_group:
         raise NotFoundError(
             f"This device has no replica of {group}.",
             code="not-kept",
             hint=f"To list its replicas: {command_line('replica list')}",
         )
     with suppress(NotFoundError, DeniedError):  # The trackers have already removed the replica.
-        await host.write(c.RemoveKeeper(group, engine.peer_id))
-    await engine.keepers.unkeep(group)
+        await host.write(c.RemoveReplica(group, engine.peer_id))
+    await engine.replicas.unkeep(group)
 
 
-@performs(Replicas.local)
+@handles(Replicas.local)
 async def kept(host: Host) -> list[r.LocalReplica]:
     return await (await host.session()).kept()
 
@@ -101,9 +101,9 @@ async def kept(host: Host) -> list[r.LocalReplica]:
 # --- the replicas of a group ----------------------------------------------------------------------
 
 
-@performs(Replicas.list)
-async def keepers(host: Host, group: str) -> t.ReplicasResponse:
-    return await host.read(t.ListKeepers(group))
+@handles(Replicas.list)
+async def replicas(host: Host, group: str) -> t.ReplicasResponse:
+    return await host.read(t.ListReplicas(group))
 
 
 async def _find_replica(host: Host, group: str, typed: str) -> str:
@@ -111,12 +111,12 @@ async def _find_replica(host: Host, group: str, typed: str) -> str:
 
     Device names are unique only per user, so an ambiguous name raises `UsageError`.
     """
-    listed = (await keepers(host, group)).keepers
+    listed = (await replicas(host, group)).replicas
     # A full id takes precedence, because a member could name their device after another device's id.
     found = [replica for replica in listed if replica.peer_id == typed] or [
         replica
         for replica in listed
-        if typed in (replica.computer, f"{replica.user}/{replica.computer}")
+        if typed in (replica.device, f"{replica.user}/{replica.device}")
         or (len(typed) > 7 and replica.peer_id.startswith(typed))
     ]
     see = f"To list its replicas: {command_line('replica list', group)}"
@@ -129,26 +129,26 @@ async def _find_replica(host: Host, group: str, typed: str) -> str:
     return found[0].peer_id
 
 
-@performs(Replicas.approve)
+@handles(Replicas.approve)
 async def approve_replica(host: Host, group: str, device: str) -> t.Done:
     peer_id = await _find_replica(host, group, device)
-    return await host.write(c.AcceptKeeper(group, peer_id))
+    return await host.write(c.AcceptReplica(group, peer_id))
 
 
-def _name(keeper: t.KeeperView | t.HolderView) -> str:
-    return f"{keeper.user}/{keeper.computer}"
+def _name(replica: t.ReplicaView | t.HolderView) -> str:
+    return f"{replica.user}/{replica.device}"
 
 
 # --- redundancy -----------------------------------------------------------------------------------
 
 
-@performs(Replicas.last_copies)
-async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
-    if computer == "this":
-        computer = (await (await host.session()).status()).peer_id
-    elif computer != "all" and not is_peer_id(computer):
-        computer = await _find_replica(host, group, computer)
-    last = await host.read(t.CountLastCopies(group, None if computer == "all" else computer))
+@handles(Replicas.last_copies)
+async def last_copies(host: Host, group: str, device: str) -> r.LastCopies:
+    if device == "this":
+        device = (await (await host.session()).status()).peer_id
+    elif device != "all" and not is_peer_id(device):
+        device = await _find_replica(host, group, device)
+    last = await host.read(t.CountLastCopies(group, None if device == "all" else device))
     return r.LastCopies(
         group=group,
         files=last.files,
@@ -158,7 +158,7 @@ async def last_copies(host: Host, group: str, computer: str) -> r.LastCopies:
     )
 
 
-async def refuse_last_copy(host: Host, group: str, name: str) -> None:
+async def reject_last_copy(host: Host, group: str, name: str) -> None:
     """Raise `ConflictError` if this device has the last copy of a share. Passes if the trackers are unreachable."""
     own, holders = (await host.engine()).peer_id, []
     with suppress(TrimaranError):
@@ -184,9 +184,9 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     """Return why the trackers would lose their majority if one device failed, or None if they would keep it."""
     voters = [node for node in nodes if node.role not in ("learner", "removed")]
     running = [node for node in voters if node.reachable]
-    computers = await _computers_of(host, running)
-    busiest = max(computers, key=computers.count, default="")
-    colocated = [node for node, computer in zip(running, computers, strict=True) if computer == busiest]
+    devices = await _devices_of(host, running)
+    busiest = max(devices, key=devices.count, default="")
+    colocated = [node for node, device in zip(running, devices, strict=True) if device == busiest]
     if len(running) - len(colocated) > len(voters) // 2:
         return None
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
@@ -209,7 +209,7 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     )
 
 
-async def _computers_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
+async def _devices_of(host: Host, nodes: list[t.NodeView]) -> list[str]:
     """Return the machine id of each node. A node that reports none is identified by the host in its address."""
 
     async def ask(client: TrackerClient, node: t.NodeView) -> str:
@@ -228,8 +228,8 @@ def _host_of(node: t.NodeView) -> str:
     return urlsplit(node.address).hostname or node.address
 
 
-@performs(Replicas.redundancy)
-async def safety(host: Host, group: str) -> r.RedundancyStatus:
+@handles(Replicas.redundancy)
+async def group_redundancy(host: Host, group: str) -> r.RedundancyStatus:
     async with host.account() as account:
         trackers = account.trackers.within(RISK_SECONDS_MAX)
         nodes, risk = (await trackers.status()).nodes, await trackers.show_risk(group)
@@ -263,16 +263,16 @@ def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) ->
         files=risk.files,
         at_risk=risk.at_risk,
         sentence=sentence,
-        waiting_keepers=[_name(replica) for replica in risk.keepers if not replica.accepted],
+        waiting_replicas=[_name(replica) for replica in risk.replicas if not replica.accepted],
         reason=fault.reason if fault else "",
-        needs_keeper=bool(fault and fault.fix == _add_replica_hint(group, risk)),
+        needs_replica=bool(fault and fault.fix == _add_replica_hint(group, risk)),
     )
 
 
 def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
     weak = risk.weakest
-    counting = [replica for replica in risk.keepers if replica.counts]
+    counting = [replica for replica in risk.replicas if replica.counts]
     if weak and weak.is_claimed:
         step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
         return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
@@ -284,7 +284,7 @@ def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     if len({replica.machine for replica in counting}) < 2:
         if counting:
             fault = f"1 of 2 replicas, on {_name(counting[0])}"
-        elif risk.keepers:
+        elif risk.replicas:
             fault = "0 of 2 replicas active"
         else:
             fault = "0 of 2 replicas"
@@ -307,7 +307,7 @@ def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     # The other replicas download the version from any online holder, unless they are waiting for an offline replica
     # that still counts.
     awaited = {peer.peer_id for peer in weak.off if peer.kept or holder.offline_since}
-    if off := [replica for replica in risk.keepers if replica.accepted and replica.peer_id in awaited]:
+    if off := [replica for replica in risk.replicas if replica.accepted and replica.peer_id in awaited]:
         return _Fault(fault, _start_or_remove_hint(group, off))
     if holder.offline_since:
         lost = "If it is permanently lost" if len(weak.off) < 2 else "If they are all permanently lost"
@@ -326,7 +326,7 @@ def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     return _Fault(fault, _add_replica_hint(group, risk))
 
 
-def _start_or_remove_hint(group: str, off: list[t.KeeperView]) -> str:
+def _start_or_remove_hint(group: str, off: list[t.ReplicaView]) -> str:
     names = sorted(map(_name, off))
     first = names[0] if len(names) > 1 else "it"
     removal = command_line("replica remove", group, names[0])
@@ -345,11 +345,11 @@ def _give_up_hint(group: str, weak: t.WeakVersion) -> str:
 
 def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     """Return the step that gains a replica. A replica helps only on a device that has none yet."""
-    taken = {replica.machine for replica in risk.keepers if replica.counts}
-    for replica in risk.keepers:
+    taken = {replica.machine for replica in risk.replicas if replica.counts}
+    for replica in risk.replicas:
         if not replica.accepted and not replica.offline_since and replica.machine not in taken:
             return f"An admin can approve a pending one: {command_line('replica approve', group, _name(replica))}"
-    off = sorted(_name(replica) for replica in risk.keepers if replica.accepted and replica.offline_since)
+    off = sorted(_name(replica) for replica in risk.replicas if replica.accepted and replica.offline_since)
     adding = command_line("replica add", group)
     if off:
         return f"Start {format_names(off)}, or add one on another device: {adding}"
@@ -358,19 +358,19 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     return f"Add one: {adding}"
 
 
-async def require_other_keeper(host: Host, group: str) -> None:
+async def require_other_replica(host: Host, group: str) -> None:
     """Raise `TrimaranError` unless the group has an active replica on another device."""
     machine = (await host.engine()).agent.announcer.machine
-    listed = [] if await groups.is_missing(host, group) else (await keepers(host, group)).keepers
+    listed = [] if await groups.is_missing(host, group) else (await replicas(host, group)).replicas
     if not any(replica.counts and replica.machine != machine for replica in listed):
         raise ConflictError(
             f"{group} has no replica on another device to wait for. Nothing was shared.",
-            code="no-keeper",
+            code="no-replica",
             hint=f"Omit --wait, or first add a replica on another device: {command_line('replica add', group)}",
         )
 
 
-async def wait_for_keepers(
+async def wait_for_replicas(
     host: Host, shared: r.ShareResult, timeout_seconds: float | None, on_progress: r.OnProgress
 ) -> r.ShareResult:
     """Poll the trackers until a version has reached the group's replication factor, and return the updated report.
@@ -403,7 +403,7 @@ async def wait_for_keepers(
                 with suppress(UnavailableError):
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
                     if _is_kept(shared, answer, engine.agent.announcer.machine):
-                        return msgspec.structs.replace(shared, keepers=answer.copies.kept)
+                        return msgspec.structs.replace(shared, replicas=answer.copies.kept)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
                 pause_seconds = min(pause_seconds * 1.1, WAIT_SECONDS_MAX)
@@ -451,7 +451,7 @@ def _is_kept(shared: r.ShareResult, answer: t.CopiesResponse, machine: str) -> b
     if not any(holder.kept and holder.machine != machine for holder in answer.holders):
         raise ConflictError(
             f"{name} is shared, but no replica on another device holds it.",
-            code="no-keeper",
+            code="no-replica",
             hint=f"Keep this device on, and check the group's redundancy: {command_line('status')}",
         )
     return True
@@ -466,7 +466,7 @@ async def _progress(host: Host, shared: r.ShareResult, answer: t.CopiesResponse)
     done = {holder.peer_id for holder in answer.holders if holder.kept}
     others = [
         replica
-        for replica in (await keepers(host, group)).keepers
+        for replica in (await replicas(host, group)).replicas
         if replica.counts and replica.peer_id not in done
     ]
     if not others and len(done) > copies.kept:
@@ -497,7 +497,7 @@ async def _progress(host: Host, shared: r.ShareResult, answer: t.CopiesResponse)
 # --- deleted shares -------------------------------------------------------------------------------
 
 
-@performs(Files.deleted)
+@handles(Files.deleted)
 async def removed(host: Host, group: str) -> list[t.RemovedView]:
     return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
 
@@ -507,18 +507,18 @@ async def restore_deleted(
 ) -> t.FileView:
     """Restore a deleted share. `orphaned` republishes one that only this device's replica still knows."""
     if orphaned:
-        own = (await host.engine()).keepers
+        own = (await host.engine()).replicas
         return await own.publish_forgotten(own.forgotten(group, name))
     return (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
 
 
-@performs(Client.purge)
+@handles(Client.purge)
 async def purge(
     host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
 ) -> r.Done:
     group, name = parse_shared_name(shared)
     if orphaned:
-        own = (await host.engine()).keepers
+        own = (await host.engine()).replicas
         await own.delete_forgotten(own.forgotten(group, name))
         return r.Done(revision=None)
     done = await host.write(c.PurgeFile(group, name, file_id=file_id))

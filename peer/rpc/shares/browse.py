@@ -16,7 +16,7 @@ from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from peer.listing import LOOP, Folder, Item, Listings, Order, Tree
 from peer.manifest import FileEntry, LinkEntry, Manifest
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import Count
 from state_machine.schema.timestamps import rfc3339
 from trimaran import reports as r
@@ -187,12 +187,12 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     return Version(file, group_id, manifest, f"{group}/{typed}", path)
 
 
-@performs(Files.stat)
+@handles(Files.stat)
 async def stat(host: Host, shared: str) -> r.Entry:
     return await (await look(host, shared)).stat()
 
 
-@performs(Files.browse)
+@handles(Files.browse)
 async def browse(
     host: Host,
     shared: str,
@@ -206,6 +206,6 @@ async def browse(
     return await (await look(host, shared)).browse(recursive, search, sort, descending, offset, limit)
 
 
-@performs(Files._reach)
+@handles(Files._reach)
 async def reach(host: Host, shared: str, depth: Count | None, offset: Count, limit: Count) -> r.ResolvedTree:
     return await (await look(host, shared)).reach(depth, offset, limit)

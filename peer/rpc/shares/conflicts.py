@@ -21,7 +21,7 @@ from peer.storage.atomic import Tree, rename_new
 from peer.storage.plan import conflict_copy_path, conflict_message
 from peer.storage.trash import Trash
 from trimaran.errors import ConflictError, NotFoundError
-from trimaran.reports import SyncFolder, SkippedShare, State
+from trimaran.reports import SkippedShare, State, SyncFolder
 
 UPDATE_SECONDS_MAX: Final = 20.0  # How long `settle` waits for a running download.
 POLL_SECONDS: Final = 0.1
@@ -66,7 +66,7 @@ async def obstacles(host: Host, report: SyncFolder) -> list[Obstacle]:
         for copy in copies.values()
         for path, why in sorted(copy.conflicts.items())
     ]
-    wanted = (held for held in report.held_back if not held.is_intentional)
+    wanted = (held for held in report.skipped if not held.is_intentional)
     return found + [_skipped_obstacle(held, copies.get(held.name), may_change=may_change) for held in wanted]
 
 
@@ -80,7 +80,9 @@ def _skipped_obstacle(held: SkippedShare, copy: Copy | None, *, may_change: bool
         return Obstacle(name=name, path=name, why=held.why, remedy="resume")
     if may_change and copy is not None and copy.is_pinned:
         return Obstacle(name=name, path=name, why="pinned to a specific version", remedy="replace")
-    if may_change and held.why.startswith(UNSAFE_PATH):  # The download will list the paths and ask for consent.
+    if may_change and held.why.startswith(
+        UNSAFE_PATH
+    ):  # The download will list the paths and ask for consent.
         return Obstacle(name=name, path=name, why="contains an unsafe path", remedy="replace")
     is_in_the_way = held.why == NAME_TAKEN.why or (copy is not None and copy.is_watched)
     return Obstacle(

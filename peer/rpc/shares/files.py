@@ -24,7 +24,7 @@ from peer.patterns import Patterns
 from peer.public_links.torrent_file import write_torrent
 from peer.rpc import offline
 from peer.rpc.admin import groups, replication
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.sharing.choices import Given
 from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import secrets_found, why_secret
@@ -49,7 +49,7 @@ CONNECT_SECONDS: Final = 10.0  # How long an idle daemon waits for a resumed dow
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
-@performs(Client.share)
+@handles(Client.share)
 async def share(
     host: Host,
     path: Path,
@@ -81,7 +81,7 @@ async def share(
     request = ShareRequest(str(path), group, name, replace or force, force, message, given)
     report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
     if wait:
-        report = await replication.wait_for_keepers(host, report, timeout_seconds, on_progress)
+        report = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
     return msgspec.structs.replace(report, is_group_new=is_group_new)
 
 
@@ -91,10 +91,10 @@ async def check_group(host: Host, group: str, *, creates_group: bool, wait: bool
     Returns whether the trackers are unreachable, and whether the group has to be created.
     """
     is_offline = await offline.is_outage_confirmed(host)
-    await groups.refuse_reader(host, group, is_offline=is_offline)
+    await groups.reject_reader(host, group, is_offline=is_offline)
     if wait and not is_offline:
         with suppress(UnavailableError):  # The share is then queued, and the replicas are checked later.
-            await replication.require_other_keeper(host, group)
+            await replication.require_other_replica(host, group)
     is_missing = not is_offline and await groups.is_missing(host, group)
     if is_missing:
         own = [view.name for view in await groups.list_groups(host, own=True) if view.role]
@@ -113,20 +113,20 @@ def check_message(message: str) -> None:
         raise usage_error(f"{fault.capitalize()}. Nothing was changed.", "Write one short line.")
 
 
-@performs(Client.unshare)
+@handles(Client.unshare)
 async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     engine = await host.engine()
     group, name = parse_shared_name(shared)
     if not force and engine.catalog.find(group, name):
-        await replication.refuse_last_copy(host, group, name)
+        await replication.reject_last_copy(host, group, name)
     if await engine.waiting_shares.drop(group, name) and not engine.catalog.find(group, name):
         return r.Done(revision=None)
     revision = await engine.publisher.unshare(group, name)
-    engine.guest_links.check()
+    engine.public_links.check()
     return r.Done(revision=revision)
 
 
-@performs(Files.forget)
+@handles(Files.forget)
 async def forget(host: Host, group: str) -> int:
     """Delete this device's records of groups with this name that the user is no longer in. Return how many."""
     engine = await host.engine()
@@ -148,7 +148,7 @@ async def find_file(host: Host, group: str, name: str) -> t.FileView | None:
         return None
 
 
-@performs(Client.rm)
+@handles(Client.rm)
 async def remove(host: Host, shared: str) -> t.Done:
     group, typed = parse_shared_name(shared)
     name, version = split_version(typed)
@@ -166,14 +166,14 @@ async def announce_all_versions(host: Host, group: str, name: str) -> None:
         await engine.publisher.flush_announcements()
 
 
-@performs(Client.log)
+@handles(Client.log)
 async def versions(host: Host, shared: str) -> list[t.FileView]:
     group, name = parse_shared_name(shared)
     await announce_all_versions(host, group, name)
     return (await host.read(t.ListVersions(group, name, copies=True))).versions
 
 
-@performs(Client.ls)
+@handles(Client.ls)
 async def list_or_cached(host: Host, group: str) -> Sequence[t.FileView | r.SharedFile]:
     return await offline.query_or_cached(
         host, lambda: list_files(host, group), lambda known: known.files(group)
@@ -189,7 +189,7 @@ async def show_file(host: Host, shared: str) -> t.FileView:
     return (await host.read(t.ShowFile(*parse_shared_name(shared)))).file
 
 
-@performs(Files.info)
+@handles(Files.info)
 async def info_or_cached(host: Host, shared: str) -> r.FileInfo:
     group, name = parse_shared_name(shared)
     return await offline.query_or_cached(
@@ -208,7 +208,7 @@ async def info(host: Host, shared: str) -> r.FileInfo:
 # --- downloads ----------------------------------------------------------------------------------
 
 
-@performs(Client._get)
+@handles(Client._get)
 async def get(
     host: Host, group: str, name: str, to: Path, choices: r.DownloadOptions, on_progress: r.OnProgress
 ) -> r.DownloadResult:
@@ -259,23 +259,23 @@ async def get_with_consent(
     return await _download(host, group, name, to, wish, on_progress)
 
 
-@performs(Transfers.list)
+@handles(Transfers.list)
 async def ps(host: Host) -> list[r.Transfer]:
     return await (await host.session()).ps()
 
 
-@performs(Transfers.pause)
+@handles(Transfers.pause)
 async def pause(host: Host, shared: str) -> r.Done:
     return await _done(host, (await host.engine()).downloads.pause(*parse_shared_name(shared)))
 
 
-@performs(Transfers.resume)
+@handles(Transfers.resume)
 async def resume(host: Host, shared: str) -> r.Done:
     host.needed_until = max(host.needed_until, time.monotonic() + CONNECT_SECONDS)
     return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
 
 
-@performs(Transfers.cancel)
+@handles(Transfers.cancel)
 async def cancel(host: Host, shared: str) -> r.Done:
     return await _done(host, (await host.engine()).downloads.cancel(*parse_shared_name(shared)))
 
@@ -290,10 +290,10 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
     return r.Done(revision=revision)
 
 
-@performs(Client.verify)
+@handles(Client.verify)
 async def verify(host: Host, shared: str) -> r.Transfer:
     engine = await host.engine()
-    await engine.keepers.verify(*parse_shared_name(shared))
+    await engine.replicas.verify(*parse_shared_name(shared))
     row = await engine.downloads.verify(*parse_shared_name(shared))
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
         raise IntegrityError(
@@ -307,7 +307,7 @@ async def verify(host: Host, shared: str) -> r.Transfer:
 # --- public links ---------------------------------------------------------------------------------
 
 
-@performs(Links.create)
+@handles(Links.create)
 async def create_link(
     host: Host,
     shared: str,
@@ -321,25 +321,25 @@ async def create_link(
         raise DeniedError(
             "An access key cannot create public links.", code="denied", hint="Ask a member of the group."
         )
-    await groups.refuse_reader(host, group)
-    link = await engine.guest_links.make(group, name, valid_seconds)
+    await groups.reject_reader(host, group)
+    link = await engine.public_links.make(group, name, valid_seconds)
     try:
-        await engine.guest_server.open()
+        await engine.public_link_server.open()
         if torrent is not None:
-            await write_torrent(engine, engine.guest_links, link, torrent, on_progress)
+            await write_torrent(engine, engine.public_links, link, torrent, on_progress)
     except BaseException:
         with suppress(TrimaranError):
-            await engine.guest_links.end(link.link_id)
+            await engine.public_links.end(link.link_id)
         raise
-    return engine.guest_links.report(link)
+    return engine.public_links.report(link)
 
 
-@performs(Links.list)
+@handles(Links.list)
 async def list_links(host: Host) -> list[r.PublicLinkInfo]:
-    return await (await host.session()).guest_links()
+    return await (await host.session()).public_links()
 
 
-@performs(Links.revoke)
+@handles(Links.revoke)
 async def end_link(host: Host, link: str) -> r.PublicLinkInfo:
-    links = (await host.engine()).guest_links
+    links = (await host.engine()).public_links
     return links.report(await links.end(link))

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import msgspec
 
 from cluster.api import types as t
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from state_machine.schema.names import ACCESS_KEY_NAME_PATTERN
 from trimaran import reports as r
 from trimaran.client import Client
@@ -28,7 +28,7 @@ POLL_SECONDS_MAX: Final = 2.0
 NAMED_MAX: Final = 10  # The most devices that an error lists.
 
 
-@performs(Client.rollout)
+@handles(Client.rollout)
 async def rollout(
     host: Host,
     shared: str,

@@ -24,7 +24,7 @@ from cluster.api.types import ValidSeconds
 from peer.errors import path_as_utf8
 from peer.extras import install_command
 from peer.home.home import HomeInUseError
-from peer.rpc.host import Host, Port, SendData, performs
+from peer.rpc.host import Host, Port, SendData, handles
 from peer.rpc.shares import files, streams
 from peer.send_links.dht import PUBLIC_NODES, Dht
 from peer.send_links.discovery import DiscoveryMethod
@@ -56,7 +56,11 @@ ARRIVAL_SECONDS: Final = 2.0  # Time for other peers to learn of a completed dow
 
 
 async def _link_host(
-    host: Host, settings: PeerSettings, home: SendLinkHome, link: SendLink | None, places: list[DiscoveryMethod]
+    host: Host,
+    settings: PeerSettings,
+    home: SendLinkHome,
+    link: SendLink | None,
+    places: list[DiscoveryMethod],
 ) -> Host:
     """Return a host for the temporary home of a send link. The sender passes no `link`. The caller closes the host."""
     await asyncio.to_thread(delete_unused_homes, settings.home)
@@ -108,7 +112,7 @@ def _places(
 # --- send links -----------------------------------------------------------------------------------
 
 
-@performs(Client.send)
+@handles(Client.send)
 async def send(
     host: Host,
     path: Path,
@@ -226,7 +230,7 @@ async def _report_receivers(
         await asyncio.sleep(POLL_SECONDS)
 
 
-@performs(Client.receive)
+@handles(Client.receive)
 async def receive(
     host: Host,
     link: str,
@@ -262,7 +266,7 @@ async def receive(
         return report
 
 
-@performs(Client.read_link)
+@handles(Client.read_link)
 async def read_link(
     host: Host, link: str, on_data: SendData, on_ready: Callable[[r.Entry], None], discovery: r.Discovery
 ) -> None:
@@ -323,7 +327,7 @@ async def _serve_others(session: LinkSession, on_note: r.OnNote) -> None:
 # --- BitTorrent ---------------------------------------------------------------------------------
 
 
-@performs(Client._get_torrent)
+@handles(Client._get_torrent)
 async def get_torrent(
     host: Host, source: str, to: Path, down_bytes_per_second: int, on_progress: r.OnProgress
 ) -> r.TorrentResult:

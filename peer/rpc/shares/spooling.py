@@ -17,12 +17,12 @@ import msgspec
 from peer.errors import translate_system_error
 from peer.paths import PathError, check_name, check_share_name
 from peer.rpc.admin import groups, replication
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.sharing.choices import Given
 from peer.sharing.file_rights import FileRights
 from peer.sharing.waiting_shares import ShareRequest
-from peer.storage.unsafe_paths import refuse_group_folder
+from peer.storage.unsafe_paths import reject_group_folder
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
@@ -43,7 +43,7 @@ def group_folder(group: str) -> Path:
     folder = Path("~", DOWNLOADS_FOLDER, group)
     try:
         folder = folder.expanduser()
-        refuse_group_folder(group, folder)
+        reject_group_folder(group, folder)
         folder.mkdir(parents=True, exist_ok=True)
     # `RuntimeError` means that the user has no home directory, as in some containers.
     except (OSError, RuntimeError) as error:
@@ -79,7 +79,7 @@ async def save_copy(group: str, name: str, size_bytes: int | None, content: Asyn
         raise known from error
 
 
-@performs(Client._prepare_stream)
+@handles(Client._prepare_stream)
 async def prepare_stream(
     host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
 ) -> str:
@@ -110,7 +110,7 @@ async def prepare_stream(
         raise
 
 
-@performs(Client._share_spooled)
+@handles(Client._share_spooled)
 async def share_spooled(
     host: Host,
     path: Path,
@@ -132,7 +132,7 @@ async def share_spooled(
     request = ShareRequest(str(path), group, name, replace, replace, message, Given(), is_saved=True)
     report = await engine.waiting_shares.share(request, on_progress, is_offline=is_offline)
     on_shared(report)
-    done = await replication.wait_for_keepers(host, report, timeout_seconds, on_progress) if wait else report
+    done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress) if wait else report
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
     return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
 

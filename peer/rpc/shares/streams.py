@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
-from peer.rpc.host import Host, SendData, performs
+from peer.rpc.host import Host, SendData, handles
 from peer.rpc.shares import browse
 from peer.rpc.shares.files import Count
 from peer.rpc.shares.range_reads import read_range
@@ -13,19 +13,19 @@ from trimaran.errors import NotFoundError
 from trimaran.rpc.files import Files
 
 
-@performs(Files._read)
+@handles(Files._read)
 async def read(host: Host, entry: r.Entry, start: Count, end: Count, on_data: SendData) -> None:
     async with aclosing(read_range(host, entry, start, end, reads_whole_range=True)) as parts:
         async for part in parts:
             await on_data(part)
 
 
-@performs(Files._find_file)
+@handles(Files._find_file)
 async def find_file(host: Host, shared: str) -> r.Entry:
     return await (await browse.look(host, shared)).find_file()
 
 
-@performs(Files._follow)
+@handles(Files._follow)
 async def follow(host: Host, entry: r.Entry) -> r.Entry:
     """Resolve a symbolic link to its target file, within the version that `entry` came from."""
     version = await browse.look(host, entry.shared)

@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from peer.rpc.folders import require_folder
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.settings import SyncOptions
 from trimaran import reports as r
@@ -21,7 +21,7 @@ from trimaran.values import parse_shared_name
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
 
-@performs(Sync.add)
+@handles(Sync.add)
 async def add(
     host: Host,
     shared: str,
@@ -41,7 +41,7 @@ async def add(
         only=include,
         exclude=exclude,
         max_size_bytes=max_size_bytes,
-        room_bytes=quota_bytes,
+        quota_bytes=quota_bytes,
         from_now=from_now,
         command=command.strip(),
         mirror=mode == "mirror",
@@ -100,7 +100,7 @@ def _send_only(group: str, name: str, path: str, reason: str) -> r.SyncFolder:
     return r.SyncFolder(group=group, name=name, folder=path, mode="send-only", here=1, reason=reason)
 
 
-@performs(Sync.remove)
+@handles(Sync.remove)
 async def remove(host: Host, shared: str) -> None:
     engine = await host.engine()
     if "/" not in shared:
@@ -118,7 +118,7 @@ async def remove(host: Host, shared: str) -> None:
         await engine.catalog.save(copy)
 
 
-@performs(Sync.list)
+@handles(Sync.list)
 async def list_folders(host: Host) -> list[r.SyncFolder]:
     session = await host.session()
     sending = [

@@ -17,7 +17,7 @@ from peer.home.records import Copy, Mode, Selection
 from peer.manifest import Manifest
 from peer.paths import PathError, check_share_name
 from peer.rpc.admin import replication
-from peer.rpc.host import Host, performs
+from peer.rpc.host import Host, handles
 from peer.rpc.shares.files import announce_all_versions, check_message
 from peer.session.engine import Engine
 from peer.sharing.publisher import other_version
@@ -34,7 +34,7 @@ from trimaran.rpc import files as declared
 from trimaran.values import parse_shared_name, split_version
 
 
-@performs(Client.restore)
+@handles(Client.restore)
 async def restore_share(
     host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
 ) -> t.FileView | r.RestoredFile:
@@ -109,7 +109,7 @@ async def _revert_copy(engine: Engine, copy: Copy, file: t.FileView) -> str:
     )
 
 
-@performs(Client.mv)
+@handles(Client.mv)
 async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     group, name = parse_shared_name(shared)
     new_name = new_name.removeprefix(f"{group}/")
@@ -143,7 +143,7 @@ async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
     return sorted(answer.versions, key=lambda file: file.version)
 
 
-@performs(Client.diff)
+@handles(Client.diff)
 async def diff(host: Host, shared: str, other: str | None) -> list[r.Difference]:
     return await compare(host, shared, other)
 
@@ -245,12 +245,12 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
     )
 
 
-@performs(declared.Trash.list)
+@handles(declared.Trash.list)
 async def list_trash(host: Host, below: Path | None) -> list[r.TrashEntry]:
     return [_report(row) for row in (await _trash(host, (below,) if below else ()))[1]]
 
 
-@performs(declared.Trash.restore)
+@handles(declared.Trash.restore)
 async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]:
     """Restore the trash entry whose id is `what`, or else the newest entry of each path at or below `what`."""
     trash, rows = await _trash(host, ())
@@ -290,7 +290,7 @@ async def restore(host: Host, what: Path, to: Path | None) -> list[r.TrashEntry]
     return sorted(restored + taken, key=lambda entry: entry.path)
 
 
-@performs(declared.Trash.empty)
+@handles(declared.Trash.empty)
 async def empty(host: Host, below: Path | None) -> list[r.TrashEntry]:
     trash, rows = await _trash(host, (below,) if below else ())
     await asyncio.to_thread(trash.delete, rows)

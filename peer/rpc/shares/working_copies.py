@@ -13,7 +13,7 @@ from peer.rpc.host import Host
 from peer.sharing.choices import Given
 from peer.storage.index import Index, Status
 from peer.storage.unsafe_paths import first_unsafe_path
-from trimaran.reports import Entry, Transfer, State
+from trimaran.reports import Entry, State, Transfer
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
 Mark = Literal["", "here", "part", "old", "changed"]

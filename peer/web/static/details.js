@@ -77,7 +77,7 @@ function Copies({ file, row }) {
   const holders = info.holders.length ? info.holders : info.peers.filter((peer) => peer.complete);
   const count = Math.max(info.copies?.all || 0, holders.length);
   const describeHolder = (holder) => {
-    const name = holder.computer ? `${holder.user}/${holder.computer}` : holder.user;
+    const name = holder.device ? `${holder.user}/${holder.device}` : holder.user;
     return holder.offline_since ? `${name} (offline)` : name;
   };
   return html`<${Fact} label="Copies">
@@ -101,7 +101,7 @@ function Rollout({ file }) {
     ${rollout.done.toLocaleString("en")} of ${(rollout.done + behind).toLocaleString("en")} ${rollout.done === 1 ? "has" : "have"} it
     <ul class="quiet">${listed.map(
       (device) => html`<li key=${device.peer_id} class=${device.sync_status === "failed" ? "state bad" : ""}>
-        <bdi>${device.user}/${device.computer}</bdi> ${statusText[device.sync_status]}${device.why && html`: <bdi>${device.why}</bdi>`}</li>`,
+        <bdi>${device.user}/${device.device}</bdi> ${statusText[device.sync_status]}${device.why && html`: <bdi>${device.why}</bdi>`}</li>`,
     )}
       ${behind > listed.length && html`<li>and ${pluralize(behind - listed.length, "other")}</li>`}
       ${rollout.is_list_full && html`<li>There may be more devices. The trackers' list is full.</li>`}</ul><//>`;

@@ -202,7 +202,7 @@ function Notes({ group, rows, problems }) {
 }
 
 function SyncButton({ followed, onClick }) {
-  const skippedCount = followed?.held_back.filter((entry) => !entry.is_intentional).length;
+  const skippedCount = followed?.skipped.filter((entry) => !entry.is_intentional).length;
   const warning = followed?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
   return html`<button class="plain" onClick=${onClick}><${Icon} name=${followed ? "done" : "down"}/>${followed ? "Syncing" : "Sync"}
     ${
@@ -215,7 +215,7 @@ function SyncButton({ followed, onClick }) {
 /** The dialog that starts or stops syncing the group, and lists the skipped files. */
 function SyncDialog({ group, followed, onChoose, onClose }) {
   const [busy, error, run] = useAction();
-  const skippedFiles = followed?.held_back ?? [];
+  const skippedFiles = followed?.skipped ?? [];
   const send = (action) => async () => (await run(() => callAction(action, { shared: group }))) && onClose();
   const needsCommandLine = followed && (followed.command || followed.mode === "mirror");
   const controls = () => {

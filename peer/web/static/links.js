@@ -175,10 +175,10 @@ export function AccessKeys({ group: { name: group, changes } }) {
 /** Open the dialog that creates a public link to the current version of a share. */
 export function createPublicLink(file) {
   const create = ({ seconds }) =>
-    callAction("page.guest_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
+    callAction("page.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
       withHints({
         "not-shared-here": "Download the complete current version first.",
-        "guest-links-off": "The owner can enable them under People.",
+        "public-links-off": "The owner can enable them under People.",
       }),
     );
   const renderResult = (created) => html`<${CopyField} text=${created.url} label="Link"/>

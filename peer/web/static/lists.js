@@ -62,11 +62,11 @@ const Sentences = ({ all }) =>
  * revokes, or false if there are none. The second argument is the result of a dry run such as
  * `groups.impact`.
  */
-export function describeImpact(prefix, { links, keys, keepers }) {
+export function describeImpact(prefix, { links, keys, replicas }) {
   const all = [
     links && pluralize(links, "invite"),
     keys.length && formatList(keys.map(describeKey)),
-    keepers.length && `the replica${keepers.length > 1 ? "s" : ""} ${formatList(keepers)}`,
+    replicas.length && `the replica${replicas.length > 1 ? "s" : ""} ${formatList(replicas)}`,
   ].filter(Boolean);
   return all.length > 0 && `${prefix} ${formatList(all)}.`;
 }

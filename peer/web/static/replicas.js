@@ -10,7 +10,7 @@ import { useQuery } from "/queries.js";
 import { canWrite, isAdmin } from "/roles.js";
 import { FilePicker } from "/sharing.js";
 
-const nameOf = (device) => `${device.user}/${device.computer}`;
+const nameOf = (device) => `${device.user}/${device.device}`;
 
 /** Confirm and approve a replica. `device` is its peer ID or its name as USER/DEVICE. */
 async function approveReplica(group, name, device = name) {
@@ -102,7 +102,7 @@ export function GroupDevices({ group, me }) {
   const unlisted = rollout
     ? rollout.done + rollout.fetching + rollout.failed + rollout.off + rollout.unwanted - syncingDevices.size
     : 0;
-  const replicaRows = listing?.keepers.map((replica) => {
+  const replicaRows = listing?.replicas.map((replica) => {
     // A device that is a replica and also syncs gets only one row.
     const alsoSyncs = syncingDevices.delete(replica.peer_id);
     const approve = () => run(() => approveReplica(name, nameOf(replica), replica.peer_id));
@@ -147,14 +147,14 @@ export function RedundancyLine({ group }) {
   const { name, changes } = group;
   const isShown = canWrite(group);
   const { data: redundancy, error } = useQuery(isShown && "replicas.redundancy", { group: name }, changes);
-  const localReplicas = useQuery(redundancy?.needs_keeper && "replicas.local", {}, changes).data;
+  const localReplicas = useQuery(redundancy?.needs_replica && "replicas.local", {}, changes).data;
   const [run, outcome] = useActionWithOutcome();
   const [dialog, setDialog] = useState("");
   if (!isShown) {
     return null;
   }
   const isSafe = redundancy?.tolerates_device_loss;
-  const pendingReplica = redundancy?.needs_keeper && redundancy.waiting_keepers[0];
+  const pendingReplica = redundancy?.needs_replica && redundancy.waiting_replicas[0];
   let text = "";
   if (error) {
     text = `The redundancy of ${name} cannot be checked right now.`;
@@ -178,7 +178,7 @@ export function RedundancyLine({ group }) {
       html`<${Dialog} title=${`Redundancy of ${name}`} onClose=${() => setDialog("")}>
       ${error ? html`<${ErrorNote} error=${error}/>` : redundancy && html`<p>${pendingReplica ? text : highlightCommands(redundancy.sentence)}</p>`}
       ${
-        redundancy?.needs_keeper &&
+        redundancy?.needs_replica &&
         html`<p>${
           pendingReplica
             ? `An admin can approve ${pendingReplica} under People, in the device list.`

@@ -134,7 +134,7 @@ function RemovedShares({ group }) {
     });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
   const restoreControl = (file) => {
-    if (!file.keepers.length) {
+    if (!file.replicas.length) {
       return html`<span class="quiet">No replica</span>`;
     }
     if (!isAdmin(group)) {

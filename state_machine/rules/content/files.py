@@ -206,10 +206,10 @@ def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
     """
     group, name = command.group, command.name
     versions = tuple(state.history(group, name))
-    keepers = [peer_id for peer_id in state.keepers.rows(group) if not state.is_tombstoned(group, peer_id)]
+    replicas = [peer_id for peer_id in state.replicas.rows(group) if not state.is_tombstoned(group, peer_id)]
     holders: set[str] = set()
     for version in versions:
-        swarm_entries = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id)).select(keepers)
+        swarm_entries = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id)).select(replicas)
         holders.update(peer_id for peer_id, swarm_entry in swarm_entries.items() if swarm_entry.kept)
     removed = RemovedFile(name, versions, command.actor, command.at_ms, holders=tuple(sorted(holders)))
     state.removed_files.put(group, str(draft.revision), removed)

@@ -15,7 +15,7 @@ from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_admin
 from state_machine.rules.registry import rule
-from state_machine.rules.swarms import emit_keepers_changed
+from state_machine.rules.swarms import emit_replicas_changed
 from state_machine.state.rows import RemovedFile
 from state_machine.state.state import State
 
@@ -43,7 +43,7 @@ def record_holder(state: State, command: ChangeClaims, revision: int, *, is_held
     if row is None or not may_see(state, group, command.actor, key, row):
         return
     if is_held != (command.peer_id in row.holders):
-        holders = set(state.keepers_of_removed(group, row)) - {command.peer_id}
+        holders = set(state.replicas_of_removed(group, row)) - {command.peer_id}
         if is_held:
             holders.add(command.peer_id)
         state.removed_files.put(group, key, replace(row, holders=tuple(sorted(holders))))
@@ -68,7 +68,7 @@ def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
     group, name = command.group, command.name
     actor = require_admin(state, group, command.actor)
     key, row = _find(state, group, name, command.file_id)[-1]
-    if not state.keepers_of_removed(group, row):
+    if not state.replicas_of_removed(group, row):
         raise RuleError(Error.REMOVED_FILE_UNAVAILABLE, group=group, name=name)
     if state.files.get(group, name) is not None:
         raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
@@ -105,5 +105,5 @@ def purge_file(state: State, command: PurgeFile, draft: Draft) -> None:
     if others and command.file_id is None:
         raise RuleError(Error.REMOVED_FILE_AMBIGUOUS, group=group, name=command.name)
     state.removed_files.put(group, key, replace(row, is_purged=True))
-    emit_keepers_changed(draft, group)
+    emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "purge_file", name=command.name)

@@ -10,7 +10,7 @@ from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, Re
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
-from state_machine.rules.permissions import require_writer, require_trusted_member
+from state_machine.rules.permissions import require_trusted_member, require_writer
 from state_machine.rules.registry import rule
 from state_machine.schema.names import message_error
 from state_machine.state.rows import File, Member, swarm_key

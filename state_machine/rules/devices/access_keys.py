@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from state_machine import limits
-from state_machine.commands import RemoveKeyPeers, PutKeyPeer
+from state_machine.commands import PutKeyPeer, RemoveKeyPeers
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.registry import rule
@@ -36,7 +36,7 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
     if key is None:
         raise RuleError(Error.KEY_REVOKED)
     check_peer_id(peer_id)
-    check_name(command.name, "device", "name", limits.COMPUTER_NAME_CHARS_MAX)
+    check_name(command.name, "device", "name", limits.DEVICE_NAME_CHARS_MAX)
     if before is not None and before.user == user:
         return
     if before is not None and peer_id not in state.key_peers:
@@ -96,7 +96,8 @@ def is_due(state: State, peer_id: str, now_ms: int) -> bool:
     peer = state.peers.get(peer_id)
     assert peer is not None
     return (
-        _offline_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms or state.key_of(peer.user) is None
+        _offline_since_ms(state, peer_id) + limits.KEY_PEER_KEPT_MS <= now_ms
+        or state.key_of(peer.user) is None
     )
 
 
@@ -117,7 +118,7 @@ def _remove_key_peer(state: State, draft: Draft, peer_id: str) -> None:
         for key in sorted(state.swarms_of(peer_id)):
             state.swarm_entries.drop(key, peer_id)
     forget_peer(state, draft, peer_id)
-    state.witnesses.discard(group, peer_id)
-    if state.quarantines.get(group, peer_id) is not None:
-        state.quarantines.drop(group, peer_id)
-        draft.emit("peer.lifted", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
+    state.reporters.discard(group, peer_id)
+    if state.bans.get(group, peer_id) is not None:
+        state.bans.drop(group, peer_id)
+        draft.emit("peer.lifted", f"/groups/{group}/bans/{peer_id}", {"peer_id": peer_id})

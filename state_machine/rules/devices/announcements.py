@@ -21,7 +21,7 @@ from state_machine.outcomes import AnnounceResult, DropReason, FactDropped
 from state_machine.rules.registry import rule
 from state_machine.rules.swarms import end_lease
 from state_machine.state.meter import metered
-from state_machine.state.rows import SwarmEntry, Peer, file_key, swarm_key
+from state_machine.state.rows import Peer, SwarmEntry, file_key, swarm_key
 from state_machine.state.state import State
 
 from .swarm_events import FEW_PEERS_MAX, count_few, emit_new_source_events, emit_peer_online_events
@@ -38,7 +38,9 @@ class Plan(Struct):
     addresses: tuple[str, ...] | None = None
     whole: bool | None = None
     machine: str | None = None
-    swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)  # New and changed entries, by swarm key.
+    swarm_entries: dict[str, SwarmEntry] = field(
+        default_factory=dict
+    )  # New and changed entries, by swarm key.
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
 
     def __bool__(self) -> bool:
@@ -96,7 +98,9 @@ def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped:
         plan.addresses = addresses
 
 
-def _plan_swarm_entries(state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]) -> None:
+def _plan_swarm_entries(
+    state: State, plan: Plan, announcement: Announcement, dropped: list[FactDropped]
+) -> None:
     """Plan the difference between the announced items and the peer's current swarm entries."""
     peer_id = announcement.peer_id
     joined = state.swarms_by_peer.get(peer_id, _NO_SWARMS).keys()
@@ -244,8 +248,8 @@ def _swarm_to_leave(state: State, announcement: Announcement, fact: Fact) -> str
 
 
 def _is_replica(state: State, announcement: Announcement, fact: Fact) -> bool:
-    keeper = state.keepers.get(fact.group, announcement.peer_id)
-    return keeper is not None and keeper.is_accepted
+    replica = state.replicas.get(fact.group, announcement.peer_id)
+    return replica is not None and replica.is_accepted
 
 
 def _lacks_seeder_of(state: State, key: str, user: str, budget: WorkBudget) -> bool:

@@ -16,13 +16,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import LiftQuarantine, ReportPeer
+from state_machine.commands import LiftBan, ReportPeer
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
 from state_machine.rules.permissions import require_admin, require_member
 from state_machine.rules.registry import rule
-from state_machine.state.rows import SwarmEntry, Quarantine, Witnesses, swarm_key
+from state_machine.state.rows import Ban, Reporters, SwarmEntry, swarm_key
 from state_machine.state.state import State
 
 
@@ -41,16 +41,18 @@ def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
         else:
             _record_unreachable(state, command, draft, key, swarm_entry)
     return {
-        "quarantined": state.quarantines.get(group, command.peer_id) is not None,
-        "hidden": not state.is_visible(command.peer_id, state.swarm_entry(key, command.peer_id) or swarm_entry),
+        "banned": state.bans.get(group, command.peer_id) is not None,
+        "hidden": not state.is_visible(
+            command.peer_id, state.swarm_entry(key, command.peer_id) or swarm_entry
+        ),
     }
 
 
 def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
     group, peer_id, actor = command.group, command.peer_id, command.actor
-    if state.quarantines.get(group, peer_id) is not None:
+    if state.bans.get(group, peer_id) is not None:
         return
-    before = state.witnesses.get(group, peer_id) or Witnesses(())
+    before = state.reporters.get(group, peer_id) or Reporters(())
     is_ignored = actor in before.ignored and command.at_ms < before.ignored_until_ms
     if is_ignored or not _report_counts(state, command, actor):
         return
@@ -60,12 +62,12 @@ def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
         users = (*users, actor)
     elif users == before.users:
         return
-    if len(users) < limits.QUARANTINE_WITNESSES:
-        state.witnesses.put(group, peer_id, replace(before, users=users))
+    if len(users) < limits.BAN_REPORTERS:
+        state.reporters.put(group, peer_id, replace(before, users=users))
         return
-    state.witnesses.discard(group, peer_id)
-    state.quarantines.put(group, peer_id, Quarantine(command.at_ms, draft.revision, users))
-    draft.emit("peer.quarantined", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
+    state.reporters.discard(group, peer_id)
+    state.bans.put(group, peer_id, Ban(command.at_ms, draft.revision, users))
+    draft.emit("peer.banned", f"/groups/{group}/bans/{peer_id}", {"peer_id": peer_id})
     for user in users:
         log_action(state, draft, group, command.at_ms, user, "report_bad_piece", peer_id=peer_id)
     log_action(state, draft, group, command.at_ms, "", "ban", peer_id=peer_id)
@@ -80,18 +82,20 @@ def _report_counts(state: State, command: ReportPeer, user: str) -> bool:
     return accused is None or not accused.is_admin or state.members.rows(command.group)[user].is_admin
 
 
-def _record_unreachable(state: State, command: ReportPeer, draft: Draft, key: str, swarm_entry: SwarmEntry) -> None:
-    if not state.is_visible(command.peer_id, swarm_entry) or command.actor in swarm_entry.witnesses:
+def _record_unreachable(
+    state: State, command: ReportPeer, draft: Draft, key: str, swarm_entry: SwarmEntry
+) -> None:
+    if not state.is_visible(command.peer_id, swarm_entry) or command.actor in swarm_entry.reporters:
         return
     if command.actor in swarm_entry.ignored and command.at_ms < swarm_entry.ignored_until_ms:
         return
-    users = (*_trusted_among(state, command.group, swarm_entry.witnesses), command.actor)
-    hidden = len(users) >= limits.UNREACHABLE_WITNESSES
+    users = (*_trusted_among(state, command.group, swarm_entry.reporters), command.actor)
+    hidden = len(users) >= limits.UNREACHABLE_REPORTERS
     if hidden:
-        until_ms = command.at_ms + limits.WITNESSES_IGNORED_MS
-        changed = replace(swarm_entry, hidden=True, witnesses=(), ignored=users, ignored_until_ms=until_ms)
+        until_ms = command.at_ms + limits.REPORTERS_IGNORED_MS
+        changed = replace(swarm_entry, hidden=True, reporters=(), ignored=users, ignored_until_ms=until_ms)
     else:
-        changed = replace(swarm_entry, hidden=False, witnesses=users)
+        changed = replace(swarm_entry, hidden=False, reporters=users)
     state.swarm_entries.put(key, command.peer_id, changed)
     if hidden and (peer := state.peers.get(command.peer_id)) is not None:
         draft.emit("peer.unreachable", f"/users/{peer.user}/peers/{command.peer_id}", {})
@@ -102,15 +106,15 @@ def _trusted_among(state: State, group: str, users: tuple[str, ...]) -> tuple[st
 
 
 @rule
-def lift_quarantine(state: State, command: LiftQuarantine, draft: Draft) -> None:
+def lift_ban(state: State, command: LiftBan, draft: Draft) -> None:
     group, peer_id = command.group, command.peer_id
     require_admin(state, group, command.actor)
-    quarantine = state.quarantines.get(group, peer_id)
-    if quarantine is None:
+    ban = state.bans.get(group, peer_id)
+    if ban is None:
         raise RuleError(Error.PEER_NOT_BANNED, group=group)
-    state.quarantines.drop(group, peer_id)
-    if quarantine.witnesses:
-        until_ms = command.at_ms + limits.WITNESSES_IGNORED_MS
-        state.witnesses.put(group, peer_id, Witnesses((), quarantine.witnesses, until_ms))
-    draft.emit("peer.lifted", f"/groups/{group}/quarantine/{peer_id}", {"peer_id": peer_id})
+    state.bans.drop(group, peer_id)
+    if ban.reporters:
+        until_ms = command.at_ms + limits.REPORTERS_IGNORED_MS
+        state.reporters.put(group, peer_id, Reporters((), ban.reporters, until_ms))
+    draft.emit("peer.lifted", f"/groups/{group}/bans/{peer_id}", {"peer_id": peer_id})
     log_action(state, draft, group, command.at_ms, command.actor, "unban", peer_id=peer_id)

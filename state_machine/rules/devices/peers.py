@@ -17,7 +17,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import ClaimRun, ExpirePeers, AcknowledgeRevocations, PutPeer, RemovePeer, RenewPeers
+from state_machine.commands import (
+    AcknowledgeRevocations,
+    ClaimRun,
+    ExpirePeers,
+    PutPeer,
+    RemovePeer,
+    RenewPeers,
+)
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.permissions import revoke_tokens_of_user
@@ -89,7 +96,7 @@ def _unique_name(state: State, user: str, wanted: str) -> str:
     """Return the requested device name, with a numeric suffix if another peer of the user has that name."""
     if not wanted:
         return ""
-    check_name(wanted, "device", "name", limits.COMPUTER_NAME_CHARS_MAX)
+    check_name(wanted, "device", "name", limits.DEVICE_NAME_CHARS_MAX)
     taken = {peer.name for peer in state.peers_of(user).values()}
     numbered = (f"{wanted}-{number}" for number in count(2))
     return next(name for name in chain([wanted], numbered) if name not in taken)
@@ -166,7 +173,7 @@ def _is_evictable(state: State, peer_id: str) -> bool:
     assert peer is not None
     if peer_id in state.leases or peer.password_hash or peer.keeps_account_password:
         return False
-    return not any(state.keepers.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
+    return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
 
 
 def _bound_revision(state: State, peer_id: str) -> int:

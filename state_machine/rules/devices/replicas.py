@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import AcceptKeeper, ChangeClaims, PutKeeper, RemoveKeeper
+from state_machine.commands import AcceptReplica, ChangeClaims, PutReplica, RemoveReplica
 from state_machine.copies import CopyCounter
 from state_machine.draft import Draft, WorkBudget
 from state_machine.errors import Error, RuleError
@@ -21,8 +21,8 @@ from state_machine.rules.content.history import group_row
 from state_machine.rules.content.removed_files import record_holder
 from state_machine.rules.permissions import require_admin, require_member, require_trusted_member
 from state_machine.rules.registry import rule
-from state_machine.rules.swarms import drop_keeper, emit_keepers_changed, remove_from_group_swarms
-from state_machine.state.rows import ReplicaAssignment, Keeper, file_key, keeper_key, swarm_key
+from state_machine.rules.swarms import drop_replica, emit_replicas_changed, remove_from_group_swarms
+from state_machine.state.rows import Replica, ReplicaAssignment, file_key, replica_key, swarm_key
 from state_machine.state.state import State
 
 # Looking up a version's swarm costs as much as reading this many swarm entries.
@@ -30,60 +30,60 @@ _ROWS_PER_VERSION: Final = 8
 
 
 @rule
-def put_keeper(state: State, command: PutKeeper, draft: Draft) -> None:
+def put_replica(state: State, command: PutReplica, draft: Draft) -> None:
     group, peer_id, user = command.group, command.peer_id, command.actor
     is_admin = require_trusted_member(state, group, user).is_admin
     require_own_peer(state, peer_id, user)
-    before = state.keepers.get(group, peer_id)
-    if before is None and len(state.keepers.rows(group)) >= 2 * limits.KEEPERS_PER_GROUP_MAX:
+    before = state.replicas.get(group, peer_id)
+    if before is None and len(state.replicas.rows(group)) >= 2 * limits.REPLICAS_PER_GROUP_MAX:
         # Replicas that lose their acceptance become pending without a check, so the total needs a limit too.
         raise RuleError(Error.TOO_MANY_PENDING_REPLICAS, group=group)
     if is_admin:
-        _accept(state, draft, command, before or Keeper(user))
+        _accept(state, draft, command, before or Replica(user))
     elif before is None:
         pending_users = [
-            replica.user for replica in state.keepers.rows(group).values() if not replica.is_accepted
+            replica.user for replica in state.replicas.rows(group).values() if not replica.is_accepted
         ]
         if (
-            len(pending_users) >= limits.KEEPERS_PER_GROUP_MAX
-            or pending_users.count(user) >= limits.WAITING_KEEPERS_PER_USER_MAX
+            len(pending_users) >= limits.REPLICAS_PER_GROUP_MAX
+            or pending_users.count(user) >= limits.WAITING_REPLICAS_PER_USER_MAX
         ):
             raise RuleError(Error.TOO_MANY_PENDING_REPLICAS, group=group)
-        state.keepers.put(group, peer_id, Keeper(user))
-        emit_keepers_changed(draft, group)
+        state.replicas.put(group, peer_id, Replica(user))
+        emit_replicas_changed(draft, group)
 
 
 @rule
-def accept_keeper(state: State, command: AcceptKeeper, draft: Draft) -> None:
+def accept_replica(state: State, command: AcceptReplica, draft: Draft) -> None:
     require_admin(state, command.group, command.actor)
     _accept(state, draft, command, _find_replica(state, command.group, command.peer_id))
 
 
-def _accept(state: State, draft: Draft, command: PutKeeper | AcceptKeeper, keeper: Keeper) -> None:
+def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, replica: Replica) -> None:
     group = command.group
-    if keeper.is_accepted:
+    if replica.is_accepted:
         return
     if (
-        sum(replica.is_accepted for replica in state.keepers.rows(group).values())
-        >= limits.KEEPERS_PER_GROUP_MAX
+        sum(other.is_accepted for other in state.replicas.rows(group).values())
+        >= limits.REPLICAS_PER_GROUP_MAX
     ):
-        raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.KEEPERS_PER_GROUP_MAX)
-    state.keepers.put(group, command.peer_id, replace(keeper, accepted_by=command.actor))
+        raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.REPLICAS_PER_GROUP_MAX)
+    state.replicas.put(group, command.peer_id, replace(replica, accepted_by=command.actor))
     if not (row := group_row(state, group)).kept_since_ms:
         state.groups.put(group, replace(row, kept_since_ms=command.at_ms))
-    emit_keepers_changed(draft, group)
+    emit_replicas_changed(draft, group)
     log_action(state, draft, group, command.at_ms, command.actor, "accept_replica", peer_id=command.peer_id)
 
 
 @rule
-def remove_keeper(state: State, command: RemoveKeeper, draft: Draft) -> None:
+def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
-    keeper = _find_replica(state, group, peer_id)
-    if keeper.user != command.actor:
+    replica = _find_replica(state, group, peer_id)
+    if replica.user != command.actor:
         require_admin(state, group, command.actor)
-    drop_keeper(state, draft, group, peer_id)
-    if keeper.is_accepted:
+    drop_replica(state, draft, group, peer_id)
+    if replica.is_accepted:
         # An offline replica is assumed to be gone. If it returns, it announces its copies again.
         if peer_id not in state.leases:
             remove_from_group_swarms(state, draft, group, peer_id)
@@ -100,12 +100,12 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
-    keeper = _find_replica(state, group, peer_id)
+    replica = _find_replica(state, group, peer_id)
     copy_counter = CopyCounter(state, group, command.at_ms, command.stale_after_ms)
-    if peer_id not in copy_counter.keepers:
+    if peer_id not in copy_counter.replicas:
         raise RuleError(Error.REPLICA_INACTIVE, group=group)
-    state.keepers.put(group, peer_id, replace(keeper, is_full=command.is_full))
-    key = keeper_key(group, peer_id)
+    state.replicas.put(group, peer_id, replace(replica, is_full=command.is_full))
+    key = replica_key(group, peer_id)
     claimed: list[str] = []
     released: list[str] = []
     budget = WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
@@ -121,19 +121,23 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         if (version := state.version(group, name, number)) is None:
             continue
         swarm = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id))
-        rows = _rows_of_history(state, group, name, 0) + len(copy_counter.keepers) + len(swarm)
+        rows = _rows_of_history(state, group, name, 0) + len(copy_counter.replicas) + len(swarm)
         if not reserve_or_defer(name, rows):
             continue
         before = copy_counter.claim(peer_id, name)
         first = min(version.revision, before.first_revision) if before else version.revision
         is_renewal = before is not None and first == before.first_revision
-        if is_renewal or copy_counter.has(peer_id, name, version) or copy_counter.needs(peer_id, name, version):
+        if (
+            is_renewal
+            or copy_counter.has(peer_id, name, version)
+            or copy_counter.needs(peer_id, name, version)
+        ):
             state.claims.put(key, name, ReplicaAssignment(first, command.at_ms))
             claimed.append(name)
     for name in dict.fromkeys(command.releases):
         if state.claims.get(key, name) is None:
             continue
-        rows = _rows_of_history(state, group, name, len(copy_counter.keepers))
+        rows = _rows_of_history(state, group, name, len(copy_counter.replicas))
         if not reserve_or_defer(name, rows):
             continue
         if copy_counter.is_over_replicated(peer_id, name):
@@ -155,7 +159,7 @@ def require_own_peer(state: State, peer_id: str, user: str) -> None:
         raise RuleError(Error.NOT_YOUR_PEER, user=user, peer_id=peer_id)
 
 
-def _find_replica(state: State, group: str, peer_id: str) -> Keeper:
-    if (keeper := state.keepers.get(group, peer_id)) is None:
+def _find_replica(state: State, group: str, peer_id: str) -> Replica:
+    if (replica := state.replicas.get(group, peer_id)) is None:
         raise RuleError(Error.REPLICA_NOT_FOUND, group=group)
-    return keeper
+    return replica

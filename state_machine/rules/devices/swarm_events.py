@@ -71,7 +71,7 @@ def emit_new_source_events(
 
 
 def _may_serve(state: State, group: str, peer_id: str) -> bool:
-    return state.quarantines.get(group, peer_id) is None and not state.is_tombstoned(group, peer_id)
+    return state.bans.get(group, peer_id) is None and not state.is_tombstoned(group, peer_id)
 
 
 def _peer_fields(state: State, peer_id: str) -> dict[str, Any]:
@@ -94,7 +94,9 @@ def _count_if_few(state: State, key: str, peer_id: str, budget: WorkBudget) -> i
     return 0 if count > FEW_PEERS_MAX else count
 
 
-def count_few(state: State, key: str, swarm_entries: Iterable[tuple[str, SwarmEntry]], *, only_seeders: bool) -> int:
+def count_few(
+    state: State, key: str, swarm_entries: Iterable[tuple[str, SwarmEntry]], *, only_seeders: bool
+) -> int:
     """Count the given peers of a swarm that can serve pieces, up to `FEW_PEERS_MAX`."""
     group = key.partition("/")[0]
     sources = (

@@ -10,7 +10,13 @@ from pathlib import Path
 import pytest
 
 from testkit.cli_users import Person, first_json_output
-from testkit.network.routers import OUTSIDE, behind, forwards_a_port, port_mapping_service, received_from_outside
+from testkit.network.routers import (
+    OUTSIDE,
+    behind,
+    forwards_a_port,
+    port_mapping_service,
+    received_from_outside,
+)
 from testkit.network_namespaces import Host, Unavailable, limited
 from testkit.processes import wait_until
 

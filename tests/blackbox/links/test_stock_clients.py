@@ -127,5 +127,5 @@ def test_a_torrent_downloads_from_its_web_seed(
 
 def test_torrent_option_never_overwrites_a_file_and_creates_no_link_on_failure(ana: Person) -> None:
     before = len(ana.answer("link", "list"))
-    assert ana.refusal("link", "create", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
+    assert ana.rejection("link", "create", f"crew/{FILE}", "--torrent", f"my {FILE}")[0] == 5
     assert len(ana.answer("link", "list")) == before

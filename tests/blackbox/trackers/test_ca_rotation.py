@@ -30,7 +30,7 @@ def test_peers_keep_working_through_an_interrupted_and_a_second_rotation(tmp_pat
             (nodes.folder("n3") / "ca/ca.key").mkdir()  # This prevents n3 from writing the new key.
             assert nodes.run("cluster", "rotate-ca", *operator).code == 7
             begun = (nodes.folder("n1") / "ca/ca.key").read_text()
-            assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be refused"
+            assert (nodes.folder("n1") / "ca.pem").read_text() == first_ca, "n3 would be rejected"
             (nodes.folder("n3") / "ca/ca.key").rmdir()
             nodes.ok("cluster", "rotate-ca", *operator)
             (key,) = {(nodes.folder(node_id) / "ca/ca.key").read_text() for node_id in IDS}
@@ -69,7 +69,7 @@ def test_peers_keep_working_through_an_interrupted_and_a_second_rotation(tmp_pat
         assert [file["name"] for file in ana.ok("ls", "crew")] == ["film"]
 
 
-async def test_a_running_client_refuses_a_tracker_with_the_old_key(tmp_path: Path) -> None:
+async def test_a_running_client_rejects_a_tracker_with_the_old_key(tmp_path: Path) -> None:
     with three_nodes(tmp_path / "trackers") as nodes:
         operator = ("--operator", str(nodes.folder("n1")))
         nodes.kill("n3")

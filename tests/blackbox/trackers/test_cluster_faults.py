@@ -47,7 +47,7 @@ def test_the_leader_dies_then_all_and_nothing_acknowledged_is_lost(fresh: Cluste
             os.kill(node["pid"], signal.SIGKILL)
     assert fresh.process.process.wait(20) == 6
     fresh.process.process.communicate()
-    ana.refused(6, "group", "list")
+    ana.rejected(6, "group", "list")
     fresh.start()
     assert {group["name"] for group in ana.ok("group", "list")} == {"before", "during"}
 
@@ -65,7 +65,7 @@ def test_client_fails_over_from_its_only_configured_tracker(fresh: Cluster, tmp_
     assert cho.ok("cluster", "status")["quorum"] is True
     assert cho.ok("login", "cho")["user"] == "cho"
     # If an option names other trackers, the home's own are not used as a fallback.
-    cho.refused(6, "group", "list", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
+    cho.rejected(6, "group", "list", environment={"TRIMARAN_TRACKERS": "https://127.0.0.1:9"})
 
 
 def test_operator_sees_the_cluster_while_the_local_node_is_down(fresh: Cluster) -> None:

@@ -122,6 +122,6 @@ def test_cluster_lifecycle(tmp_path: Path) -> None:
         assert [(group["owner"], group["members"]) for group in ana.ok("group", "list")] == [("ana", 1)]
         assert "transfer" in [entry["action"] for entry in ana.ok("group", "log", "crew")]
         assert ana.run("group", "create", "second").error["code"] == "over-limit"
-        ben.refused(4, "login", "ben")
+        ben.rejected(4, "login", "ben")
     finally:
         operator.lose(*operator.nodes)

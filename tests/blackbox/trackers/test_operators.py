@@ -50,9 +50,9 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     assert doctor.code == 2
     assert found["clocks"] == "unknown for n1"
     assert "n2 has no connection to n1" in found["addresses"]
-    refused = nodes.run("cluster", "remove", "n1", "--operator", n2)
-    assert refused.code == 4
-    assert "cluster operator add" in refused.error["hint"]
+    rejected = nodes.run("cluster", "remove", "n1", "--operator", n2)
+    assert rejected.code == 4
+    assert "cluster operator add" in rejected.error["hint"]
 
     made = nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "ana")
     removed = nodes.ok("cluster", "remove", "n1")
@@ -77,20 +77,20 @@ def test_the_cluster_can_be_operated_after_the_first_nodes_disk_is_lost(nodes: N
     nodes.ok("cluster", "operator", "add", "--data-dir", n2, "--name", "bea", "-o", str(bea))
     nodes.ok("cluster", "config", "registration", "invitation", "--operator", str(bea), TRIMARAN_TRACKERS="")
     nodes.ok("cluster", "operator", "revoke", "bea", "--operator", n2)
-    refused = nodes.run("cluster", "config", "registration", "open", "--operator", str(bea))
-    assert (refused.code, refused.error["code"]) == (4, "operators-only")
+    rejected = nodes.run("cluster", "config", "registration", "open", "--operator", str(bea))
+    assert (rejected.code, rejected.error["code"]) == (4, "operators-only")
 
 
 def test_removed_machine_cannot_create_an_operator(nodes: Nodes, tmp_path: Path) -> None:
     nodes.person("ana")
     nodes.ok("cluster", "remove", "n3", "--operator", str(nodes.folder("n1")))
     n3 = nodes.folder("n3")
-    refused = nodes.run("cluster", "operator", "add", "--data-dir", str(n3))
-    assert (refused.code, refused.error["code"]) == (4, "operators-only")
+    rejected = nodes.run("cluster", "operator", "add", "--data-dir", str(n3))
+    assert (rejected.code, rejected.error["code"]) == (4, "operators-only")
 
     thief = tmp_path / "thief"
     sign_operator(n3, thief)  # Every node has the CA key.
-    refused = nodes.run(
+    rejected = nodes.run(
         "cluster",
         "user",
         "reset",
@@ -101,7 +101,7 @@ def test_removed_machine_cannot_create_an_operator(nodes: Nodes, tmp_path: Path)
         str(thief),
         TRIMARAN_NEW_PASSWORD="known to the thief",
     )
-    assert (refused.code, refused.error["code"]) == (4, "operators-only")
+    assert (rejected.code, rejected.error["code"]) == (4, "operators-only")
     assert nodes.can_sign_in("ana", "n1"), "with her own password"
 
 
@@ -118,10 +118,10 @@ def test_an_operators_certificate_is_renewed_by_using_it(nodes: Nodes, tmp_path:
     nodes.ok("cluster", "config", "registration", "open", "--operator", str(n1))
 
     sign_operator(n1, tmp_path / "ended", age=timedelta(days=5 * 365 + 30))
-    refused = nodes.run("cluster", "config", "registration", "open", "--operator", str(tmp_path / "ended"))
-    assert refused.code == 4
-    assert "expired on" in refused.error["message"]
-    assert "cluster operator add" in refused.error["hint"]
+    rejected = nodes.run("cluster", "config", "registration", "open", "--operator", str(tmp_path / "ended"))
+    assert rejected.code == 4
+    assert "expired on" in rejected.error["message"]
+    assert "cluster operator add" in rejected.error["hint"]
 
 
 def sign_operator(node: Path, output: Path, age: timedelta = timedelta(0)) -> None:

@@ -36,9 +36,9 @@ def test_surviving_node_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) -> N
     assert nodes.can_sign_in("ana", "n3")
 
     nodes.stop("n3")
-    refused = nodes.run("tracker", "restore", n3)
-    assert refused.code == 5, "the other two nodes are a majority"
-    assert "n1 and n2 can be reached" in refused.error["message"]
+    rejected = nodes.run("tracker", "restore", n3)
+    assert rejected.code == 5, "the other two nodes are a majority"
+    assert "n1 and n2 can be reached" in rejected.error["message"]
 
     nodes.kill("n1", "n2")
     content = nodes.run("tracker", "doctor", n3).json
@@ -111,11 +111,11 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
     assert nodes.ok("tracker", "doctor", str(file))["users"] == 1
     nodes.person("ben")  # This user registers after the snapshot, and is lost.
     shutil.copy(nodes.folder("n1") / "tls/node.key", nodes.folder("n1") / "ca/ca.key")
-    refused = nodes.run("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
-    assert "not the key of" in refused.error["message"]
+    rejected = nodes.run("cluster", "snapshot", str(file), "--with-keys", *operator, **secret)
+    assert "not the key of" in rejected.error["message"]
     nodes.kill(*nodes.running)
     (nodes.folder("n2") / "cluster.json").unlink()
-    refused = nodes.run(
+    rejected = nodes.run(
         "tracker",
         "restore",
         str(file),
@@ -127,7 +127,9 @@ def test_a_saved_snapshot_becomes_a_new_cluster(nodes: Nodes, tmp_path: Path) ->
         "localhost:2",
         **secret,
     )
-    assert "already is a node's data folder" in refused.error["message"], "its log is newer than the snapshot"
+    assert "already is a node's data folder" in rejected.error["message"], (
+        "its log is newer than the snapshot"
+    )
     for node_id in ("n1", "n2", "n3"):
         shutil.rmtree(nodes.folder(node_id))
 
@@ -172,7 +174,7 @@ def test_snapshot_directory_is_created_and_resolves_to_its_newest_snapshot(
     assert "broken.snapshot" in nodes.run("tracker", "doctor", str(folder)).error["message"]
 
 
-def test_a_damaged_snapshot_is_refused(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_damaged_snapshot_is_rejected(nodes: Nodes, tmp_path: Path) -> None:
     operator = ("--operator", str(nodes.folder("n1")))
     folder = tmp_path / "snapshots"
     folder.mkdir()

@@ -33,7 +33,9 @@ def transfer(*progress: tuple[int, int]) -> Transfer:
 
 
 def run(operations: list[Operation], *transfers: Transfer, target: str = "n2") -> History:
-    fault = Fault(kind=KIND, target=target, begin_ns=9 * S, end_ns=21 * S, had_effect=True, outage_ns=(10 * S, 20 * S))
+    fault = Fault(
+        kind=KIND, target=target, begin_ns=9 * S, end_ns=21 * S, had_effect=True, outage_ns=(10 * S, 20 * S)
+    )
     return History(operations=operations, faults=[fault], transfers=list(transfers))
 
 

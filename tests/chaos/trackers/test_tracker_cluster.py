@@ -14,7 +14,7 @@ from cluster.node.config import parse_config
 from testkit.processes import Process
 from testkit.trackers.processes import Tracker
 
-REFUSES = "import time; time.sleep(0.5); print('It is damaged, so it must not start.'); raise SystemExit(1)"
+REJECTS = "import time; time.sleep(0.5); print('It is damaged, so it must not start.'); raise SystemExit(1)"
 SERVES = "import time; time.sleep(60)"
 CRASHES = "raise SystemExit(3)"
 
@@ -30,18 +30,18 @@ class StubCluster(tracker_cluster.TrackerCluster):
 
 
 @pytest.mark.parametrize(
-    ("program", "wrong"), [(REFUSES, ""), (SERVES, "it serves"), (CRASHES, "it exited with 3")]
+    ("program", "wrong"), [(REJECTS, ""), (SERVES, "it serves"), (CRASHES, "it exited with 3")]
 )
 async def test_a_late_startup_rejection_is_recognized(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, wrong: str
 ) -> None:
-    monkeypatch.setattr(tracker_cluster, "REFUSED_SECONDS_MAX", 0.3 if program == SERVES else 10.0)
+    monkeypatch.setattr(tracker_cluster, "REJECTED_SECONDS_MAX", 0.3 if program == SERVES else 10.0)
     cluster = StubCluster(tmp_path, Recorder(None, 1), 1, 1)
     cluster.program = program
     flags = {"node_id": "n1", "http": "127.0.0.1:1", "raft": "127.0.0.1:2"}
     cluster.nodes["n1"] = Tracker(parse_config(tmp_path / "n1", flags=flags, environment={}))
     try:
-        did = await cluster.start_refused("n1")
+        did = await cluster.start_rejected("n1")
         assert did.startswith(wrong) and bool(did) == bool(wrong)
     finally:
         await cluster.kill("n1")

@@ -48,4 +48,4 @@ async def test_a_clock_that_is_ahead_does_not_prevent_writes(
     trackers = client(node)
     await trackers.create_group("g")
     await trackers.create_group("h")
-    assert len(node.seen) == 3, "only the first write is refused once"
+    assert len(node.seen) == 3, "only the first write is rejected once"

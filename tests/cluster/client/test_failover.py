@@ -27,7 +27,7 @@ from fake_trackers import (
 from cluster.api.types import Health
 from cluster.client.candidates import CONNECT_TIMEOUT_SECONDS_MIN, Candidates
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
-from cluster.client.failover import HEDGE_EXTRA_SECONDS, ATTEMPT_SECONDS
+from cluster.client.failover import ATTEMPT_SECONDS, HEDGE_EXTRA_SECONDS
 from cluster.client.idempotency import new_key
 from peer.errors import translate_tracker_error
 from testkit.network.ports import free_ports
@@ -352,7 +352,7 @@ async def test_unknown_outcome_is_mentioned_once_in_the_message(
 async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
     tracker: StartTracker, client: MakeClient
 ) -> None:
-    async def refuse(_request: web.Request, _body: bytes) -> web.Response:
+    async def reject(_request: web.Request, _body: bytes) -> web.Response:
         body = {
             "type": "about:blank",
             "title": "No leader",
@@ -367,7 +367,7 @@ async def test_an_unknown_outcome_does_not_say_that_nothing_was_done(
         )
 
     with pytest.raises(UnknownOutcome, match="No leader") as caught:
-        await client(await tracker(refuse), await tracker(drop)).remove_node("n3")
+        await client(await tracker(reject), await tracker(drop)).remove_node("n3")
     assert "nothing was done" not in caught.value.message
 
 

@@ -389,16 +389,16 @@ async def test_a_ban_needs_several_reporters_and_an_admin_can_lift_it(
         await report(trackers, "carl")
     await report(trackers, "ben")
     await report(trackers, "dora")
-    assert [peer["quarantined"] for peer in await swarm(trackers)] == [False]
+    assert [peer["banned"] for peer in await swarm(trackers)] == [False]
     await report(trackers, "emil")
-    assert [peer["quarantined"] for peer in await swarm(trackers)] == [True]
-    path = f"/v1/groups/boats/quarantine/{BENS}"
-    listed = await trackers.call("GET", "/v1/groups/boats/quarantine", session=trackers.ben)
+    assert [peer["banned"] for peer in await swarm(trackers)] == [True]
+    path = f"/v1/groups/boats/bans/{BENS}"
+    listed = await trackers.call("GET", "/v1/groups/boats/bans", session=trackers.ben)
     assert [peer["peer_id"] for peer in listed.json["peers"]] == [BENS]
     assert (await trackers.call("DELETE", path, session=trackers.ben)).status == 403
     assert (await trackers.call("DELETE", path, session=trackers.anna)).status == 200
     assert (await trackers.call("DELETE", path, session=trackers.anna)).status == 404
-    assert [peer["quarantined"] for peer in await swarm(trackers)] == [False]
+    assert [peer["banned"] for peer in await swarm(trackers)] == [False]
 
 
 async def test_an_unreachable_peer_is_hidden_until_it_announces(trackers: Trackers) -> None:

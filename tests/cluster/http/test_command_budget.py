@@ -11,7 +11,7 @@ import pytest
 
 from cluster.api.routes import BY_NAME
 from state_machine import commands as c
-from state_machine.state.rows import SwarmEntry, Peer, RemovedFile, swarm_key
+from state_machine.state.rows import Peer, RemovedFile, SwarmEntry, swarm_key
 from testkit.trackers.in_memory import Reply, Trackers, peer_id, running
 from testkit.waiting import until
 

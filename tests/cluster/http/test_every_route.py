@@ -138,12 +138,12 @@ SAMPLES: dict[str, Sample] = {
         f"/v1/groups/boats/followers/{ANNAS}", {"report": {"seen_revision": 1}, "after_revision": 1}
     ),
     "show_rollout": Sample("/v1/groups/boats/files/hull.bin/rollout"),
-    "list_keepers": Sample("/v1/groups/boats/keepers"),
-    "put_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}"),
-    "accept_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}/accepted"),
-    "remove_keeper": Sample(f"/v1/groups/boats/keepers/{ANNAS}"),
-    "list_assignments": Sample(f"/v1/groups/boats/keepers/{ANNAS}/duties", {"names": ["hull.bin"]}),
-    "change_claims": Sample(f"/v1/groups/boats/keepers/{ANNAS}/claims", {"releases": ["hull.bin"]}),
+    "list_replicas": Sample("/v1/groups/boats/replicas"),
+    "put_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}"),
+    "accept_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}/accepted"),
+    "remove_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}"),
+    "list_assignments": Sample(f"/v1/groups/boats/replicas/{ANNAS}/assignments", {"names": ["hull.bin"]}),
+    "change_claims": Sample(f"/v1/groups/boats/replicas/{ANNAS}/claims", {"releases": ["hull.bin"]}),
     "list_removed": Sample("/v1/groups/boats/removed"),
     "restore_file": Sample("/v1/groups/boats/removed/hull.bin", {"file_id": None}),
     "purge_file": Sample("/v1/groups/boats/removed/hull.bin"),
@@ -151,8 +151,8 @@ SAMPLES: dict[str, Sample] = {
     "check_peer": Sample(f"/v1/peers/{ANNAS}/check", {"addresses": []}),
     "relay_peer": Sample(f"/v1/peers/{ANNAS}/relay"),
     "report_peer": Sample("/v1/groups/boats/reports", REPORT),
-    "list_quarantine": Sample("/v1/groups/boats/quarantine"),
-    "lift_quarantine": Sample(f"/v1/groups/boats/quarantine/{ANNAS}"),
+    "list_bans": Sample("/v1/groups/boats/bans"),
+    "lift_ban": Sample(f"/v1/groups/boats/bans/{ANNAS}"),
     "issue_token": Sample("/v1/groups/boats/tokens", {"peer_id": BENS}),
     "list_revocations": Sample("/v1/groups/boats/revocations"),
     "list_unaware_peers": Sample("/v1/groups/boats/members/carl/unaware-peers"),
@@ -367,8 +367,8 @@ USER_ONLY_ROUTES = """
     kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
     reject_request create_invite list_invites revoke_invite
     enter_group group_log remove_file rename_file
-    remove_version put_keeper accept_keeper remove_keeper list_assignments change_claims restore_file purge_file
-    lift_quarantine list_unaware_peers remove_peer
+    remove_version put_replica accept_replica remove_replica list_assignments change_claims restore_file purge_file
+    lift_ban list_unaware_peers remove_peer
 """
 
 

@@ -47,8 +47,8 @@ async def test_from_registration_to_a_swarm(trackers: Trackers) -> None:
             "user": "anna",
             "addresses": ["http://127.0.0.1:9000"],
             "complete": True,
-            "quarantined": False,
-            "computer": "",
+            "banned": False,
+            "device": "",
         }
     ]
     reply = await trackers.call("GET", "/v1/groups/boats/files", session=ben)

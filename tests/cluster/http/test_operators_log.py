@@ -25,6 +25,6 @@ async def test_the_outcome_is_done_rejected_or_unknown(
         acts = (await trackers.call("GET", "/v1/cluster/log", node=1)).json["acts"]
     assert [(*act["parameters"].values(), act["outcome"]) for act in acts] == [
         ("n2", None),
-        ("nobody", "refused"),
+        ("nobody", "rejected"),
         ("ben", "done"),
     ]

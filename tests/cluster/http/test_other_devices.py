@@ -16,7 +16,7 @@ from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, runn
 
 ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
     "announce": {"addresses": [], "facts": [], "whole": True},
-    "put_keeper": None,
+    "put_replica": None,
     "put_sync_report": {"report": {"seen_revision": 1}, "after_revision": 1},
     "list_assignments": {"names": []},
     "change_claims": {},
@@ -26,7 +26,7 @@ ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
     "check_peer": {"addresses": []},
     "relay_peer": None,
 }
-MANAGES_PEER = {"remove_peer", "remove_keeper", "accept_keeper", "lift_quarantine"}
+MANAGES_PEER = {"remove_peer", "remove_replica", "accept_replica", "lift_ban"}
 NEEDS_PEER_KEY = {"put_peer"}
 
 
@@ -54,7 +54,7 @@ async def device_sessions(trackers: Trackers) -> dict[str, str]:
     await trackers.call("PUT", "/v1/groups/crew/files/hull", body=file_body(), session=sessions["first"])
     for name, session in sessions.items():
         await trackers.announce(await trackers.peer(name, session), session)
-        assert (await call(trackers, "put_keeper", name, session)).status == 200
+        assert (await call(trackers, "put_replica", name, session)).status == 200
     return sessions
 
 

@@ -15,14 +15,14 @@ from cluster.client.client import TrackerClient
 from state_machine import codec
 from state_machine import commands as c
 from state_machine.state.meter import METER
-from state_machine.state.rows import SwarmEntry, Peer, swarm_key
+from state_machine.state.rows import Peer, SwarmEntry, swarm_key
 from testkit.trackers.in_memory import Trackers, file_body, manifest_id, peer_id, running
 
 FILES = "/v1/groups/boats/files"
 # These routes need no pagination, because a limit in the state or the handler keeps their lists short.
 SHORT_LISTS = {
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
-    *("list_keepers", "list_unaware_peers"),
+    *("list_replicas", "list_unaware_peers"),
     *("show_rollout", "show_risk", "count_last_copies", "show_swarm"),
 }
 
@@ -95,7 +95,7 @@ async def test_pages_of_any_size_add_up_to_the_same_lists(
             for file in ("mast", "gone", "lost")
         ]
         await trackers.announce(peer, session, facts=facts)
-        await client.as_session(session).put_keeper("boats", peer)
+        await client.as_session(session).put_replica("boats", peer)
         claims = (("gone", 1), ("lost", 1))
         await client.as_session(session).change_claims("boats", peer, claims)
     for user, file in (("ben", "gone"), ("cy", "lost")):

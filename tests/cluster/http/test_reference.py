@@ -14,10 +14,10 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.openapi import document
 from cluster.api.routes import ROUTES
-from cluster.consensus import Refusal, Rejected
+from cluster.consensus import Rejected, RejectionReason
 from cluster.service import problems
 from state_machine.errors import Error
-from state_machine.outcomes import Refused
+from state_machine.outcomes import RuleRejection
 from testkit.trackers.in_memory import running
 
 FOLDER = Path(__file__).parents[3] / "docs" / "reference"
@@ -75,14 +75,14 @@ def test_openapi_names_every_route_and_every_reference_resolves() -> None:
     ],
 )
 def test_a_rejection_becomes_a_problem_document(error: Error, outcome: str) -> None:
-    problem = problems.command_refused(Refused(error, {"field": "secret"}, 7))
+    problem = problems.command_rejected(RuleRejection(error, {"field": "secret"}, 7))
     document = problem.document({"node": "n1", "leader": None, "term": 1, "revision": 2})
     assert (document["outcome"], document["field"], document["reason"]) == (outcome, "secret", error)
     assert set(document) == set(t.Problem.__struct_fields__)
 
 
-@pytest.mark.parametrize("reason", list(Refusal))
-def test_every_rejected_proposal_is_definite_and_has_a_message(reason: Refusal) -> None:
+@pytest.mark.parametrize("reason", list(RejectionReason))
+def test_every_rejected_proposal_is_definite_and_has_a_message(reason: RejectionReason) -> None:
     problem = problems.proposal_rejected(Rejected(reason))
     assert problem.kind.outcome == "definite"
     assert problem.detail.endswith("nothing was done.")

@@ -69,8 +69,8 @@ async def test_a_node_that_fails_alone_reloads_the_state_of_the_majority(tracker
     """Each node has a bug of its own, so the test can fail first a follower and then the leader."""
     await start_with_bugs(trackers, {node_id: f"KeyError:{node_id}" for node_id in trackers.nodes})
     leader = await trackers.leader()
-    follower, witness = (node_id for node_id in trackers.nodes if node_id != leader)
-    client = await signed_in(trackers, witness)
+    follower, reporter = (node_id for node_id in trackers.nodes if node_id != leader)
+    client = await signed_in(trackers, reporter)
     for failing in (follower, leader):
         await client.create_group(f"{failing}-group")
 
@@ -86,7 +86,7 @@ async def test_a_node_that_fails_alone_reloads_the_state_of_the_majority(tracker
     await client.create_group("last")
     for node_id in trackers.nodes:  # A linearizable read shows that the node has applied everything.
         await (await signed_in(trackers, node_id)).show_group("last")
-    assert await metric(trackers, witness, "trimaran_state_divergences_total") == 0
+    assert await metric(trackers, reporter, "trimaran_state_divergences_total") == 0
     assert all(node.is_alive for node in trackers.nodes.values())
     trackers.kill()
     states = [read_node(node.folder).machine for node in trackers.nodes.values()]

@@ -135,8 +135,8 @@ async def test_invite_admits_one_of_two_concurrent_keys(inviter: Inviter) -> Non
     answers = await asyncio.gather(
         *(inviter.client.join_node(join_body(invite)) for _ in range(2)), return_exceptions=True
     )
-    (refused,) = [answer for answer in answers if not isinstance(answer, t.JoinNodeResponse)]
-    assert "already used" in str(refused)
+    (rejected,) = [answer for answer in answers if not isinstance(answer, t.JoinNodeResponse)]
+    assert "already used" in str(rejected)
 
 
 @pytest.mark.parametrize("end", ["time", "revocation", "operator", "node", "CA"])

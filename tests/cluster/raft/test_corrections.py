@@ -11,7 +11,7 @@ import pytest
 from lone_node import LoneNode, entry, info
 
 from chaos_tests.simulation.state_machine import encode_command
-from cluster.consensus import Applied, ConsensusStartError, Refusal, Rejected, Unknown
+from cluster.consensus import Applied, ConsensusStartError, Rejected, RejectionReason, Unknown
 from cluster.raft.entries import COMMANDS, Configuration, encode_configuration
 from cluster.raft.messages import (
     Ack,
@@ -229,7 +229,7 @@ def test_15_every_proposal_completes_by_its_deadline() -> None:
     queued = node.propose(PUT, 0.3)
     node.advance(0.4)
     assert isinstance(queued[0], Rejected)
-    assert queued[0].refusal is Refusal.NO_LEADER
+    assert queued[0].rejection is RejectionReason.NO_LEADER
     node.lead()
     in_flight = node.propose(PUT, 0.3)
     node.advance(0.4)
@@ -270,7 +270,7 @@ def test_19_full_disk_rejects_proposals_and_recovers() -> None:
     node.advance(0.1)
     assert node.core.status().disk_full
     assert isinstance(refused[0], Rejected)
-    assert refused[0].refusal is Refusal.DISK_FULL
+    assert refused[0].rejection is RejectionReason.DISK_FULL
     node.disk.capacity_bytes = None
     node.advance(2.0)
     again = node.propose(encode_command(("put", "c", "k", "v")))
@@ -296,7 +296,7 @@ def test_19_leader_rejects_proposals_when_a_majority_of_disks_is_full() -> None:
         assert (node.core.state.last_index == last) == full, "an entry that cannot commit is not appended"
         if full:
             assert isinstance(ends[0], Rejected)
-            assert ends[0].refusal is Refusal.DISK_FULL
+            assert ends[0].rejection is RejectionReason.DISK_FULL
             assert begun == [], "an entry that was already appended may still commit"
     node.acknowledge("n2", node.core.state.last_index)
     node.advance()

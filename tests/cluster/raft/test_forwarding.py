@@ -4,7 +4,7 @@ import pytest
 from lone_node import LoneNode
 
 from chaos_tests.simulation.state_machine import encode_command
-from cluster.consensus import Refusal
+from cluster.consensus import RejectionReason
 from cluster.raft.messages import Forward, ForwardRejected
 
 
@@ -13,7 +13,7 @@ def forward(term: int, sequence: int = 1) -> Forward:
 
 
 def rejections(node: LoneNode) -> list[tuple[int, str]]:
-    return [(message.sequence, message.refusal) for message in node.of(ForwardRejected)]
+    return [(message.sequence, message.rejection) for message in node.of(ForwardRejected)]
 
 
 @pytest.mark.parametrize("restarted", [False, True])
@@ -35,7 +35,7 @@ def test_former_leader_does_not_reject_a_batch_in_its_log(restarted: bool) -> No
     assert rejections(node) == []
     if not restarted:
         node.receive("n2", forward(term, sequence=2))
-        assert rejections(node) == [(2, Refusal.NO_LEADER)], "this batch was never appended"
+        assert rejections(node) == [(2, RejectionReason.NO_LEADER)], "this batch was never appended"
 
 
 def test_leader_does_not_reject_a_duplicate_of_a_queued_batch() -> None:
@@ -44,4 +44,4 @@ def test_leader_does_not_reject_a_duplicate_of_a_queued_batch() -> None:
     node.receive("n2", forward(term))
     node.receive("n2", forward(term))
     node.receive("n2", forward(term, sequence=2))
-    assert rejections(node) == [(2, Refusal.OVERLOADED)]
+    assert rejections(node) == [(2, RejectionReason.OVERLOADED)]

@@ -12,7 +12,7 @@ from typing import Any
 import pysyncobj.pickle
 import pytest
 
-from cluster.consensus import Applied, NodeInfo, ProposalOutcome, Refusal, Rejected
+from cluster.consensus import Applied, NodeInfo, ProposalOutcome, Rejected, RejectionReason
 from cluster.node.certificates import authority as tls
 from cluster.raft.node import RaftNode, open_node
 from cluster.raft.settings import RaftSettings
@@ -190,7 +190,9 @@ async def test_leader_with_a_full_disk_steps_down_and_recovers(
     await until(lambda: three.leader() not in (None, full), 20)
     await three.write(*(b"meanwhile %d" % number for number in range(5)))
     end = await three.propose(full, b"through the full one")
-    assert isinstance(end, Applied) or (isinstance(end, Rejected) and end.refusal is Refusal.DISK_FULL)
+    assert isinstance(end, Applied) or (
+        isinstance(end, Rejected) and end.rejection is RejectionReason.DISK_FULL
+    )
     free_space()
     await until(lambda: not three.nodes[full].status().disk_full)
     await three.write(b"after")
@@ -237,5 +239,5 @@ async def test_failed_sync_stops_the_node_and_loses_no_acknowledged_write(
     ]
     if isinstance(end, Rejected):
         # An idle journal seals itself, and that sync may have failed before this write started.
-        assert end.refusal is Refusal.STOPPING
+        assert end.rejection is RejectionReason.STOPPING
         assert b"its sync fails" not in commands

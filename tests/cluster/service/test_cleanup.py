@@ -104,7 +104,9 @@ async def test_a_failing_sweep_does_not_hold_up_the_others(
     with monkeypatch.context() as bug:
         sweep_swarm_entries, sweep_files = RULES[c.SweepSwarmEntries], RULES[c.SweepFiles]
         bug.setitem(
-            RULES, c.SweepSwarmEntries, failing(sweep_swarm_entries, lambda _, sweep, __: sweep.peer_id == PEERS[0])
+            RULES,
+            c.SweepSwarmEntries,
+            failing(sweep_swarm_entries, lambda _, sweep, __: sweep.peer_id == PEERS[0]),
         )
         bug.setitem(RULES, c.SweepFiles, failing(sweep_files, lambda _, sweep, __: sweep.group == "stuck"))
         # Create the failing sweep marks first.

@@ -90,10 +90,10 @@ async def test_a_new_version_replaces_an_unchanged_previous_version(
     shared = await ada.share(source, replace=True)
     assert [row.manifest_id for row in await ada.transfers.list()] == [shared.manifest_id]
 
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/boat", there)
-    assert (refused.value.exit_code, refused.value.code) == (Exit.CONFLICT, "target-exists")
-    assert "--replace" in refused.value.hint
+    assert (rejected.value.exit_code, rejected.value.code) == (Exit.CONFLICT, "target-exists")
+    assert "--replace" in rejected.value.hint
     report = await ben.get("boats/boat", there, replace=True)
     got = there / "boat" / "hull" if kind == "folder" else there / "boat"
     assert got.read_bytes() == changed.read_bytes()
@@ -133,9 +133,9 @@ async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, tou
     before = {path.name: path.read_bytes() for path in there.iterdir()}
     (source / "hull").write_bytes(os.urandom(1000))
     await ada.share(source, replace=True)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/boat", there.parent)
-    assert (refused.value.exit_code, refused.value.code) == (Exit.CONFLICT, "target-exists")
+    assert (rejected.value.exit_code, rejected.value.code) == (Exit.CONFLICT, "target-exists")
     report = await ben.get("boats/boat", there.parent, replace=True)
     if touched == "linked":
         assert read(tmp_path / "moved") == before
@@ -195,8 +195,8 @@ async def test_a_mount_point_is_not_replaced(devices: Devices, tmp_path: Path, h
         new = tmp_path / "new"
         new.write_bytes(b"new")
         await ada.share(new, name="boat", replace=True)
-        refused = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
-        assert [detail.partition(": ")[0] for detail in refused.details] == [str(there), f"{there}/hull"]
+        rejected = await fails("not-all-written", ben.get("boats/boat", there.parent, replace=True))
+        assert [detail.partition(": ")[0] for detail in rejected.details] == [str(there), f"{there}/hull"]
         assert read(there) == {"hull": b"old"}
     finally:
         process = await asyncio.create_subprocess_exec("umount", "-l", str(there))
@@ -366,9 +366,9 @@ async def test_get_reads_a_complete_file_before_it_calls_it_verified(
     await ada.share(source)
     await ben.get("boats/boat", there)
     corrupt(there / "boat")
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/boat", there)
-    assert refused.value.exit_code is Exit.CONFLICT
+    assert rejected.value.exit_code is Exit.CONFLICT
     await ben.get("boats/boat", there, replace=True)
     assert (there / "boat").read_bytes() == source.read_bytes()
 
@@ -512,7 +512,7 @@ async def test_a_slow_download_of_an_old_version_does_not_replace_a_newer_one(
 # --- a version that is complete at one path, and downloaded to another ----------------------------
 
 
-@pytest.mark.parametrize("end", ["refused", "failed"])
+@pytest.mark.parametrize("end", ["rejected", "failed"])
 async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
@@ -520,7 +520,7 @@ async def test_a_failed_get_to_another_folder_does_not_end_the_share(
     source.write_bytes(os.urandom(1000))
     ada = await devices.add("ada")
     await ada.share(source)
-    if end == "refused":
+    if end == "rejected":
         there.write_bytes(b"no folder")
     with monkeypatch.context() as patched:
         patched.setattr(update, "rename_new", cut_off)

@@ -179,13 +179,13 @@ async def test_a_download_that_fits_is_not_rejected(
 async def test_a_file_too_large_for_the_file_system_is_not_reported_as_a_full_disk(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(*_: object) -> None:
+    def reject(*_: object) -> None:
         raise OSError(errno.EFBIG, os.strerror(errno.EFBIG))
 
     ben = await with_a_small_share(devices)
-    monkeypatch.setattr(Staging, "reserve", refuse)
-    refused = await fails("file-too-large", ben.get("boats/boat", tmp_path / "there"))
-    assert refused.exit_code is Exit.DENIED
+    monkeypatch.setattr(Staging, "reserve", reject)
+    rejected = await fails("file-too-large", ben.get("boats/boat", tmp_path / "there"))
+    assert rejected.exit_code is Exit.DENIED
 
 
 @pytest.mark.parametrize("kind", ["file", "folder"])

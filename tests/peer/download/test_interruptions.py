@@ -145,13 +145,13 @@ async def paused_halfway(devices: Devices, source: Path, folder: Path) -> Device
     return ben
 
 
-def refuse(*_: object, **__: object) -> None:
+def reject(*_: object, **__: object) -> None:
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 async def stop_before_the_record(ben: Device, there: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(Index, "change", refuse)
+        patched.setattr(Index, "change", reject)
         with pytest.raises(TrimaranError):
             await ben.get("boats/hull.bin", there)
     assert (there / "hull.bin").exists()
@@ -218,7 +218,7 @@ async def test_a_peer_starts_on_a_full_disk_after_a_kill(
         (ben.home / "manifests" / row.manifest_id).unlink()
     with monkeypatch.context() as patched:
         for method in ("write", "transaction"):
-            patched.setattr(StateDatabase, method, refuse)
+            patched.setattr(StateDatabase, method, reject)
         await ben.start()
         assert (await ben.verify("boats/another")).state is State.COMPLETE
     assert (await ben.get("boats/hull.bin", there)).size_bytes == 1 << 20
@@ -233,11 +233,11 @@ async def test_a_new_staging_folder_that_cannot_be_opened_is_deleted(
     ada, ben = await devices.add("ada"), await devices.add("ben")
     await ada.share(source)
 
-    def refuse(*_: object) -> None:
+    def reject(*_: object) -> None:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
     with monkeypatch.context() as patched:
-        patched.setattr(Staging, "reserve", refuse)
+        patched.setattr(Staging, "reserve", reject)
         error = await fails("target-unwritable", ben.get("boats/hull.bin", there))
     assert os.strerror(errno.EMFILE) in error.message
     assert await ben.transfers.list() == []
@@ -280,9 +280,9 @@ async def test_a_download_continues_after_the_disk_was_full(devices: Devices, tm
         with (small / "hog").open("wb", buffering=0) as hog, contextlib.suppress(OSError):
             while True:
                 hog.write(b"x" * 65536)
-        with pytest.raises(TrimaranError) as refused:
+        with pytest.raises(TrimaranError) as rejected:
             await getting
-        assert refused.value.exit_code is Exit.NO_SPACE
+        assert rejected.value.exit_code is Exit.NO_SPACE
         (small / "hog").unlink()
         report = await ben.get("boats/hull", small / "there")
         assert report.reused_bytes > 0
@@ -350,14 +350,14 @@ async def test_a_complete_download_is_saved_when_the_disk_has_space_again(
         with contextlib.suppress(OSError):
             for number in itertools.count():
                 database.put_setting(f"filler {size} {number}", bytes(size))
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await getting
-    assert refused.value.exit_code is Exit.NO_SPACE
+    assert rejected.value.exit_code is Exit.NO_SPACE
     assert [row.state for row in await ben.transfers.list()] == [State.FAILED]
     target = tmp_path / "bens/hull"
     set_full(database, False)
     with monkeypatch.context() as patched:  # Now there is space for the journal, but not for the record.
-        patched.setattr(Index, "change", refuse)
+        patched.setattr(Index, "change", reject)
         with pytest.raises(TrimaranError):
             await ben.get("boats/hull", tmp_path / "bens")
     assert read(source) == read(target)
@@ -365,9 +365,9 @@ async def test_a_complete_download_is_saved_when_the_disk_has_space_again(
         shutil.rmtree(target)
     if then == "it is changed":
         (target / "plank 7").write_bytes(b"the user's own")
-        with pytest.raises(TrimaranError) as refused:
+        with pytest.raises(TrimaranError) as rejected:
             await ben.get("boats/hull", tmp_path / "bens")
-        assert refused.value.exit_code is Exit.CONFLICT
+        assert rejected.value.exit_code is Exit.CONFLICT
         assert (target / "plank 7").read_bytes() == b"the user's own"
         return
     report = await ben.get("boats/hull", tmp_path / "bens")
@@ -416,9 +416,9 @@ def test_only_one_process_can_lock_a_home(tmp_path: Path) -> None:
     home = Home(tmp_path / "ben")
     home.lock()
     other = Home(tmp_path / "ben")
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         other.lock()
-    assert str(os.getpid()) in refused.value.message
+    assert str(os.getpid()) in rejected.value.message
     home.unlock()
     other.lock()
     other.unlock()

@@ -51,9 +51,9 @@ async def test_only_corrupt_pieces_of_a_complete_file_are_fetched_again(
     await fails("integrity", ben.verify("boats/boat"))
     assert [row.state for row in await ben.transfers.list()] == [State.CHANGED]
     await ben.restart()
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/boat", there)
-    assert "--replace" in refused.value.hint
+    assert "--replace" in rejected.value.hint
     ben.internals.engine.catalog.show_group(
         "boats", tries_again=True
     )  # This simulates a user who has rejoined the group.

@@ -19,10 +19,10 @@ from trimaran.errors import TrimaranError
 from trimaran.reports import State
 
 
-@pytest.mark.parametrize("verb", ["pause", "cancel"])
+@pytest.mark.parametrize("method", ["pause", "cancel"])
 @pytest.mark.parametrize("step", ["reuse", "apply_plan"])
 async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
-    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, verb: str
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, method: str
 ) -> None:
     source, there = tmp_path / "boat", tmp_path / "there"
     source.write_bytes(os.urandom(1_000_000))
@@ -43,7 +43,7 @@ async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     monkeypatch.setattr(owner, step, held_up)
     getting = asyncio.create_task(ben.get("boats/boat", there, replace=True))
     await until(reached.is_set)
-    ending = asyncio.create_task(getattr(ben.transfers, verb)("boats/boat"))
+    ending = asyncio.create_task(getattr(ben.transfers, method)("boats/boat"))
     await asyncio.wait({ending}, timeout=0.3)
     too_soon = ending.done()
     go.set()
@@ -51,7 +51,7 @@ async def test_staging_is_not_closed_or_deleted_while_a_thread_uses_it(
     assert not too_soon
     if step == "apply_plan":  # The download completed before it could be cancelled.
         assert isinstance(said, TrimaranError) and said.code == "complete"
-    is_paused = (step, verb) == ("reuse", "pause")
+    is_paused = (step, method) == ("reuse", "pause")
     assert [row.state for row in await ben.transfers.list()] == [
         State.PAUSED if is_paused else State.COMPLETE
     ]

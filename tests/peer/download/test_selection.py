@@ -75,8 +75,8 @@ async def test_files_copied_by_hand_are_reused_and_other_files_are_left_alone(
     changed = there / "photos/day1/img0.jpg"
     right = changed.read_bytes()
     changed.write_bytes(b"mine" + right[4:])
-    refused = await fails("target-exists", ben.get("boats/photos", there))
-    assert refused.exit_code is Exit.CONFLICT and "day1/img0.jpg" in refused.message
+    rejected = await fails("target-exists", ben.get("boats/photos", there))
+    assert rejected.exit_code is Exit.CONFLICT and "day1/img0.jpg" in rejected.message
     assert changed.read_bytes()[:4] == b"mine"
     changed.write_bytes(right)
     await ben.get("boats/photos", there)

@@ -215,7 +215,7 @@ async def test_a_pinned_version_stays_in_a_synced_directory(
         await ana.share(write(tmp_path / "plan", one=text), replace=True)
         await arrives(crew / "plan/one", text)
     await ben.get("boats/plan@1", crew, replace=True)
-    await ben.until_held_back("plan", "pinned")
+    await ben.until_skipped("plan", "pinned")
     assert (crew / "plan/one").read_text() == "1"
 
 
@@ -326,7 +326,7 @@ async def test_a_rename_moves_and_fills_only_what_came_from_the_group(
     await mal.mv("boats/gone", "mine")
     await mal.mv("boats/taken", "moved")
     await mal.share(write(tmp_path / "gone", script="mal's"), replace=True)
-    await vic.until_held_back("mine", "target-exists")
+    await vic.until_skipped("mine", "target-exists")
     await arrives(crew / "moved/readme", "taken")
     assert names(crew / "mine") == names(crew / "taken") == {"diary"}
 
@@ -337,9 +337,9 @@ async def test_no_share_arrives_at_the_path_of_another(devices: Devices, crew: P
     await mal.share(first := write(tmp_path / "a", readme="hello"))
     await arrives(crew / "a/readme", "hello")
     await mal.mv("boats/a", ".hidden")
-    await vic.until_held_back(".hidden", "rename-blocked")
+    await vic.until_skipped(".hidden", "rename-blocked")
     await mal.share(shutil.copytree(first, tmp_path / "twin"), name="a")
-    await vic.until_held_back("a", "target-exists")
+    await vic.until_skipped("a", "target-exists")
 
 
 async def test_guessing_one_file_does_not_take_over_a_directory(
@@ -349,4 +349,4 @@ async def test_guessing_one_file_does_not_take_over_a_directory(
     write(crew / "mine", licence="MIT", diary="vic's")
     await vic.sync.add("boats", crew)
     await mal.share(write(tmp_path / "mine", licence="MIT"))
-    await vic.until_held_back("mine", "target-exists")
+    await vic.until_skipped("mine", "target-exists")

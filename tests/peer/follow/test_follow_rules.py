@@ -28,12 +28,12 @@ def test_filters_and_size_limits_select_shares() -> None:
     ]
     plan = Rules(options).plan(files)
     assert plan.coming == ["photos", "plan.odt"]
-    assert [(name, held.code) for name, held in plan.held_back.items()] == [
+    assert [(name, held.code) for name, held in plan.skipped.items()] == [
         ("draft.odt", "excluded"),
         ("film.mkv", "not-included"),
         ("large.odt", "too-large"),
     ]
-    assert all(skipped.is_intentional for skipped in plan.held_back.values())
+    assert all(skipped.is_intentional for skipped in plan.skipped.values())
 
 
 def test_deliberate_skips_are_distinguished_from_failures() -> None:
@@ -50,7 +50,7 @@ def test_deliberate_skips_are_distinguished_from_failures() -> None:
     ]
     plan = Rules(SyncOptions()).plan(files)
     assert not plan.coming
-    assert {name: held.kind for name, held in plan.held_back.items()} == {
+    assert {name: held.kind for name, held in plan.skipped.items()} == {
         "deleted": Kind.DELETED,
         "earlier": Kind.UNWANTED,
         "waiting": Kind.WAITING,

@@ -58,7 +58,7 @@ async def test_a_new_version_replaces_the_old_one_which_goes_to_the_trash(
         plan.write_text(text)
         await ana.share(plan, replace=True)
         await arrives(crew / "plan.odt", text)
-    await ben.until_sync(lambda report: (report.here, report.coming, report.held_back) == (1, 0, []))
+    await ben.until_sync(lambda report: (report.here, report.coming, report.skipped) == (1, 0, []))
     assert await in_trash(ben) == ["first", "second"]
 
 
@@ -81,7 +81,7 @@ async def test_local_edits_and_deletions_are_preserved(
     await ben.until_sync(
         lambda report: [conflict.path for conflict in report.conflicts] == [str(crew / "plan.odt")]
     )
-    await ben.until_held_back("other.odt", "deleted-locally")
+    await ben.until_skipped("other.odt", "deleted-locally")
     assert (crew / "plan.odt").read_text() == "mine!"
     assert (crew / "plan.conflict.odt").read_text() == "second"
     assert not (crew / "other.odt").exists()
@@ -96,7 +96,7 @@ async def test_an_unrelated_file_with_the_same_name_is_preserved(
     ana, ben = await devices.add("ana"), await devices.add("ben")
     await ana.share(plan)
     await ben.sync.add("boats", write(crew, {"plan.odt": "mine!"}))
-    await ben.until_held_back("plan.odt", "target-exists")
+    await ben.until_skipped("plan.odt", "target-exists")
     assert (crew / "plan.odt").read_text() == "mine!"
 
 
@@ -105,7 +105,7 @@ async def test_shares_wait_before_the_disk_is_full(devices: Devices, plan: Path,
     await ana.share(plan)
     with disk_space(total_bytes=1000, free_bytes=52):
         await ben.sync.add("boats", crew)
-        await ben.until_held_back("plan.odt", "no-space")
+        await ben.until_skipped("plan.odt", "no-space")
         assert not (crew / "plan.odt").exists()
     await arrives(crew / "plan.odt", "first")
 
@@ -141,7 +141,7 @@ async def test_a_version_that_the_user_published_is_never_evicted(
     await ana.share(plan, replace=True)
     await arrives(crew / "plan.odt", "a" * size)
     await ana.share(random_file(tmp_path / "more", size))  # It would fit without the trash.
-    await ben.until_held_back("more", "no-room")
+    await ben.until_skipped("more", "over-quota")
     assert await in_trash(ben) == ["b" * size]
 
 
@@ -200,7 +200,7 @@ async def test_an_unavailable_file_does_not_block_the_rest_of_its_share(
     await ben.sync.add("boats", crew)
     for name in ("a", "log", "z"):
         await arrives(crew / "run" / name, name)
-    (held,) = (await ben.until_held_back("run", "missing-pieces")).held_back
+    (held,) = (await ben.until_skipped("run", "missing-pieces")).skipped
     assert "state" in held.why and held.since
     await ana.share(run, replace=True)
     await arrives(crew / "run/state", "STATE")
@@ -213,7 +213,7 @@ async def test_patterns_apply_inside_directories(devices: Devices, crew: Path, t
     )
     await ana.share(write_paths(tmp_path / "texts", "a.txt"))
     await ben.sync.add("boats", crew, include=["*.jpg"], exclude=["draft*"])
-    await ben.until_held_back("texts", "not-included")
+    await ben.until_skipped("texts", "not-included")
     await ben.until_sync(lambda report: report.here == 1)
     found = {str(path.relative_to(crew)) for path in crew.glob("[!.]*/**/*")}
     assert found == {"shoot/a.jpg", "shoot/day", "shoot/day/b.jpg"}
@@ -238,7 +238,7 @@ async def test_replaced_files_are_evicted_for_the_quota_and_deleted_files_are_no
         await ana.share(write(data, {old: None, new: new * size}), replace=True)
         if new == "a":
             await ben.until_sync(lambda report: report.here == 1 and (crew / "data/a").exists())
-    (held,) = (await ben.until_held_back("data", "no-room")).held_back
+    (held,) = (await ben.until_skipped("data", "over-quota")).skipped
     assert "trimaran trash list" in held.why
     assert "5" * size in await in_trash(ben)
     await ben.trash.empty()
@@ -253,7 +253,7 @@ async def test_removed_shares_count_toward_the_quota(devices: Devices, crew: Pat
     await arrives(crew / "a", "a" * 200_000)
     await ana.rm("boats/a")
     await ana.share(tmp_path / "b")
-    await ben.until_held_back("b", "no-room")
+    await ben.until_skipped("b", "over-quota")
     (crew / "a").unlink()
     await arrives(crew / "b", "b" * 200_000)
 
@@ -298,9 +298,9 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
         await ana.share(write_paths(tmp_path / str(number), *paths), name=name, allow_secrets=["*"])
     await ben.sync.add("boats", crew)
     report = await ben.until_sync(
-        lambda report: [skipped.code for skipped in report.held_back] == ["unsafe-path"] * 5
+        lambda report: [skipped.code for skipped in report.skipped] == ["unsafe-path"] * 5
     )
-    assert all("trimaran get" in skipped.why for skipped in report.held_back)
+    assert all("trimaran get" in skipped.why for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
     await ben.until_sync(lambda report: report.here == 1)
     assert names(crew) == {".trimaran", "code"}
@@ -347,7 +347,7 @@ async def test_unavailable_shares_do_not_block_others(
         await cho.stop()
     await ben.sync.add("boats", crew)
     await arrives(crew / "plan.odt", "first")
-    await ben.until_sync(lambda report: len(report.held_back) == 6)
+    await ben.until_sync(lambda report: len(report.skipped) == 6)
     await ana.share(tmp_path / "chos/6")
     await arrives(crew / "6", "6")
 

@@ -149,7 +149,7 @@ async def test_a_synced_copy_is_renamed_without_a_download(
     assert (crew / "final/weights").stat().st_ino == inode
 
     await ana.mv("boats/final", ".git")
-    await ben.until_held_back(".git", "rename-blocked")
+    await ben.until_skipped(".git", "rename-blocked")
     assert names(crew) == {".trimaran", "final"}
 
 

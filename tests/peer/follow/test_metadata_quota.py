@@ -42,12 +42,12 @@ async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
         await mal.publish(name, incompressible_manifest(4500))
     if role == "sync":
         await ben.sync.add("boats", tmp_path / "crew", quota_bytes=MIB)
-        await ben.until_sync(lambda report: "no-room" in [skipped.code for skipped in report.held_back])
+        await ben.until_sync(lambda report: "over-quota" in [skipped.code for skipped in report.skipped])
     else:
         await devices.promote("ben")
         await ben.replicas.add("boats", tmp_path / "crew", quota_bytes=MIB)
         await eventually(
-            ben.replicas.local, lambda found: "no-room" in [skipped.code for skipped in found[0].held_back]
+            ben.replicas.local, lambda found: "over-quota" in [skipped.code for skipped in found[0].skipped]
         )
     await until(lambda: len(mal.sent_manifests) == 3)
     await ana.share(write(tmp_path, plan="honest") / "plan")
@@ -108,7 +108,7 @@ async def test_chunk_lists_do_not_use_up_the_free_space_of_the_home(
         disk_space(total_bytes=1000 * GIB, free_bytes=GIB, below=ben.home),
     ):
         await ben.sync.add("boats", tmp_path / "crew")
-        await ben.until_held_back("bait", "no-space")
+        await ben.until_skipped("bait", "no-space")
 
 
 async def test_received_manifests_are_decoded_one_at_a_time(

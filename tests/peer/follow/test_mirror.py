@@ -138,7 +138,7 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
     ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=3600))
     model = tmp_path / "crew/model"
 
-    async def until_standing(sync_status: str) -> None:
+    async def until_sync_status(sync_status: str) -> None:
         await eventually(
             lambda: ana.rollout("boats/model"),
             lambda report: [device.sync_status for device in report.followers] == [sync_status],
@@ -146,13 +146,13 @@ async def test_a_local_change_fails_the_rollout_only_if_it_cannot_be_reverted(
 
     await ana.share(write(tmp_path / "model", MODEL))
     await ben.sync.add("boats", model.parent, mode="mirror")
-    await until_standing("done")
+    await until_sync_status("done")
     write(model, {"config": "edited"})
     await fails("integrity", ben.verify("boats/model"))
     await ben.sync.list()  # This plans, but does not rescan.
-    await until_standing("fetching")
+    await until_sync_status("fetching")
 
     with disk_space(total_bytes=1 << 30, free_bytes=0):
         await ben.sync.add("boats", model.parent, mode="mirror")
-        await until_standing("failed")
+        await until_sync_status("failed")
     assert read(model) == MODEL | {"config": "edited"}

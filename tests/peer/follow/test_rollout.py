@@ -203,7 +203,7 @@ async def test_neither_waiting_shares_nor_a_lost_leader_disturb_a_rollout(
     assert [(await ana.rollout(f"boats/{name}")).fetching for name in ("junk0", "junk32")] == [1, 1]
     (held,) = (
         skipped
-        for skipped in (await ben.until_held_back("junk32", "no-peers")).held_back
+        for skipped in (await ben.until_skipped("junk32", "no-peers")).skipped
         if skipped.name == "junk32"
     )
     await until_rollout(ana, lambda report: report.followers[0].why == held.why, "junk32")
@@ -285,7 +285,9 @@ def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
     for span in report.spans:
         told |= {f"f{n}": span.sync_status for n in range(span.first_file_id, span.last_file_id + 1)}
     told |= {note.name: note.sync_status for note in report.notes}
-    wrong = {name: sync_status for name, sync_status in told.items() if sync_status != files[name].sync_status}
+    wrong = {
+        name: sync_status for name, sync_status in told.items() if sync_status != files[name].sync_status
+    }
     if done_every > 2:
         assert not wrong
     elif other == "unwanted":

@@ -49,9 +49,9 @@ def test_the_database_keeps_its_content(tmp_path: Path) -> None:
     assert repr((database.copies(), database.offers())) == repr(([copy], []))
     database.close()
     (tmp_path / "bad.db").write_bytes(b"not a database, whatever its name says" * 100)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         StateDatabase(tmp_path / "bad.db")
-    assert "bad.db" in refused.value.message
+    assert "bad.db" in rejected.value.message
 
 
 def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_space_again(tmp_path: Path) -> None:
@@ -61,9 +61,9 @@ def test_a_full_disk_is_reported_and_writes_succeed_when_there_is_space_again(tm
         lambda: database.put_setting("known", bytes(100_000)),
         lambda: database.put_pending("publish/g/n", "key", bytes(100_000)),
     ):
-        with pytest.raises(OSError, match="No space left") as refused:
+        with pytest.raises(OSError, match="No space left") as rejected:
             write()
-        assert refused.value.errno == errno.ENOSPC
+        assert rejected.value.errno == errno.ENOSPC
     assert database.setting("known") is None
     full(database, False)
     database.put_setting("known", bytes(100_000))

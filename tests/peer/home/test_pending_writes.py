@@ -137,7 +137,7 @@ async def test_a_key_is_used_until_the_outcome_is_known(tmp_path: Path) -> None:
         seen.append(key)
         raise UnknownOutcome("lost", idempotency_key=key)
 
-    async def refused(key: str) -> None:
+    async def rejected(key: str) -> None:
         seen.append(key)
         raise ApiProblem(
             Problem(
@@ -167,9 +167,9 @@ async def test_a_key_is_used_until_the_outcome_is_known(tmp_path: Path) -> None:
     database = StateDatabase(tmp_path / "state.db")
     writes = PendingWrites(database)
     with pytest.raises(ApiProblem):
-        await writes.once("join/ana/crew", refused, body=b"other")
+        await writes.once("join/ana/crew", rejected, body=b"other")
     assert seen[3] == seen[2], "it survives a restart"
-    assert await writes.once("join/ana/crew", done, body=b"other") not in seen[:4], "a refusal is an end"
+    assert await writes.once("join/ana/crew", done, body=b"other") not in seen[:4], "a rejection is an end"
     assert await writes.once("join/ana/crew", done, body=b"other") != seen[4], "and so is an answer"
     database.close()
 

@@ -35,7 +35,7 @@ async def http() -> AsyncIterator[aiohttp.ClientSession]:
 @pytest.fixture
 async def ana(devices: Devices) -> Device:
     """The owner of a group that allows public links."""
-    ana = await devices.add("ana", guests=LOOPBACK)
+    ana = await devices.add("ana", public_links=LOOPBACK)
     await ana.configure_group(public_links=True)
     return ana
 
@@ -148,7 +148,7 @@ async def test_a_link_needs_the_owners_permission_and_expires(
     await ana.configure_group(public_links=False)
     with pytest.raises(TrimaranError) as rejected:
         await ana.links.create(f"boats/{NAME}", valid_seconds=60)
-    assert rejected.value.code == "guest-links-off"
+    assert rejected.value.code == "public-links-off"
     await ana.configure_group(public_links=True)
     long, short = [await ana.links.create(f"boats/{NAME}", valid_seconds=seconds) for seconds in (3600, 1)]
     await until_gone(http, short)
@@ -169,7 +169,7 @@ async def test_links_have_the_same_url_after_a_restart(
 ) -> None:
     content, link = await share_and_link(ana, tmp_path)
     await ana.stop()
-    await ana.start(guests=PublicLinkAddress())  # The home remembers the port.
+    await ana.start(public_links=PublicLinkAddress())  # The home remembers the port.
     [listed] = await ana.links.list()
     assert listed.url == link.url
     async with asyncio.timeout(10):
@@ -240,7 +240,7 @@ async def test_a_link_serves_the_unchanged_files_after_a_new_version_and_nothing
     for is_restarted in (False, True):
         if is_restarted:
             await ana.stop()
-            await ana.start(guests=PublicLinkAddress())  # The home remembers the port.
+            await ana.start(public_links=PublicLinkAddress())  # The home remembers the port.
 
             async def is_served() -> bool:
                 with suppress(aiohttp.ClientError):

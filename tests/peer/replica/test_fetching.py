@@ -50,11 +50,11 @@ async def test_a_forged_entry_with_the_manifest_of_a_file_does_not_block_that_fi
         await crew.add_replica("ben", quota_bytes=1 << 20)  # For now, only the alias fits.
         await eventually(
             lambda: crew.report("ben"),
-            lambda report: "alias" in [skipped.name for skipped in report.held_back],
+            lambda report: "alias" in [skipped.name for skipped in report.skipped],
         )
         await crew.reconcile("ben")
-        codes = {skipped.name: skipped.code for skipped in (await crew.report("ben")).held_back}
-    assert codes == {"alias": "bad-manifest", "thesis": "no-room"}
+        codes = {skipped.name: skipped.code for skipped in (await crew.report("ben")).skipped}
+    assert codes == {"alias": "bad-manifest", "thesis": "over-quota"}
 
 
 async def test_a_slow_version_blocks_no_newer_one_and_arrives_later(crew: Crew) -> None:

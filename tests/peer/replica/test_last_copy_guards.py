@@ -41,7 +41,12 @@ def test_a_replica_releases_only_what_others_hold(
     assignment: dict[str, Any], held: dict[str, Any], expected: Leave | None
 ) -> None:
     over_replicated = t.AssignmentView(
-        name="f", versions=[version(1), version(2)], first=None, under_replicated=None, over_replicated=True, covered=[2]
+        name="f",
+        versions=[version(1), version(2)],
+        first=None,
+        under_replicated=None,
+        over_replicated=True,
+        covered=[2],
     )
     released = Held(exists=True, whole={"m2"}, is_placed=True, is_released=True)
     decision = decide(replace(over_replicated, **assignment), replace(released, **held), lambda _: True)
@@ -52,7 +57,9 @@ def test_a_replica_releases_only_what_others_hold(
 def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(
     change: dict[str, Any],
 ) -> None:
-    answer = t.AssignmentsResponse(assignments=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10)
+    answer = t.AssignmentsResponse(
+        assignments=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10
+    )
     withdrawn = ReplicaVersion(number=1, era=0, revision=10)
     assert not is_forgotten(withdrawn, version(2), answer)
     assert is_forgotten(replace(withdrawn, **change), version(2), answer)
@@ -74,7 +81,7 @@ async def test_a_released_file_is_retained_for_a_day_and_ten_minutes_of_uptime(c
     await crew.reconcile("ben")
     crew.advance_clock("ben", 2 * DAY_SECONDS)
     await (await crew.start("cho")).log("boats/model")  # This sends her announcements first.
-    assert await stays(), "the other keeper was off"
+    assert await stays(), "the other replica was off"
 
     away = (folder / ".trimaran/replica").rename(crew.directory / "away")
     await crew.reconcile("ben")
@@ -93,11 +100,11 @@ async def test_a_release_that_is_rejected_releases_nothing(
     await crew.add_replica("cho")
     await crew.share(write(crew.directory / "model", notes=b"1"))
 
-    async def refuse(*_: object) -> t.ClaimsResponse:
+    async def reject(*_: object) -> t.ClaimsResponse:
         """This happens when another replica released the file first."""
         return t.ClaimsResponse(claimed=[], released=[])
 
-    monkeypatch.setattr(TrackerClient, "change_claims", refuse)
+    monkeypatch.setattr(TrackerClient, "change_claims", reject)
     async with crew.suspended("cho"):
         await crew.set_replication_factor(1)
         await crew.reconcile("ben")
@@ -189,10 +196,10 @@ async def test_a_duplicate_stays_if_the_other_is_corrupt(crew: Crew, monkeypatch
     for content in (b"a", b"b", b"a"):
         await crew.share(write(crew.directory / "model", notes=content))
     await until(lambda: (folder / "model/notes").read_bytes() == b"a")
-    keeper = crew["ben"].internals.engine.keepers.by_group["boats"]
-    async with keeper.lock:  # This prevents the repair.
+    replica = crew["ben"].internals.engine.replicas.by_group["boats"]
+    async with replica.lock:  # This prevents the repair.
         flip_bit(folder / "model/notes")
-        await tidy(keeper.holder, *keeper.holder.copies.values())
+        await tidy(replica.holder, *replica.holder.copies.values())
         assert b"a" in stored_contents(folder)
 
 

@@ -50,7 +50,7 @@ async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Cre
     await crew["ana"].replicas.approve("boats", "cho/cho")
     await says(crew, "trimaran group config boats replication_factor 2")
     await crew.set_replication_factor(2)
-    assert (await says(crew, YES)).waiting_keepers == ["dan/ben"]
+    assert (await says(crew, YES)).waiting_replicas == ["dan/ben"]
 
 
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:
@@ -184,7 +184,7 @@ async def test_the_wait_outlasts_a_tracker_outage(crew: Crew) -> None:
     await until(lambda: any(event.state is State.WAITING and "tracker" in event.message for event in told))
     await reachable(crew.trackers)
     report = await asyncio.wait_for(waiting, 60)
-    assert (report.is_waiting, report.version, report.keepers) == (False, 1, 1)
+    assert (report.is_waiting, report.version, report.replicas) == (False, 1, 1)
     assert (crew.replica("ben") / "model/weights").read_bytes() == b"2"
     await until((crew.replica("ben") / "given-up").exists)
     assert "secret" not in [

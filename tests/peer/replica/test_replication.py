@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.replica import keeper
+from peer.replica import replica
 from peer.storage.trash import TRASH
 from state_machine import limits
 from testkit.files import corrupt, read, write
@@ -38,7 +38,7 @@ async def test_after_share_wait_all_versions_survive_the_loss_of_the_publisher(c
 async def test_the_wait_needs_a_replica_on_another_device(crew: Crew) -> None:
     model = write(crew.directory / "model", weights=b"1")
     await crew.add_replica("ben", machine="ana")
-    await fails("no-keeper", crew.share(model))
+    await fails("no-replica", crew.share(model))
     assert await crew["ana"].ls("boats") == []
     await crew.share(model, wait=False)
     await crew.until_replicated("model", 1)
@@ -61,9 +61,9 @@ async def test_the_replica_of_a_member_counts_when_an_admin_has_accepted_it(crew
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await crew.reconcile("ben")
     assert stored_contents(crew.replica("ben")) == []
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await crew["ben"].replicas.approve("boats", ben.peer_id)
-    assert refused.value.exit_code == Exit.DENIED
+    assert rejected.value.exit_code == Exit.DENIED
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
 
@@ -95,7 +95,7 @@ async def test_a_day_offline_triggers_re_replication_and_the_extra_copy_is_relea
     crew.backdate_shutdown("ben", DAY_MS // 2)
     assert await crew.replica_counts("model") == [1, 1]
     metrics = (await crew.trackers.call("GET", "/metrics")).body.decode().splitlines()
-    assert {'trimaran_keepers{state="silent"} 1.0', "trimaran_files_under_replicated 1.0"} <= set(metrics)
+    assert {'trimaran_replicas{state="silent"} 1.0', "trimaran_files_under_replicated 1.0"} <= set(metrics)
     await crew.reconcile("dan")
     await crew.until_replicated("model", 2, 2)
     assert stored_contents(spare) == sorted({*first.values(), *second.values()})
@@ -162,7 +162,7 @@ async def test_losing_access_deletes_nothing_on_a_replica(crew: Crew, end: str) 
 async def test_a_monthly_scrub_finds_bit_rot_and_repairs_it_from_two_corrupt_copies(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keeper, "PARTS_FACTOR", 1)
+    monkeypatch.setattr(replica, "PARTS_FACTOR", 1)
     for user in ("ben", "cho"):
         await crew.start(user, timings=fast(rescan_seconds=0.2))
     folders = [await crew.add_replica("ben"), await crew.add_replica("cho")]
@@ -215,26 +215,26 @@ async def test_verify_reads_the_history_too(crew: Crew) -> None:
     await crew.until_replicated("model", 0, 1)
 
 
-@pytest.mark.parametrize("meanwhile", ["nothing", "the keeper is off", "another file has its name"])
+@pytest.mark.parametrize("meanwhile", ["nothing", "the replica is off", "another file has its name"])
 async def test_an_admin_restores_a_removed_file_with_its_history(crew: Crew, meanwhile: str) -> None:
     folder = await crew.add_replica("ben")
     first, second = await crew.share_two_versions()
     await crew["ana"].unshare("boats/model")
-    if meanwhile == "the keeper is off":
+    if meanwhile == "the replica is off":
         await crew["ben"].stop()
     await crew["ana"].rm("boats/model")
-    if meanwhile != "the keeper is off":
+    if meanwhile != "the replica is off":
         await until(lambda: not (folder / "model").exists())
     if meanwhile == "another file has its name":
         await crew.share(write(crew.directory / "other/model", notes=b"other"), replace=False)
         assert read(folder / "model") == {"notes": b"other"}
-        with pytest.raises(TrimaranError) as refused:
+        with pytest.raises(TrimaranError) as rejected:
             await crew["ana"].restore("boats/model")
-        assert refused.value.exit_code == Exit.CONFLICT
+        assert rejected.value.exit_code == Exit.CONFLICT
         await crew["ana"].mv("boats/model", "other")
     assert [file.name for file in await crew["ana"].files.deleted("boats")] == ["model"]
     restored = await crew["ana"].restore("boats/model")
-    if meanwhile == "the keeper is off":
+    if meanwhile == "the replica is off":
         await crew.start("ben")
     await crew.until_replicated("model", 1, 1)
     await until(lambda: (folder / "model/more").exists())
@@ -252,12 +252,12 @@ async def test_a_removed_file_can_be_restored_only_while_a_replica_has_it(crew: 
 
     async def holders() -> list[str]:
         (file,) = await crew["ana"].files.deleted("boats")
-        return [replica.user for replica in file.keepers]
+        return [replica.user for replica in file.replicas]
 
     await crew["ben"].replicas.remove("boats")
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await crew["ana"].restore("boats/model")
-    assert (refused.value.exit_code, await holders()) == (Exit.CONFLICT, [])
+    assert (rejected.value.exit_code, await holders()) == (Exit.CONFLICT, [])
     await crew.add_replica("ben")
     await crew.reconcile("ben")
     assert await holders() == ["ben"]
@@ -297,7 +297,7 @@ async def test_a_replica_does_not_serve_a_removed_file_by_its_hash(crew: Crew) -
     await until(lambda: not (crew.replica("ben") / "model").exists())
     manifest = engine.store.manifest(shared.manifest_id)
     assert manifest is not None
-    group = engine.keepers.by_group["boats"].keeping.group
+    group = engine.replicas.by_group["boats"].keeping.group
     assert engine.store.places(group, [manifest.files[0].file_hash]) == {}
 
 
@@ -371,24 +371,24 @@ async def test_orphaned_versions_are_retained_and_can_be_republished(crew: Crew)
     assert (await crew.report("ben")).forgotten == []
 
 
-async def forget_what_follows_version_1(crew: Crew, *keepers: str) -> None:
+async def forget_what_follows_version_1(crew: Crew, *replicas: str) -> None:
     """The trackers forget version 2 of `model`, and all of `later`. Only the replicas have them."""
     model = write(crew.directory / "model", notes=b"1")
     await crew.share(model, wait=False)
     snapshot = crew.snapshot()
-    for user in keepers:
+    for user in replicas:
         await crew.add_replica(user)
-    await crew.until_replicated("model", len(keepers))
+    await crew.until_replicated("model", len(replicas))
     await crew.share(write(model, notes=b"2"))
     await crew.share(write(crew.directory / "later", notes=b"later"))
-    await crew.reconcile(*keepers)
-    for user in ("ana", *keepers):
+    await crew.reconcile(*replicas)
+    for user in ("ana", *replicas):
         await crew[user].stop()
     crew.trackers.restore(snapshot)
-    for user in keepers:
+    for user in replicas:
         await crew.start(user)
-    await crew.reconcile(*keepers)
-    for user in keepers:
+    await crew.reconcile(*replicas)
+    for user in replicas:
         assert await forgotten(crew, user) == [("later", [1]), ("model", [2])]
 
 
@@ -431,7 +431,7 @@ async def test_a_full_replica_reports_it_and_leaves_the_file_to_another(crew: Cr
     await crew.until_replicated("model", 1)
 
     async def is_full() -> bool:
-        return any(replica.full for replica in (await crew["ana"].replicas.list("boats")).keepers)
+        return any(replica.full for replica in (await crew["ana"].replicas.list("boats")).replicas)
 
     await until(is_full)
     assert (await crew.report("ben")).is_full
@@ -459,7 +459,7 @@ async def test_an_unmounted_directory_does_not_count_and_a_moved_one_is_not_fetc
 async def test_a_replica_rejects_a_directory_that_has_other_files(crew: Crew) -> None:
     mine = write(crew.directory / "mine", model=b"my own")
     await fails("folder-in-use", crew["ana"].replicas.add("boats", mine))
-    assert (await crew["ana"].replicas.list("boats")).keepers == []
+    assert (await crew["ana"].replicas.list("boats")).replicas == []
 
 
 async def test_a_replica_directory_of_an_older_build_is_rejected_and_untouched(crew: Crew) -> None:
@@ -467,7 +467,7 @@ async def test_a_replica_directory_of_an_older_build_is_rejected_and_untouched(c
     old = write(crew.directory / "old", model=b"from an older cluster")
     (old / ".trimaran").mkdir()
     # Ids start again in a new cluster, so the old marker can name the same group. The current directory is gone.
-    marker.rename(old / ".trimaran/keeper")
+    marker.rename(old / ".trimaran/replica")
     before = {path: path.is_file() and path.read_bytes() for path in old.rglob("*")}
     await fails("folder-in-use", crew["ana"].replicas.add("boats", old))
     assert {path: path.is_file() and path.read_bytes() for path in old.rglob("*")} == before
@@ -500,7 +500,7 @@ async def test_the_last_copies_of_a_device_are_named(crew: Crew) -> None:
     await (await crew.start("ben")).get("boats/twice", crew.directory / "bens")
     await eventually(lambda: crew["ana"].files.info("boats/twice"), lambda info: info.seeders == 2)
     await crew["ben"].stop()
-    assert (await crew["ana"].replicas.last_copies("boats", computer="all")).names == ["alone"]
+    assert (await crew["ana"].replicas.last_copies("boats", device="all")).names == ["alone"]
     await fails("last-copy", crew["ana"].unshare("boats/alone"))
     crew.backdate_shutdown("ben", 2 * DAY_MS)
     assert (await crew["ana"].replicas.last_copies("boats")).names == ["alone", "twice"]
@@ -520,8 +520,8 @@ async def test_the_last_copies_of_a_replica_include_earlier_versions_and_removed
         return found.files, found.earlier_versions, found.removed_files
 
     listed = await crew["ana"].replicas.list("boats")
-    assert await last("ben") == await last("ben", computer="all") == (0, 1, 1)
-    assert await last("ana", computer=f"ben/{listed.keepers[0].computer}") == (0, 1, 1)
+    assert await last("ben") == await last("ben", device="all") == (0, 1, 1)
+    assert await last("ana", device=f"ben/{listed.replicas[0].device}") == (0, 1, 1)
     assert await last("ana") == (0, 0, 0)
 
 
@@ -573,7 +573,7 @@ async def test_a_replica_without_space_for_a_new_version_gives_up_its_assignment
     model = write(crew.directory / "model", notes=b"1")
     await crew.share(model)
     await crew.share(write(model, weights=BIG), wait=False)
-    own = crew["ben"].internals.engine.keepers.by_group["boats"]
+    own = crew["ben"].internals.engine.replicas.by_group["boats"]
     claims = crew.trackers[0].machine.state.claims
     await until(lambda: own._obstacles)
     before = [dict(rows) for _, rows in claims.items()]
@@ -594,7 +594,7 @@ async def test_a_replica_with_as_many_versions_as_a_peer_may_have_is_full(
     monkeypatch.setattr(limits, "SWARM_ENTRIES_PER_PEER_MAX", 1)
     await crew.share(write(crew.directory / "second", notes=b"2"), wait=False)
     await crew.reconcile("ben")
-    assert [skipped.code for skipped in (await crew.report("ben")).held_back] == ["too-many-versions"]
+    assert [skipped.code for skipped in (await crew.report("ben")).skipped] == ["too-many-versions"]
 
 
 async def test_all_versions_count_again_when_the_disk_is_back(crew: Crew) -> None:

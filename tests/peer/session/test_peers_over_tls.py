@@ -123,7 +123,7 @@ async def test_a_revocation_reaches_a_seeder_whose_tracker_has_failed(
         elif trouble == "killed":
             process.kill()
         await kicker.kick_member("boats", user)
-        await until(lambda asker=asker: asker.last_status == 403, what=f"a refusal, with trouble {trouble}")
+        await until(lambda asker=asker: asker.last_status == 403, what=f"a rejection, with trouble {trouble}")
         await asker.stop()
         if trouble == "paused":
             process.resume()

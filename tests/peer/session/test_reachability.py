@@ -35,10 +35,10 @@ async def test_status_reports_whether_other_peers_can_connect(
 async def test_a_tracker_message_ends_with_one_full_stop(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def refuse(*_: object) -> None:
+    async def reject(*_: object) -> None:
         raise Unavailable("The session has expired.")
 
-    monkeypatch.setattr("cluster.client.client.TrackerClient.check_peer", refuse)
+    monkeypatch.setattr("cluster.client.client.TrackerClient.check_peer", reject)
     ada = await devices.add("ada", timings=FREQUENT_CHECKS)
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
@@ -52,7 +52,7 @@ async def test_the_transfer_list_shows_that_this_peer_is_banned(devices: Devices
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
     await devices.ban(ada, (await ada.ls())[0])
-    row = await until_row(ada, lambda row: row.reason_code == "quarantined")
+    row = await until_row(ada, lambda row: row.reason_code == "banned")
     assert "member unban" in row.reason
 
 

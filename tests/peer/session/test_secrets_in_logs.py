@@ -29,16 +29,16 @@ MALFORMED = [
 ]
 
 
-@pytest.mark.parametrize("server", ["guests", "pieces", "page", "tracker"])
+@pytest.mark.parametrize("server", ["public_links", "pieces", "page", "tracker"])
 async def test_malformed_requests_leave_nothing_in_the_log(
     devices: Devices, tmp_path: Path, caplog: pytest.LogCaptureFixture, server: str
 ) -> None:
-    ana = await devices.add("ana", guests=PublicLinkAddress(listen="127.0.0.1:0"))
+    ana = await devices.add("ana", public_links=PublicLinkAddress(listen="127.0.0.1:0"))
     await ana.configure_group(public_links=True)
     (tmp_path / "note").write_text("text")
     await ana.share(tmp_path / "note", "boats")
     urls = {
-        "guests": (await ana.links.create("boats/note", valid_seconds=60)).url,
+        "public_links": (await ana.links.create("boats/note", valid_seconds=60)).url,
         "pieces": f"http://{ana.address}",
         "page": await ana.ui(),
         "tracker": devices.trackers[0].url,

@@ -51,9 +51,9 @@ async def test_a_second_get_fetches_nothing_and_other_content_is_a_conflict(
     again = await ben.get("boats/hull.bin", tmp_path / "there")
     assert (again.received_bytes, again.reused_bytes) == (0, 600_000)
     random_file(tmp_path / "elsewhere/hull.bin", 600_000)
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/hull.bin", tmp_path / "elsewhere")
-    assert refused.value.exit_code is Exit.CONFLICT
+    assert rejected.value.exit_code is Exit.CONFLICT
     copy = tmp_path / "copy/hull.bin"
     copy.parent.mkdir()
     copy.write_bytes(source.read_bytes())
@@ -235,17 +235,17 @@ async def test_what_cannot_be_shared_is_rejected(devices: Devices, tmp_path: Pat
     root = tmp_path / "bad"
     root.mkdir()
     (root / os.fsdecode(b"odd\xff")).touch()
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ada.share(root, "boats")
-    assert refused.value.exit_code is Exit.USAGE
-    assert "odd" in refused.value.message
+    assert rejected.value.exit_code is Exit.USAGE
+    assert "odd" in rejected.value.message
     with pytest.raises(TrimaranError) as missing:
         await ada.share(tmp_path / "not there", "boats")
     assert missing.value.exit_code is Exit.NOT_FOUND
     await devices.trackers.group("rivals", await devices.trackers.user("ben"))
-    with pytest.raises(TrimaranError) as stranger:
+    with pytest.raises(TrimaranError) as outsider:
         await ada.share(root, "rivals")
-    assert stranger.value.exit_code is Exit.DENIED
+    assert outsider.value.exit_code is Exit.DENIED
 
 
 async def test_a_path_that_is_not_utf8_is_rejected_before_anything_is_done(
@@ -261,9 +261,9 @@ async def test_a_path_that_is_not_utf8_is_rejected_before_anything_is_done(
         *(ada.share(path, "boats", name="fine") for path in (odd, tmp_path / "link")),
         ada.get("boats/hull.bin", there),
     ):
-        with pytest.raises(TrimaranError, match="UTF-8") as refused:
+        with pytest.raises(TrimaranError, match="UTF-8") as rejected:
             await call
-        assert refused.value.exit_code is Exit.USAGE
+        assert rejected.value.exit_code is Exit.USAGE
     assert [row.name for row in await ada.transfers.list()] == ["hull.bin"]
 
 
@@ -319,11 +319,11 @@ async def test_a_failed_unshare_keeps_the_share_listed(
     ada = await devices.add("ada")
     shared = await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
 
-    def refuse(*_: object) -> None:
+    def reject(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patched:
-        patched.setattr(ada.internals.session.database, "delete_copy", refuse)
+        patched.setattr(ada.internals.session.database, "delete_copy", reject)
         await fails("no-space", ada.unshare("boats/hull.bin", force=True))
     assert [row.state for row in await ada.transfers.list()] == [State.COMPLETE]
     await ada.unshare("boats/hull.bin", force=True)
@@ -341,9 +341,9 @@ async def test_unshare_withdraws_the_peer_and_keeps_the_file(devices: Devices, t
     assert swarm.json["peers"] == []
     assert source.exists()
     assert await ada.transfers.list() == []
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ada.unshare("boats/hull.bin", force=True)
-    assert refused.value.exit_code is Exit.NOT_FOUND
+    assert rejected.value.exit_code is Exit.NOT_FOUND
 
 
 async def test_a_deleted_copy_leaves_the_other_copy_shared(devices: Devices, tmp_path: Path) -> None:
@@ -371,13 +371,13 @@ async def test_a_piece_that_a_peer_lacked_for_a_moment_is_requested_again(
     await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
     engine = ben.internals.engine
 
-    async def refuse_once(*_: object) -> web.Response:
+    async def reject_once(*_: object) -> web.Response:
         await until(lambda: any(swarm.connections for swarm in engine.swarms))
         patched.undo()
         return web.Response(status=404)
 
     with monkeypatch.context() as patched:
-        patched.setattr(ada.internals.engine.server, "_upload_piece", refuse_once)
+        patched.setattr(ada.internals.engine.server, "_upload_piece", reject_once)
         async with asyncio.timeout(30):
             await ben.get("boats/hull.bin", tmp_path / "there")
 

@@ -13,7 +13,7 @@ from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import Trackers, reachable, unreachable
 from testkit.waiting import until
-from trimaran.reports import Progress, Transfer, State
+from trimaran.reports import Progress, State, Transfer
 
 
 async def all_gone(trackers: Trackers) -> None:

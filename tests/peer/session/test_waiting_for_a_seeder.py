@@ -27,7 +27,7 @@ async def test_a_get_and_a_synced_folder_learn_of_a_returning_seeder(
     await ada.stop()
 
     report = await cho.sync.add("boats", tmp_path / "followed", include=["mast.bin"])
-    assert ("mast.bin", "no-peers") in [(held.name, held.code) for held in report.held_back]
+    assert ("mast.bin", "no-peers") in [(held.name, held.code) for held in report.skipped]
     told: list[Progress] = []
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", on_progress=told.append))
     try:

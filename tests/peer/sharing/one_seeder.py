@@ -162,8 +162,8 @@ class Line(RawLine):
     theirs: web.RequestHandler
 
     @classmethod
-    async def open(cls, seeder: Seeder, *, room_bytes: int = 0) -> Line:
-        return await cls.to(seeder.server, seeder.port, room_bytes=room_bytes)
+    async def open(cls, seeder: Seeder, *, buffer_bytes: int = 0) -> Line:
+        return await cls.to(seeder.server, seeder.port, buffer_bytes=buffer_bytes)
 
     async def ended(self) -> int:
         """Return the number of bytes received before the connection closed."""

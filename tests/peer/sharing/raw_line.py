@@ -16,23 +16,23 @@ class RawLine:
         self.reader, self.writer, self.theirs = reader, writer, theirs
 
     @classmethod
-    async def to(cls, server: PieceServer, port: int, *, room_bytes: int = 0) -> Self:
-        """`room_bytes` is the size of each socket's buffer, or 0 for the system default."""
+    async def to(cls, server: PieceServer, port: int, *, buffer_bytes: int = 0) -> Self:
+        """`buffer_bytes` is the size of each socket's buffer, or 0 for the system default."""
         before = set(server.connections)
         own = socket.socket()
-        if room_bytes:
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, room_bytes)
+        if buffer_bytes:
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer_bytes)
         own.setblocking(False)
         await asyncio.get_running_loop().sock_connect(own, ("127.0.0.1", port))
-        reader, writer = await asyncio.open_connection(sock=own, limit=room_bytes or 1 << 16)
+        reader, writer = await asyncio.open_connection(sock=own, limit=buffer_bytes or 1 << 16)
         async with asyncio.timeout(10):
             while not set(server.connections) - before:
                 await asyncio.sleep(0.01)
         (theirs,) = set(server.connections) - before
-        if room_bytes:
+        if buffer_bytes:
             assert theirs.transport is not None
             theirs.transport.get_extra_info("socket").setsockopt(
-                socket.SOL_SOCKET, socket.SO_SNDBUF, room_bytes
+                socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes
             )
         return cls(reader, writer, theirs)
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster.api.tokens import Claims, sign_token
 from peer.chunks import cut
-from peer.swarm.authorization import AccessRefusedError
+from peer.swarm.authorization import AccessRejectedError
 from peer.swarm.messages import ListsBody, NextBody, PieceBody
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, running_devices
@@ -133,9 +133,9 @@ async def test_a_download_of_a_removed_member_ends(devices: Devices, tmp_path: P
     # The revocation campaign of the chaos tests measures how quickly.
     await until(lambda: asker.last_status == 403)
     await asker.stop()
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await getting
-    assert refused.value.exit_code in (Exit.DENIED, Exit.UNFINISHED)
+    assert rejected.value.exit_code in (Exit.DENIED, Exit.UNFINISHED)
     with pytest.raises(TrimaranError) as again:
         await ben.get("boats/hull.bin", tmp_path / "there")
     assert again.value.exit_code is Exit.DENIED
@@ -222,7 +222,7 @@ async def test_a_new_group_with_the_name_of_a_deleted_one_gets_none_of_its_files
     other = await ada.share(random_file(tmp_path / "other.bin", 1000))
     await until(lambda: attacker.is_served(ada, other.manifest_id))  # Ada serves the new group.
     requester = PieceRequester(ada.address, manifest_id, 4, lambda: attacker.token, None)
-    await until(lambda: requester.refused >= 50)
+    await until(lambda: requester.rejected >= 50)
     await requester.stop()
     assert requester.bytes == 0
 
@@ -339,7 +339,7 @@ async def test_downloads_continue_while_signing_keys_change(
         def counted(token: str | None, peer_id: str | None, group: str | None = None) -> Claims:
             try:
                 claims = check(token, peer_id, group)
-            except AccessRefusedError as error:
+            except AccessRejectedError as error:
                 rejections.append(error.code)
                 raise
             keys_used.add(jwt.get_unverified_header(token or "")["kid"])
@@ -410,13 +410,13 @@ async def test_a_banned_download_reports_the_ban_and_resumes_when_it_is_lifted(
     await devices.ban(ben, await ben.files.info("boats/bens.bin"))
     async with asyncio.timeout(10):  # Both the running download and a new one fail.
         for getting_one in (getting, ben.get("boats/other.bin", tmp_path / "there")):
-            with pytest.raises(TrimaranError) as refused:
+            with pytest.raises(TrimaranError) as rejected:
                 await getting_one
-            assert (refused.value.exit_code, refused.value.code) == (Exit.DENIED, "quarantined")
-            assert f"member unban boats {ben.peer_id}" in refused.value.hint
+            assert (rejected.value.exit_code, rejected.value.code) == (Exit.DENIED, "banned")
+            assert f"member unban boats {ben.peer_id}" in rejected.value.hint
     (row,) = [row for row in await ben.transfers.list() if row.name == "hull.bin"]
-    assert (row.state, row.reason_code) == (State.FAILED, "quarantined")
-    path = f"/v1/groups/boats/quarantine/{ben.peer_id}"
+    assert (row.state, row.reason_code) == (State.FAILED, "banned")
+    path = f"/v1/groups/boats/bans/{ben.peer_id}"
     assert (await devices.trackers.call("DELETE", path, session=devices.owner_session)).status == 200
     # This is his own share.
     await ben.until_transfers(lambda rows: any(row.state is State.COMPLETE for row in rows))

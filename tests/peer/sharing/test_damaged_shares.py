@@ -15,7 +15,7 @@ from testkit.files import corrupt, random_file
 from testkit.peers.devices import Device, Devices, fails, fast
 from testkit.peers.raw_member import raw_member
 from testkit.waiting import until
-from trimaran.reports import Transfer, State
+from trimaran.reports import State, Transfer
 
 PIECE = 256 << 10
 

@@ -18,7 +18,7 @@ from peer.storage import hasher
 from testkit.files import names, paused_hashing
 from testkit.peers.devices import Device, Devices
 from testkit.waiting import eventually, until
-from trimaran.reports import Transfer, ShareResult, State
+from trimaran.reports import ShareResult, State, Transfer
 
 
 def make_folder(root: Path) -> Path:

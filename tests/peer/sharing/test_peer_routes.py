@@ -144,7 +144,7 @@ async def here(tmp_path: Path) -> AsyncIterator[Here]:
     peers = peer_authority(root)
     parties = {name: Party(name, tmp_path, ca, peers) for name in ("ada", "ben", "carl", "dora", "eve")}
     parties["nobody"] = Party("nobody", tmp_path, ca, None)
-    parties["stranger"] = Party("stranger", tmp_path, ca, peer_authority(other_root))
+    parties["outsider"] = Party("outsider", tmp_path, ca, peer_authority(other_root))
     access, connected = Authorizer(), list[str]()
     keys = {
         name: Ed25519PrivateKey.generate() for name in ("n1-now", "n1-old", "n9-unknown", "n1-now forged")
@@ -293,7 +293,7 @@ async def ask_with_peer_client(here: Here, asked: Asked, who: str, token: str) -
         writer.transport.abort()
 
 
-@pytest.mark.parametrize("who", ["nobody", "stranger"])
+@pytest.mark.parametrize("who", ["nobody", "outsider"])
 async def test_a_connection_without_a_certificate_of_this_cluster_gets_no_response(
     here: Here, who: str
 ) -> None:
@@ -520,7 +520,7 @@ async def test_members_are_served_during_a_flood_of_unauthenticated_connections(
                     writer.transport.abort()
             await asyncio.sleep(0.01)
 
-    strangers = [asyncio.create_task(hold(number)) for number in range(40)]
+    outsiders = [asyncio.create_task(hold(number)) for number in range(40)]
     try:
         await until(lambda: len(here.server.connections) >= 10)
         first = await served(here, "ben")
@@ -530,9 +530,9 @@ async def test_members_are_served_during_a_flood_of_unauthenticated_connections(
         assert len(here.server.connections) <= 80
         first.transport.abort()
     finally:
-        for stranger in strangers:
-            stranger.cancel()
-        await asyncio.gather(*strangers, return_exceptions=True)
+        for outsider in outsiders:
+            outsider.cancel()
+        await asyncio.gather(*outsiders, return_exceptions=True)
 
 
 @pytest.mark.usefixtures("few_slots")

@@ -56,7 +56,7 @@ async def test_a_changed_own_file_is_called_a_new_version(
     ada = await (with_key(devices) if has_key else devices.add("ada"))
     assert (await ada.share(source, "boats")).files == 1
     (source / "b").write_bytes(b"b")
-    with pytest.raises(TrimaranError, match="You already share different content") as refused:
+    with pytest.raises(TrimaranError, match="You already share different content") as rejected:
         await ada.share(source, "boats")
-    assert refused.value.exit_code is Exit.CONFLICT
-    assert "--replace" in refused.value.hint
+    assert rejected.value.exit_code is Exit.CONFLICT
+    assert "--replace" in rejected.value.hint

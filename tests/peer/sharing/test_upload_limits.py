@@ -53,7 +53,7 @@ async def test_two_changes_at_once_do_not_undo_each_other(devices: Devices) -> N
 @pytest.mark.parametrize("bad", [{"upload": -1}, {"download": RATE_MAX + 1}])
 async def test_invalid_limits_are_rejected(devices: Devices, bad: dict[str, int]) -> None:
     ada = await devices.add("ada")
-    with pytest.raises(TrimaranError) as refused:
+    with pytest.raises(TrimaranError) as rejected:
         await ada.limit(**bad)
-    assert refused.value.exit_code is Exit.USAGE
+    assert rejected.value.exit_code is Exit.USAGE
     assert await limits(ada) == Limits()

@@ -21,7 +21,7 @@ from testkit.waiting import until
 
 @pytest.mark.parametrize("more", ["", LONG])
 async def test_a_revocation_aborts_the_upload(seeder: Seeder, more: str) -> None:
-    line = await Line.open(seeder, room_bytes=8192)
+    line = await Line.open(seeder, buffer_bytes=8192)
     line.feed(seeder.piece(1, more))
     await until(lambda: len(seeder.server.uploads) == 1)
     seeder.access.revocations.add("boats", EPOCH + 1, user="b")
@@ -32,7 +32,7 @@ async def test_a_revocation_aborts_the_upload(seeder: Seeder, more: str) -> None
 
 @pytest.mark.parametrize("more", ["", LONG])
 async def test_a_revocation_also_discards_the_bytes_in_the_kernel_buffer(seeder: Seeder, more: str) -> None:
-    line = await Line.open(seeder, room_bytes=8192)
+    line = await Line.open(seeder, buffer_bytes=8192)
     assert line.theirs.transport is not None
     theirs = line.theirs.transport.get_extra_info("socket")
     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, PIECE // 4)
@@ -77,7 +77,7 @@ async def test_a_peer_that_stops_reading_loses_its_slot(
     seeder: Seeder, monkeypatch: pytest.MonkeyPatch, more: str
 ) -> None:
     monkeypatch.setattr(uploads, "WRITE_SECONDS_MAX", 0.3)
-    line, other = await Line.open(seeder, room_bytes=8192), await Line.open(seeder, room_bytes=8192)
+    line, other = await Line.open(seeder, buffer_bytes=8192), await Line.open(seeder, buffer_bytes=8192)
     line.feed(seeder.piece(1, more))
     other.feed(seeder.piece(2, token=seeder.token("another")))
     await until(lambda: len(seeder.server.uploads) == 2)
@@ -161,7 +161,7 @@ def no_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-async def refused_requests(seeder: Seeder) -> tuple[Line, int, bytes]:
+async def rejected_requests(seeder: Seeder) -> tuple[Line, int, bytes]:
     """Send a request with short and with long headers; the responses must be equal. Return the last connection, status
     and body."""
     answers = []
@@ -178,7 +178,7 @@ async def test_a_request_that_gets_no_slot_in_time_gets_a_retry_delay(
 ) -> None:
     monkeypatch.setattr(server, "QUEUE_SECONDS_MAX", 0.2)
     tickets = seeder.take_all_slots()
-    line, status, body = await refused_requests(seeder)
+    line, status, body = await rejected_requests(seeder)
     assert (status, b"busy" in body) == (429, True)
     assert seeder.server.slots.queued == 0
     for ticket in tickets:
@@ -193,14 +193,14 @@ async def test_a_full_queue_rejects_requests(seeder: Seeder) -> None:
     ticket = tickets[-1] - 1
     while seeder.server.slots.request("b" * 52, ticket, now) is False:
         ticket -= 1
-    _, status, _ = await refused_requests(seeder)
+    _, status, _ = await rejected_requests(seeder)
     assert status == 429
 
 
 async def test_a_lost_connection_frees_its_slot_and_its_files(seeder: Seeder) -> None:
     descriptors = len(list(Path("/proc/self/fd").iterdir()))
     for more in ("", LONG):
-        line = await Line.open(seeder, room_bytes=8192)
+        line = await Line.open(seeder, buffer_bytes=8192)
         line.feed(seeder.piece(1, more))
         await until(lambda: len(seeder.server.uploads) == 1)
         line.writer.transport.abort()
@@ -227,7 +227,7 @@ async def test_a_share_is_not_withdrawn_when_too_many_files_are_open(tmp_path: P
 
 
 async def test_a_peer_that_stops_ends_its_uploads(seeder: Seeder) -> None:
-    line = await Line.open(seeder, room_bytes=8192)
+    line = await Line.open(seeder, buffer_bytes=8192)
     waiting = await Line.open(seeder)
     line.feed(seeder.piece(1))
     await until(lambda: len(seeder.server.uploads) == 1)
@@ -249,7 +249,7 @@ async def test_slow_readers_of_one_user_cannot_keep_all_slots(
     monkeypatch.setattr(HeadStart, "may_send", lambda *_: True)
     lines = []
     for device, user in zip("cdefghijk", [*holders, holders[0]], strict=True):
-        lines.append(await Line.open(seeder, room_bytes=8192))
+        lines.append(await Line.open(seeder, buffer_bytes=8192))
         lines[-1].feed(seeder.piece(1, token=seeder.token(device, user=user)))
     await until(lambda: len(seeder.server.uploads) == 8 and seeder.server.slots.queued == 1)
     lines.append(bens := await Line.open(seeder))

@@ -9,7 +9,17 @@ from peer.chunks import hash_of
 from peer.home.records import Mode, Selection
 from peer.paths import PART_BYTES_MAX
 from peer.storage.index import FOLDER, Reason, Row, Signature
-from peer.storage.plan import OTHER, Found, LocalChanges, Plan, Selector, Wanted, conflict_copy_path, make_plan, wanted_of
+from peer.storage.plan import (
+    OTHER,
+    Found,
+    LocalChanges,
+    Plan,
+    Selector,
+    Wanted,
+    conflict_copy_path,
+    make_plan,
+    wanted_of,
+)
 from testkit.peers.manifests import Content, Shared
 
 ALL = Selector(Selection())

@@ -12,7 +12,7 @@ import pytest
 from peer.bitfield import indices_of
 from peer.chunks import chunk_bytes_max
 from peer.home.records import GroupKey, Mode
-from peer.storage.staging import Staging, CorruptChunkError
+from peer.storage.staging import CorruptChunkError, Staging
 from testkit.peers.manifests import Shared, read_content
 from testkit.peers.receiver import CREW, Receiver
 

@@ -306,7 +306,7 @@ class Swarm:
 
     def _find_peers(self, peer: SimPeer) -> None:
         """Model `PeerDiscovery.find`."""
-        has_source = peer.download.wait_reason in (None, ev.WaitReason.BUSY, ev.WaitReason.REFUSED)
+        has_source = peer.download.wait_reason in (None, ev.WaitReason.BUSY, ev.WaitReason.REJECTED)
         if peer.sample_seconds:
             if self.now < peer.sample_due_at:
                 return
@@ -615,7 +615,7 @@ class Swarm:
             self._break(flow, Failure.DISCONNECTED)
             return
         if flow.asker.token_until <= self.now:
-            self._break(flow, Failure.REFUSED)
+            self._break(flow, Failure.REJECTED)
             return
         if flow.index >= 0 and not server.download.have >> flow.index & 1:
             self._break(flow, Failure.NOT_HELD)
@@ -637,9 +637,9 @@ class Swarm:
 
     def _waited_too_long(self, flow: Flow) -> None:
         if flow.state == "queued":
-            self._refuse(flow, Failure.BUSY, flow.server.queue.retry_after_seconds(flow.asker.name, self.now))
+            self._reject(flow, Failure.BUSY, flow.server.queue.retry_after_seconds(flow.asker.name, self.now))
 
-    def _refuse(self, flow: Flow, failure: Failure, retry_after_seconds: float = 0.0) -> None:
+    def _reject(self, flow: Flow, failure: Failure, retry_after_seconds: float = 0.0) -> None:
         flow.state = "over"
         self._answer(flow, ev.PieceFailed(flow.request, failure, retry_after_seconds))
         # Schedule an event, because direct calls would recurse once per waiting request.
@@ -648,16 +648,16 @@ class Swarm:
     def _begin(self, flow: Flow) -> None:
         server, asker = flow.server, flow.asker
         if asker.token_until <= self.now:  # the request may have waited
-            self._refuse(flow, Failure.REFUSED)
+            self._reject(flow, Failure.REJECTED)
             return
         if flow.index < 0:
             index = server.choice.pick(asker.name, flow.want, self.now)
             if index is None:
-                self._refuse(flow, Failure.NOTHING_TO_CHOOSE)
+                self._reject(flow, Failure.NOTHING_TO_CHOOSE)
                 return
             flow.index = index
         if not server.state.head_start.may_send(asker.name, flow.index, self.now):
-            self._refuse(flow, Failure.BUSY, RETRY_AFTER_SECONDS)
+            self._reject(flow, Failure.BUSY, RETRY_AFTER_SECONDS)
             return
         length = min(self.piece_bytes, self.size_bytes - flow.index * self.piece_bytes)
         server.choice.send_started(

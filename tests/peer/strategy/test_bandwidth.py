@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.strategy.bandwidth import Delivery, Latency, RateLimiter, RateMeter, DisplayRate, take_all
+from peer.strategy.bandwidth import Delivery, DisplayRate, Latency, RateLimiter, RateMeter, take_all
 
 
 def test_a_limiter_keeps_its_rate_and_divides_it_evenly() -> None:

@@ -538,7 +538,7 @@ def test_open_requests_stay_within_the_memory_budget() -> None:
 
 
 @pytest.mark.parametrize(
-    "failure", [Failure.REFUSED, Failure.NOT_HELD, Failure.DISCONNECTED, Failure.MALFORMED]
+    "failure", [Failure.REJECTED, Failure.NOT_HELD, Failure.DISCONNECTED, Failure.MALFORMED]
 )
 def test_after_any_failure_another_peer_gets_the_request(failure: Failure) -> None:
     download = scheduler(1)

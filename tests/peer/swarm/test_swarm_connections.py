@@ -140,9 +140,9 @@ async def test_a_connection_that_is_being_accepted_counts_toward_the_limit(
     async with aiohttp.ClientSession() as session:
         cleos, dans = ({"Authorization": f"Bearer {token}"} for token in tokens)
         silent = await session.ws_connect(url, headers=cleos)
-        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+        with pytest.raises(aiohttp.WSServerHandshakeError) as rejected:
             await session.ws_connect(url, headers=dans)
-        assert refused.value.status == 409
+        assert rejected.value.status == 409
         await silent.close()
         await until(lambda: not any(swarm.accepting for swarm in engine.swarms))
         await (await session.ws_connect(url, headers=dans)).close()
@@ -170,9 +170,9 @@ async def test_a_peer_that_floods_a_connection_with_pings_is_banned(devices: Dev
                 await connection.ping()
         async for _ in connection:  # Read until the peer closes the connection.
             pass
-        with pytest.raises(aiohttp.WSServerHandshakeError) as refused:
+        with pytest.raises(aiohttp.WSServerHandshakeError) as rejected:
             await session.ws_connect(url, headers=headers)
-        assert refused.value.status == 403
+        assert rejected.value.status == 403
 
 
 @pytest.mark.parametrize("sends_hello", [True, False])

@@ -99,14 +99,14 @@ def test_existing_files_are_preserved(seeder: Aria2, tmp_path: Path) -> None:
     person = Person(tmp_path / "home", python_path())
     (tmp_path / FILM).write_bytes(b"mine")
     torrent = seeder.seeded[FILM].torrent
-    assert person.refusal("get", str(torrent))[0] == 5
+    assert person.rejection("get", str(torrent))[0] == 5
     (tmp_path / FILM).write_bytes(bytes(FILM_BYTES))
-    assert person.refusal("get", str(torrent))[0] == 5
+    assert person.rejection("get", str(torrent))[0] == 5
     assert (tmp_path / FILM).read_bytes() == bytes(FILM_BYTES)
 
     (tmp_path / "x.torrent").write_bytes(b"d4:infoe")
-    assert person.refusal("get", "x.torrent")[0] == 2
-    assert person.refusal("get", "./missing/x.torrent")[0] == 3
+    assert person.rejection("get", "x.torrent")[0] == 2
+    assert person.rejection("get", "./missing/x.torrent")[0] == 3
 
 
 def test_without_libtorrent_the_command_says_how_to_install_it(tmp_path: Path) -> None:
@@ -126,5 +126,5 @@ def test_a_hidden_folder_of_another_user_is_rejected(seeder: Aria2, tmp_path: Pa
     (tmp_path / ".bashrc").write_bytes(b"mine")
     (part / FILM).symlink_to(tmp_path / ".bashrc")
     os.chown(part, 65534, 65534)
-    assert "another user" in Person(tmp_path / "home", python_path()).refusal("get", magnet)[1]
+    assert "another user" in Person(tmp_path / "home", python_path()).rejection("get", magnet)[1]
     assert (tmp_path / ".bashrc").read_bytes() == b"mine"

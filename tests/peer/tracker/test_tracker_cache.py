@@ -37,7 +37,7 @@ def file(name: str, number: int) -> t.FileView:
 
 
 def peer(name: str) -> t.SwarmPeer:
-    return t.SwarmPeer(peer_id=name, user=name, addresses=["https://a:1"], complete=True, quarantined=False)
+    return t.SwarmPeer(peer_id=name, user=name, addresses=["https://a:1"], complete=True, banned=False)
 
 
 def empty_cache() -> TrackerCache:
@@ -50,10 +50,10 @@ def empty_cache() -> TrackerCache:
     [
         lambda cache: cache.set_peers("boats", manifest_id(1), [peer("cho")]),
         lambda cache: cache.put_peer(
-            "boats", manifest_id(1), msgspec.structs.replace(peer("ben"), quarantined=True)
+            "boats", manifest_id(1), msgspec.structs.replace(peer("ben"), banned=True)
         ),
     ],
-    ids=["left", "in quarantine"],
+    ids=["left", "in ban"],
 )
 async def test_departed_peer_is_not_in_the_saved_cache(
     tmp_path: Path, remove: Callable[[TrackerCache], None]

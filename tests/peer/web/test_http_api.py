@@ -344,10 +344,10 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     await publish({".envrc": "evil"})
     assert await run_download(2, "page.agree", consent=first["consent"]) == mine
     second = await page.document("problem/boats/tool")
-    assert "Obeyed: '.envrc'" in str(second["details"])
+    assert "Unsafe: '.envrc'" in str(second["details"])
     assert (await run_download(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
     await publish({".envrc": "worse"})
-    assert (await ana.get("boats/tool", own.parent, replace=True)).obeyed == [".envrc"], (
+    assert (await ana.get("boats/tool", own.parent, replace=True)).unsafe_paths == [".envrc"], (
         "the command line reports it too"
     )
     assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[

@@ -92,7 +92,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         label = await section(page, "Invites").get_by_role("button").get_attribute("aria-label")
         await choose(page, label.removeprefix("Actions for "), "Revoke")
         await page.get_by_text("No active invites.").wait_for()  # Opening the dialog created no invite.
-        ben.refusal("join", revoked, "--name", "ben")
+        ben.rejection("join", revoked, "--name", "ben")
         ben.answer("join", await invite(page), "--name", "ben")
         await page.get_by_text("No active invites.").wait_for()
         ben.answer("share", str(tmp_path / "log.txt"), "--group", "crew")
@@ -116,22 +116,22 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         await choose(page, "key servers", "Revoke")
         await confirm(page, "Revoke")
         await page.get_by_text("Revoked the key servers.").wait_for()
-        server.refusal("ls", "crew")
+        server.rejection("ls", "crew")
 
         await choose(page, "ben", "Remove from the group")
         await confirm(page, "Remove", "This revokes 1 invite.", "has the last copy of log.txt in crew.")
         await page.get_by_text("This revoked 1 invite.").wait_for()
-        ben.refusal("ls", "crew")
+        ben.rejection("ls", "crew")
 
         await page.get_by_role("link", name="Settings").click()
         await button(page, "Add a device").click()
-        name = laptop.answer("join", await create_secret(page, "Create invite", "Link"))["computer"]
+        name = laptop.answer("join", await create_secret(page, "Create invite", "Link"))["device"]
         await page.reload()  # No event reports a new device, and the next poll is seconds away.
         await choose(page, name, "Remove")
         await confirm(page, "Remove", "locked out immediately")
         await page.get_by_text(f"Removed the device {name}.").wait_for()
         await assert_accessible(page)
-        laptop.refusal("group", "config", "crew")
+        laptop.rejection("group", "config", "crew")
 
         await page.get_by_role("link", name="crew").click()
         await page.get_by_role("link", name="People").click()
@@ -192,7 +192,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     await refresh_and_expect("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
-        patch.setattr(replication, "_computers_of", same_device)
+        patch.setattr(replication, "_devices_of", same_device)
         await refresh_and_expect("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()

@@ -58,7 +58,7 @@ def test_invite_of_a_plain_member_creates_no_account(ben: Person, person: Callab
     ben.answer("group", "create", "band")
     made = ben.run("invite", "create", "band")
     (sent,) = (word for word in made.stdout.split() if "trimaran-join:" in word)
-    assert person("cho").refusal("join", sent, "--name", "cho")[0] == 4
+    assert person("cho").rejection("join", sent, "--name", "cho")[0] == 4
     assert "only for people who have an account" in made.stderr
 
 
@@ -83,7 +83,7 @@ def test_rejected_invite_preserves_the_account_of_a_logged_out_home(ben: Person,
     account = (ben.home / "account.json").read_bytes()
     ben.answer("stop")
     (ben.home / "session.json").unlink()
-    ben.refusal("join", str(parse_link(link)._replace(subject="party")), "--name", "ben")
+    ben.rejection("join", str(parse_link(link)._replace(subject="party")), "--name", "ben")
     assert (ben.home / "account.json").read_bytes() == account
     assert ben.answer("join", link)["user"] == "ben"
 
@@ -92,7 +92,7 @@ async def test_taken_name_does_not_consume_the_tracker_invite_or_leave_a_key(
     ana: Person, tmp_path: Path
 ) -> None:
     sent = ana.answer("invite", "create", "--tracker")["link"]
-    assert Person(tmp_path / "home").refusal("join", sent, "--name", "ana")[0] == 5
+    assert Person(tmp_path / "home").rejection("join", sent, "--name", "ana")[0] == 5
     assert {path.name for path in (tmp_path / "home").rglob("*")} <= UNUSED_HOME_FILES
     await request_ca_key(ana, sent)
     assert [(entry["action"], entry["outcome"]) for entry in ana.answer("cluster", "log")["acts"][:2]] == [
@@ -145,8 +145,8 @@ async def test_tracker_invite_is_short_lived_listed_and_revocable(ana: Person, t
     assert ana.answer("invite", "revoke", made["id"], "--tracker")["invites_revoked"] == 1
     with pytest.raises(TrackerError, match="expired, was revoked"):
         await request_ca_key(ana, made["link"])
-    refused = Person(tmp_path / "home").run("join", made["link"])
-    assert refused.returncode == 4 and "--device" not in refused.stderr
+    rejected = Person(tmp_path / "home").run("join", made["link"])
+    assert rejected.returncode == 4 and "--device" not in rejected.stderr
     assert {path.name for path in (tmp_path / "home").rglob("*")} <= UNUSED_HOME_FILES
 
 

@@ -21,12 +21,12 @@ def test_several_paths_go_to_the_only_group(
     for path in paths:
         path.parent.mkdir(exist_ok=True)
         path.write_text(str(path))
-    assert ana.refusal("share", str(a)) == (2, "You are in no group yet.")
+    assert ana.rejection("share", str(a)) == (2, "You are in no group yet.")
     ana.answer("group", "create", "crew")
-    assert "same name" in ana.refusal("share", str(a), str(other_a), "--replace")[1]
-    assert ana.refusal("share", str(a), "without", "quotes")[0] == 3
+    assert "same name" in ana.rejection("share", str(a), str(other_a), "--replace")[1]
+    assert ana.rejection("share", str(a), "without", "quotes")[0] == 3
     (key := tmp_path / "id_ed25519").write_text("")
-    assert ana.refusal("share", str(key), str(ana.home / "account.json"))[0] == 2
+    assert ana.rejection("share", str(key), str(ana.home / "account.json"))[0] == 2
     assert ana.answer("ls") == []
     ana.answer("share", str(other_a))
     done = ana.run("share", str(b), str(a), str(c), "--json")
@@ -46,7 +46,7 @@ def test_several_paths_go_to_the_only_group(
     assert "loginctl enable-linger" in said
 
     ana.answer("group", "create", "choir")
-    assert ana.refusal("share", str(a)) == (2, "You are in several groups: choir, crew.")
+    assert ana.rejection("share", str(a)) == (2, "You are in several groups: choir, crew.")
 
 
 @pytest.mark.slow
@@ -67,5 +67,5 @@ def test_any_command_replaces_a_daemon_of_another_version(
 def test_busy_port_is_not_saved_for_the_tracker(person: Callable[[str], Person]) -> None:
     dan = person("dan")
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        assert dan.refusal("start", "--name", "dan", "--base-port", str(taken.getsockname()[1]))[0] == 5
+        assert dan.rejection("start", "--name", "dan", "--base-port", str(taken.getsockname()[1]))[0] == 5
     assert not (dan.home / "tracker").exists()

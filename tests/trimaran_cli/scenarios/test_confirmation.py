@@ -69,7 +69,7 @@ def test_deleting_a_group_or_creating_a_mistyped_one_needs_confirmation(ana: Per
     assert "[y/N]" not in ana.on_terminal("share", str(note), "-g", "crew")
     assert "You are in: crew" in ana.on_terminal("share", str(note), "-g", "crwe", typed="n\n")
     assert "Nothing was done" in ana.on_terminal("group", "delete", "crew", typed="\n")
-    assert ana.refusal("share", "typo", "-g", "family")[0] == 3
+    assert ana.rejection("share", "typo", "-g", "family")[0] == 3
     assert groups_of(ana) == {"crew"}
     ana.on_terminal("share", str(note), "-g", "family", typed="y\n")
     ana.on_terminal("group", "delete", "crew", typed="yes\n")

@@ -80,14 +80,14 @@ def test_invalid_invite_leaves_the_home_unchanged(
     invite_to_crew: str, tmp_path: Path, change: Callable[[InviteLink], str], code: int, says: str
 ) -> None:
     newcomer = Person(tmp_path / "home")
-    got_code, message = newcomer.refusal("join", change(parse_link(invite_to_crew)), "--name", "cia")
+    got_code, message = newcomer.rejection("join", change(parse_link(invite_to_crew)), "--name", "cia")
     assert got_code == code
     assert says in message
     assert {path.name for path in newcomer.home.rglob("*")} <= UNUSED_HOME_FILES
 
 
 def test_invite_is_not_sent_to_trackers_named_by_an_option(invite_to_crew: str, tmp_path: Path) -> None:
-    code, message = Person(tmp_path / "home").refusal(
+    code, message = Person(tmp_path / "home").rejection(
         "join", invite_to_crew, "--trackers", "https://127.0.0.1:9"
     )
     assert (code, "belongs to a different cluster" in message) == (5, True)
@@ -118,11 +118,11 @@ def test_a_home_belongs_to_two_clusters(
     dan.answer("group", "leave", "crew", "--home", other_home)
     # An invite to the primary cluster does not take over a name either, unless the user agrees.
     own = parse_link(dan.answer("invite", "create", "crew")["link"])._replace(subject="choir")
-    assert "another cluster" in dan.refusal("join", str(own))[1]
+    assert "another cluster" in dan.rejection("join", str(own))[1]
     assert "Nothing was done" in dan.on_terminal("join", str(own), typed="n\n")
     # A group in the primary cluster gets a name that refers to the other cluster.
     dan.answer("group", "create", "choir", "--config", str(dan.home / "config.toml"))
-    assert "in two clusters" in dan.refusal("share", str(tmp_path / "notes"), "--group", "choir")[1]
+    assert "in two clusters" in dan.rejection("share", str(tmp_path / "notes"), "--group", "choir")[1]
     dan.answer("stop")
     assert dan.answer("status", "--home", other_home)["pid"] is None
 

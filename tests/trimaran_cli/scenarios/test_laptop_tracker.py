@@ -70,7 +70,9 @@ def wait_for(what: str, condition: Callable[[], object]) -> None:
 
 def knows(person: Person, host: str) -> bool:
     """Whether the home has saved the address."""
-    return f"https://{host}:7000" in discovered_trackers(person.home, options_of_home(person.home).tracker_urls)
+    return f"https://{host}:7000" in discovered_trackers(
+        person.home, options_of_home(person.home).tracker_urls
+    )
 
 
 def addresses_in(made: dict[str, str]) -> list[str]:

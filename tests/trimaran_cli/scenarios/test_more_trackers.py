@@ -24,14 +24,14 @@ def test_three_machines_get_a_tracker_each(ana: Person, person: Callable[[str], 
 
     link = ana.answer("invite", "create", "--tracker")["link"]
     assert ben.answer("join", link, "--name", "ben")["admitted"]
-    assert ben.refusal("join", link)[0] == 5  # This home already has a tracker.
-    assert cho.refusal("join", link, "--name", "cho")[0] == 4  # The invite has been used.
+    assert ben.rejection("join", link)[0] == 5  # This home already has a tracker.
+    assert cho.rejection("join", link, "--name", "cho")[0] == 4  # The invite has been used.
 
     # Ben's tracker joined by invite, and can create invites too.
     assert cho.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "cho")[
         "admitted"
     ]
-    desktop, stolen = person("desktop"), ana.answer("status")["computer"]
+    desktop, stolen = person("desktop"), ana.answer("status")["device"]
     ana.answer("group", "create", "crew")
     desktop.answer("join", ana.answer("invite", "create", "--device")["link"])
     dan = person("dan")

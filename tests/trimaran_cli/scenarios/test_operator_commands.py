@@ -29,7 +29,7 @@ def test_an_outage_lists_each_node_once(tmp_path: Path) -> None:
 def test_cluster_config_shows_and_changes_settings(ana: Person) -> None:
     assert ana.answer("cluster", "config", "registration", "open") == {"registration": "open"}
     ana.answer("cluster", "config", "groups_per_user", "7")
-    assert ana.refusal("cluster", "config", "groups_per_user", "open")[0] == 2
+    assert ana.rejection("cluster", "config", "groups_per_user", "open")[0] == 2
     assert ana.answer("cluster", "config").items() >= {("registration", "open"), ("groups_per_user", 7)}
     ana.answer("group", "create", "crew")
     assert [group["name"] for group in ana.answer("group", "list", "--as-operator")] == ["crew"]

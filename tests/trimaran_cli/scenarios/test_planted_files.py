@@ -75,18 +75,18 @@ def test_paths_in_the_settings_file_are_relative_to_that_file(tmp_path: Path) ->
 
 @needs_root
 @pytest.mark.parametrize("name", ["config.toml", "ca.pem", "control.sock"])
-def test_a_file_that_another_user_put_into_the_home_is_refused(tmp_path: Path, name: str) -> None:
+def test_a_file_that_another_user_put_into_the_home_is_rejected(tmp_path: Path, name: str) -> None:
     ben = Person(tmp_path / "home")
     ben.home.mkdir()
     ben.home.chmod(0o1777)
     (ben.home / name).touch()
     os.chown(ben.home / name, 65534, 65534)
-    assert f"{name} belongs to another user" in ben.refusal("status")[1]
+    assert f"{name} belongs to another user" in ben.rejection("status")[1]
 
 
 @needs_root
 @pytest.mark.parametrize(
-    ("command", "is_refused"),
+    ("command", "is_rejected"),
     [
         ("status --home other", True),
         ("status --home tmp/other/new", True),
@@ -103,7 +103,7 @@ def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     command: str,
-    is_refused: bool,
+    is_rejected: bool,
 ) -> None:
     for folder in (tmp_path / "other", tmp_path / "tmp/other"):
         folder.mkdir(mode=0o755, parents=True)
@@ -116,7 +116,7 @@ def test_only_root_uses_a_home_of_another_user_or_what_that_user_put_into_tmp(
     for user in (0, 5001):
         monkeypatch.setattr(os, "geteuid", lambda user=user: user)
         dispatch([*command.split(), "--json"])
-        assert ("belongs to another user" in capsys.readouterr().err) == (is_refused and user != 0)
+        assert ("belongs to another user" in capsys.readouterr().err) == (is_rejected and user != 0)
 
 
 @needs_root

@@ -17,7 +17,7 @@ from testkit.processes import wait_until
 
 
 def redundancy(person: Person) -> str:
-    return str(person.answer("status")["safety"][0]["sentence"])
+    return str(person.answer("status")["redundancy"][0]["sentence"])
 
 
 def follow_hint(person: Person, sentence: str) -> None:
@@ -37,12 +37,12 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     film = tmp_path / "film.mkv"
     film.write_bytes(content := os.urandom(1 << 20))
     ana.answer("start", "--name", "ana")
-    assert ana.refusal("share", str(film), "-g", "crew", "--wait")[0] == 5
+    assert ana.rejection("share", str(film), "-g", "crew", "--wait")[0] == 5
     ana.answer("share", str(film), "-g", "crew")
     assert "the last copy of film.mkv" in ana.on_terminal("unshare", "crew/film.mkv", typed="n\n")
     assert "the last copy of film.mkv" in ana.on_terminal("group", "leave", "crew", typed="n\n")
-    computer = ana.answer("device", "list")[0]["peer_id"]
-    assert "the last copy of film.mkv" in ana.on_terminal("device", "remove", computer, typed="n\n")
+    device = ana.answer("device", "list")[0]["peer_id"]
+    assert "the last copy of film.mkv" in ana.on_terminal("device", "remove", device, typed="n\n")
 
     link = ana.answer("invite", "create", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
@@ -66,7 +66,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
 
-    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's computer.
+    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's device.
     wait_until(lambda: "tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
     removal = redundancy(ben).split("`")[1]
     assert "Removed anas-1" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
@@ -76,7 +76,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     ]
     assert dan.answer("status")["user"] == "dan"
     together = re.compile(r"trackers chos-\w+, chos-\w+ run on the same device")
-    wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one computer")
+    wait_until(lambda: together.search(redundancy(ben)), 60, "two trackers on one device")
 
     cho.answer("rm", "crew/film.mkv")
     assert "ben/bens" in cho.run("ls", "--deleted").stdout

@@ -22,7 +22,7 @@ def test_new_password_works_in_the_home_that_stored_the_old_one(
     assert done.returncode == 0, done.stderr
 
     # The stored password fails, so `login` prompts.
-    assert ben.refusal("login", "ben") == (2, "There is no terminal on which to type the password.")
+    assert ben.rejection("login", "ben") == (2, "There is no terminal on which to type the password.")
 
     done = ben.run("login", "ben", "--password-stdin", stdin="from the operator\n")
     assert done.returncode == 0, done.stderr

@@ -44,7 +44,7 @@ def test_hook_runs_for_every_version_despite_kills(
         "TRIMARAN_KEY": ana.answer("key", "create", "fleet", "--name", "servers")["key"],
         "TRIMARAN_EXEC": f"touch {tmp_path}/from-the-environment",
     }
-    assert ana.refusal("rollout", "fleet/model", "--wait")[0] == 3
+    assert ana.rejection("rollout", "fleet/model", "--wait")[0] == 3
     sync_add = "sync", "add", "fleet", str(tmp_path / "fleet")
     assert server.answer(*sync_add)["command"] == ""
     server.answer(*sync_add, "--exec", COMMAND.format(folder=tmp_path))
@@ -55,7 +55,7 @@ def test_hook_runs_for_every_version_despite_kills(
         share("two")
         server.answer("start")
         wait_until(lambda: server.answer("sync", "list")[0]["coming"] == 1, 60, "version 2 to be pending")
-        assert ana.refusal("rollout", "fleet/model@1", "--wait", "--timeout", "1s")[0] == 7
+        assert ana.rejection("rollout", "fleet/model@1", "--wait", "--timeout", "1s")[0] == 7
         (tmp_path / "go-1").touch()
         logs("begin 1", "end one", "begin 2")
 

@@ -20,12 +20,12 @@ from testkit.cli_users import UNUSED_HOME_FILES, Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
 
-Computer = Callable[[str], Person]
+Device = Callable[[str], Person]
 DENIED = 4
 
 
 @pytest.fixture(scope="module")
-def computer(person: Callable[[str], Person]) -> Computer:
+def device(person: Callable[[str], Person]) -> Device:
     def make(name: str) -> Person:
         made = person(name)
         made.variables["TRIMARAN_MACHINE"] = name
@@ -35,9 +35,9 @@ def computer(person: Callable[[str], Person]) -> Computer:
 
 
 @pytest.fixture(scope="module")
-def ana(computer: Computer) -> Person:
+def ana(device: Device) -> Person:
     """A user whose tracker requests frequent announces, because they are how a copied home is detected."""
-    ana = computer("anas")
+    ana = device("anas")
     ana.answer("start", "--name", "ana", "--listen", any_port(), "--base-port", str(free_base_port(1)))
     ana.answer("stop")
     with (ana.home / "tracker/node.toml").open("a") as settings:
@@ -61,7 +61,7 @@ def copy_home(original: Person, copy: Person) -> Person:
     return copy
 
 
-def computers(person: Person) -> set[str]:
+def devices(person: Person) -> set[str]:
     return {peer["name"] for peer in person.answer("device", "list")}
 
 
@@ -81,9 +81,9 @@ def stored(person: Person, file: str, field: str) -> Any:
 
 
 def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
-    ana: Person, computer: Computer
+    ana: Person, device: Device
 ) -> None:
-    laptop, desktop, third = member(ana, computer("laptop"), "ben"), computer("desktop"), computer("third")
+    laptop, desktop, third = member(ana, device("laptop"), "ben"), device("desktop"), device("third")
     for words in (
         ("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben"),
         ("login", "ben"),
@@ -91,9 +91,9 @@ def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
         assert "trimaran invite create --device" in desktop.run(*words).stderr
 
     link = laptop.answer("invite", "create", "--device")["link"]
-    assert desktop.answer("join", link) == {"user": "ben", "computer": "desktop", "groups": ["crew"]}
-    assert desktop.answer("join", link)["computer"] == "desktop", "it can be repeated"
-    assert third.refusal("join", link) == (
+    assert desktop.answer("join", link) == {"user": "ben", "device": "desktop", "groups": ["crew"]}
+    assert desktop.answer("join", link)["device"] == "desktop", "it can be repeated"
+    assert third.rejection("join", link) == (
         DENIED,
         "That invite has expired, was revoked or was already used.",
     )
@@ -105,42 +105,40 @@ def test_hints_on_a_new_device_lead_to_an_invite_that_logs_it_in_permanently(
     (desktop.home / "session.json").write_text(json.dumps(after_months))
     desktop.answer("start")
     started = desktop.answer("status")
-    assert (started["signed_in"], started["computer"], started["groups"]) == (True, "desktop", ["crew"])
+    assert (started["signed_in"], started["device"], started["groups"]) == (True, "desktop", ["crew"])
 
 
-def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, computer: Computer) -> None:
-    laptop, desktop = member(ana, computer("laptop"), "cho"), computer("desktop")
+def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, device: Device) -> None:
+    laptop, desktop = member(ana, device("laptop"), "cho"), device("desktop")
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
     password = stored(laptop, "account.json", "password")
     session = call_tracker(ana, lambda at: at.login("cho", password)).session
-    attic = computer("attic")  # The thief's device has a name that the user recognizes.
+    attic = device("attic")  # The thief's device has a name that the user recognizes.
     attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
     unused = laptop.answer("invite", "create", "--device")["link"]
 
-    assert desktop.refusal("device", "remove", "lptop")[1] == "You have no device lptop."
+    assert desktop.rejection("device", "remove", "lptop")[1] == "You have no device lptop."
     said = desktop.run("device", "remove", "laptop", "--yes").stderr
     assert re.findall(r"(\w+), since .*: trimaran device remove (\w+)", said) == [("attic", "attic")]
     assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
     assert desktop.answer("device", "remove", "attic")["added"] == []
 
     for call in (lambda at: at.login("cho", password), lambda at: at.as_session(session).whoami()):
-        with pytest.raises(ApiProblem) as refusal:
+        with pytest.raises(ApiProblem) as rejection:
             call_tracker(ana, call)
-        assert refusal.value.status == 401
-    assert computer("thiefs").refusal("join", unused)[0] == DENIED
+        assert rejection.value.status == 401
+    assert device("thiefs").rejection("join", unused)[0] == DENIED
     assert "trimaran invite create --device" in laptop.run("login", "cho").stderr
     desktop.answer("logout")
     desktop.answer("login", "cho")
-    assert computers(desktop) == {"desktop"}
+    assert devices(desktop) == {"desktop"}
 
     # The laptop is recovered.
-    assert (
-        laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["computer"] == "laptop"
-    )
+    assert laptop.answer("join", desktop.answer("invite", "create", "--device")["link"])["device"] == "laptop"
 
 
-def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, computer: Computer) -> None:
-    laptop, desktop = member(ana, computer("laptop"), "dan"), computer("desktop")
+def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, device: Device) -> None:
+    laptop, desktop = member(ana, device("laptop"), "dan"), device("desktop")
     assert laptop.run("passwd", "--password-stdin", stdin="chosen by dan\n").returncode == 0
     desktop.answer("join", laptop.answer("invite", "create", "--device")["link"])
     own, session = stored(desktop, "account.json", "password"), stored(desktop, "session.json", "session")
@@ -159,31 +157,31 @@ def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, computer:
 
 
 def test_user_who_lost_their_only_device_gets_an_invite_from_the_operator(
-    ana: Person, computer: Computer
+    ana: Person, device: Device
 ) -> None:
-    lost, new = member(ana, computer("lost"), "eli"), computer("new")
+    lost, new = member(ana, device("lost"), "eli"), device("new")
     link = ana.answer("cluster", "user", "reset", "eli")["link"]
-    assert lost.refusal("group", "list")[0] == DENIED
+    assert lost.rejection("group", "list")[0] == DENIED
     assert "no longer works" in lost.run("login", "eli").stderr
-    assert new.answer("join", link) == {"user": "eli", "computer": "new", "groups": ["crew"]}
+    assert new.answer("join", link) == {"user": "eli", "device": "new", "groups": ["crew"]}
 
 
 @pytest.mark.slow
 def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
-    ana: Person, computer: Computer, tmp_path: Path
+    ana: Person, device: Device, tmp_path: Path
 ) -> None:
-    old, desktop = member(ana, computer("first"), "fay"), computer("desktop")
+    old, desktop = member(ana, device("first"), "fay"), device("desktop")
     desktop.answer("join", old.answer("invite", "create", "--device")["link"])
     peer_id = old.answer("status")["peer_id"]
     old.answer("stop")
     # Both copies are like clones of one disk.
-    moved, twin = copy_home(old, computer("first")), copy_home(old, computer("first"))
+    moved, twin = copy_home(old, device("first")), copy_home(old, device("first"))
     for name, clone in (("a", moved), ("b", twin)):
         clone.answer("start", "--listen", any_port())
         (tmp_path / name).write_text(name)
         clone.answer("share", str(tmp_path / name), "--group", "crew")
 
-    wait_until(lambda: twin.answer("status")["computer"] == "first-2", 60, "the copy has its own key")
+    wait_until(lambda: twin.answer("status")["device"] == "first-2", 60, "the copy has its own key")
     assert moved.answer("status")["peer_id"] == peer_id
     assert "was cloned from first," in twin.run("status").stdout
     assert "was cloned to first-2" in moved.run("status").stdout
@@ -192,20 +190,20 @@ def test_cloned_home_gets_a_new_key_and_a_moved_home_does_not(
         ana.answer("get", f"crew/{name}", "--output", str(tmp_path / f"got-{name}"))
 
     desktop.answer("device", "remove", "first")
-    assert computers(desktop) == {"desktop"}
-    assert twin.refusal("group", "list")[0] == DENIED
+    assert devices(desktop) == {"desktop"}
+    assert twin.rejection("group", "list")[0] == DENIED
     assert "no longer works" in twin.run("login", "fay").stderr
 
 
 @pytest.mark.slow
-def test_the_tracker_of_a_copied_home_never_starts(ana: Person, computer: Computer) -> None:
+def test_the_tracker_of_a_copied_home_never_starts(ana: Person, device: Device) -> None:
     ana.answer("stop")
-    twin = copy_home(ana, computer("twin"))
+    twin = copy_home(ana, device("twin"))
     ana.answer("start")
     logged = (twin.home / "tracker/tracker.log").read_bytes()
 
     assert not twin.answer("start", "--listen", any_port())["has_tracker"]
     assert (twin.home / "tracker-copy/tracker.log").read_bytes() == logged
-    wait_until(lambda: twin.answer("status")["computer"] == "twin", 60, "the copy has its own key")
+    wait_until(lambda: twin.answer("status")["device"] == "twin", 60, "the copy has its own key")
     assert "the copy here is disabled" in twin.run("status").stdout
     assert ana.answer("status")["trackers"] == {"answering": 1, "all": 1}

@@ -129,8 +129,8 @@ async def test_command_restarts_the_daemon_after_a_crash_but_not_after_stop(ana:
     assert ana.answer("stop") == {"stopped": True}
     assert ana.answer("stop") == {"stopped": False}
     move_to_another_network(ana.home / "tracker")
-    refused = ana.run("group", "list")
-    assert refused.returncode == 6 and "runs only after: trimaran start" in refused.stderr
+    rejected = ana.run("group", "list")
+    assert rejected.returncode == 6 and "runs only after: trimaran start" in rejected.stderr
     assert ana.answer("start")["started"]
     ana.answer("group", "create", "movers")
     assert "127.0.0.99" not in repr(tuple(parse_link(ana.answer("invite", "create", "movers")["link"])))
@@ -186,9 +186,9 @@ def test_a_new_home_does_not_take_the_port_of_a_stopped_one(
 @pytest.mark.slow
 def test_reader_is_not_advised_to_add_a_replica(ana: Person, person: Callable[[str], Person]) -> None:
     ana.answer("group", "create", "library")
-    ray, next_computer = person("ray"), person("ray2")
+    ray, next_device = person("ray"), person("ray2")
     ray.answer("join", ana.answer("invite", "create", "library", "--read-only")["link"], "--name", "ray")
-    joined = next_computer.run("join", ray.answer("invite", "create", "--device")["link"])
+    joined = next_device.run("join", ray.answer("invite", "create", "--device")["link"])
     assert joined.returncode == 0 and "replica add" not in joined.stderr
     said = ray.run("replica", "list", "library")
     assert "but a reader" in said.stdout + said.stderr

@@ -112,5 +112,5 @@ async def test_tracker_on_a_different_machine_waits_for_a_member_to_connect(ana:
     copy.answer("start")
     assert "does not contact members" in copy.answer("status")["own_tracker"]
     ben.answer("start")
-    await until(lambda: not DataFolder(ana.home / "tracker").new_computer_marker.exists())
+    await until(lambda: not DataFolder(ana.home / "tracker").new_device_marker.exists())
     assert copy.answer("status")["own_tracker"].startswith("Members last contacted")

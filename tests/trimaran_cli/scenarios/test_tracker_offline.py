@@ -51,7 +51,7 @@ def test_members_keep_exchanging_files_for_three_days(
         assert (
             cho.run("share", *(str(tmp_path / name) for name in ("poster", "film", "song"))).returncode == 0
         )
-        assert ben.refusal("group", "config", "crew", "token_lifetime_seconds", "1h")[0] == 4
+        assert ben.rejection("group", "config", "crew", "token_lifetime_seconds", "1h")[0] == 4
         assert ben.answer("ls")[0]["as_of"] is None  # Ben has downloaded nothing yet.
         cho.answer("stop")  # The last event about Cho's peer is thus that it has left.
         ana.answer("stop")
@@ -72,7 +72,7 @@ def test_members_keep_exchanging_files_for_three_days(
         ben_gets("film")
 
         clock.step(72 * HOUR + 600)
-        code, message = ben.refusal("get", "crew/song", "-o", str(tmp_path / "bens"))
+        code, message = ben.rejection("get", "crew/song", "-o", str(tmp_path / "bens"))
         assert (code, "the token for crew has expired" in message) == (6, True), message
 
         cho.answer("stop")

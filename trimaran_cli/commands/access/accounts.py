@@ -44,7 +44,7 @@ def register(
     password = new_password(password_stdin, "TRIMARAN_PASSWORD", "Password: ")
     with CommandClient(common) as client:
         report = client.account.register(user, password, invite=invite, on_note=out.note)
-    out.answer(report, f"Registered and logged in as {report.user}.")
+    out.result(report, f"Registered and logged in as {report.user}.")
 
 
 def login(
@@ -75,7 +75,7 @@ def login(
             elif error.code != "password-needed":
                 raise
         report = report or client.account.login(user, current_password(password_stdin), on_note=out.note)
-    out.answer(report, f"Logged in as {report.user}.")
+    out.result(report, f"Logged in as {report.user}.")
 
 
 def logout(*, common: CommonOptions = DEFAULTS) -> None:
@@ -86,7 +86,7 @@ def logout(*, common: CommonOptions = DEFAULTS) -> None:
         trimaran logout
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(client.account.logout(), "Logged out.")
+        Output.of(common).result(client.account.logout(), "Logged out.")
 
 
 def passwd(
@@ -111,7 +111,9 @@ def passwd(
     ):
         if (saved := client.account.saved()).user is None:
             client.account.whoami()  # Fail with a login hint before the password prompt.
-        password = None if saved.has_stored_password else current_password(password_stdin, "Current password: ")
+        password = (
+            None if saved.has_stored_password else current_password(password_stdin, "Current password: ")
+        )
         new = new_password(password_stdin)
         try:
             done = client.account.change_password(new, password=password)
@@ -125,4 +127,4 @@ def passwd(
             else:
                 password = current_password(password_stdin, "Current password: ")
             done = client.account.change_password(new, password=password)
-    out.answer(done, "Password changed.")
+    out.result(done, "Password changed.")

@@ -71,16 +71,14 @@ def remove(
     with CommandClient(common) as client:
         with suppress(TrimaranError):  # The removal fails with a more useful error.
             removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
-        impact = dry_run(
-            out, lambda: client.devices.impact(removed.peer_id if removed else ""), yes=yes
-        )
+        impact = dry_run(out, lambda: client.devices.impact(removed.peer_id if removed else ""), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             done = client.devices.remove(device)
         with suppress(TrimaranError):  # The device is removed even if these checks fail.
             added = _possibly_added_by(removed, client.devices.list()) if removed else None
             after = client.devices.residual_access()
     unaware, trackers = (after.unaware, after.trackers) if after else (None, None)
-    out.answer(
+    out.result(
         {"revision": done.revision, "unaware": unaware, "trackers": trackers, "added": added},
         f"Removed the device {device}.",
     )

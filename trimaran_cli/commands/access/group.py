@@ -31,7 +31,7 @@ def create(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran group create crew
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(
+        Output.of(common).result(
             client.groups.create(group), f"Created the group {group}. You are its owner."
         )
 
@@ -86,7 +86,7 @@ def join(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran group join crew
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(
+        Output.of(common).result(
             client.groups.join(group), f"You asked to join {group}. An admin must accept the request."
         )
 
@@ -108,7 +108,7 @@ def leave(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEFA
         impact = dry_run(out, lambda: client.groups.impact(group, "leave"), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             left = client.groups.leave(group)
-            out.answer(
+            out.result(
                 left, f"You left {group}." if left.was_member else f"Withdrew your request to join {group}."
             )
 
@@ -126,7 +126,7 @@ def delete(group: GroupName, /, *, yes: Yes = False, common: CommonOptions = DEF
     with CommandClient(common) as client:
         impact = dry_run(out, lambda: client.groups.impact(group, "delete"), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
-            out.answer(client.groups.delete(group), f"Deleted the group {group}.")
+            out.result(client.groups.delete(group), f"Deleted the group {group}.")
 
 
 @app.command

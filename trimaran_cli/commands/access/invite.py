@@ -168,7 +168,7 @@ def revoke(
 
     def show(count: int, revision: int | None) -> None:
         document = {"invites_revoked": count, "revision": revision}
-        Output.of(common).answer(document, f"Revoked {format_count(count, 'invite')}.")
+        Output.of(common).result(document, f"Revoked {format_count(count, 'invite')}.")
 
     if operator_type:
         from trimaran_cli.commands.operating import invites  # noqa: PLC0415
@@ -183,7 +183,7 @@ def revoke(
 def _print_invite(common: CommonOptions, invite: Invite) -> None:
     """Print only the invite on stdout, so that it can be redirected to a file. The instructions go to stderr."""
     out = Output.of(common)
-    out.answer(invite, str(invite.link))
+    out.result(invite, str(invite.link))
     if not out.json:
         times = "once" if invite.uses == 1 else f"{invite.uses} times"
         out.note(f"This invite works {times}, until {format_time(invite.expires_at or '')}.")

@@ -9,7 +9,7 @@ from cyclopts import App, Parameter
 from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, Impact, DownloadSource, SwarmPeer
+from trimaran.reports import AccessKey, DownloadSource, Impact, SwarmPeer
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
@@ -51,7 +51,7 @@ def create(
     with CommandClient(common) as client:
         created = client.keys.create(group, name, write=write, valid_seconds=seconds)
     until = f" until {format_time(created.expires_at)}" if created.expires_at else ""
-    out.answer(created, str(created.key))
+    out.result(created, str(created.key))
     if not out.json:
         out.note(
             f"This key grants {'write' if write else 'read'} access to {group}{until}. It is shown only once."
@@ -86,7 +86,7 @@ def list_keys(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> None:
                 format_time(key.made_at),
                 _expiry(key),
                 key.running,
-                key.computers,
+                key.devices,
             )
             for key in keys
         ],
@@ -115,11 +115,11 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
         impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)
         in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
         with revoking_keys(out, in_use, yes=yes):
-            out.answer(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
+            out.result(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
 
 
 def peer_label(peer: DownloadSource | SwarmPeer) -> str:
     """Return a peer's display name. Many devices share an access key, so their labels include the device."""
     if is_key_user(peer.user):
-        return f"{peer.user}/{peer.computer or peer.peer_id[:12]}"
+        return f"{peer.user}/{peer.device or peer.peer_id[:12]}"
     return peer.user or peer.peer_id[:12]

@@ -43,7 +43,7 @@ def list_members(group: GroupName, /, *, common: CommonOptions = DEFAULTS) -> No
         for request in listed.requests
     ]
     for device in listed.banned:
-        reporters = f", reported by {', '.join(device.witnesses)}" if device.witnesses else ""
+        reporters = f", reported by {', '.join(device.reporters)}" if device.reporters else ""
         rows.append((device.user, "-", "-", f"banned device {device.peer_id}{reporters}"))
     Output.of(common).result_table(
         listed,
@@ -71,7 +71,7 @@ def accept(
     """
 
     def accept_user(client: Client, user: str) -> None:
-        Output.of(common).answer(
+        Output.of(common).result(
             client.members.accept(group, user, role), f"{user} is now a {role} of {group}."
         )
 
@@ -109,12 +109,12 @@ def remove(
         ):
             removal = client.members.remove(group, user)
         if not removal.was_member:
-            out.answer({"revision": removal.revision}, f"Rejected {user}'s request to join {group}.")
+            out.result({"revision": removal.revision}, f"Rejected {user}'s request to join {group}.")
             return
         unaware = None
         with suppress(TrimaranError):  # The member is removed even if this check fails.
             unaware = client.members.unconfirmed_peers(group, user)
-        out.answer({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
+        out.result({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
         note_unconfirmed_peers(out, unaware, user)
         if removal.invites_revoked:
             invites = format_count(removal.invites_revoked, "invite")
@@ -127,7 +127,7 @@ def remove(
     if users:
         raise usage_error("Name users or pass --pending, but not both.", "Nothing was done.")
     with CommandClient(common) as client:
-        out.answer(client.members.reject_all(group), f"Rejected all requests to join {group}.")
+        out.result(client.members.reject_all(group), f"Rejected all requests to join {group}.")
     return 0
 
 
@@ -144,7 +144,7 @@ def unban(group: GroupName, /, *users: UserNames, common: CommonOptions = DEFAUL
     """
 
     def unban_user(client: Client, user: str) -> None:
-        Output.of(common).answer(client.members.unban(group, user), f"Unbanned {user} in {group}.")
+        Output.of(common).result(client.members.unban(group, user), f"Unbanned {user} in {group}.")
 
     return _for_each_user(common, users, unban_user)
 
@@ -183,7 +183,7 @@ def set_role(
         from trimaran_cli.operator_access import operator_client  # noqa: PLC0415 - slow to load
 
         async with operator_client(common, operator) as client:
-            out.answer({"revision": (await client.assign_group(group, user)).revision}, message)
+            out.result({"revision": (await client.assign_group(group, user)).revision}, message)
 
     if as_operator:
         if role != "owner":
@@ -196,7 +196,7 @@ def set_role(
         elif role != "admin":
             impact = dry_run(out, lambda: client.groups.impact(group, role, user), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes):
-            out.answer(client.members.role(group, user, role), message)
+            out.result(client.members.role(group, user, role), message)
     if impact.links:
         out.note(f"Revoked {format_count(impact.links, 'invite')} to {group}.")
     return None

@@ -19,7 +19,7 @@ from cyclopts import Parameter
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_size
 from trimaran.hints import command_line
-from trimaran.reports import Entry, Discovery, Progress, State
+from trimaran.reports import Discovery, Entry, Progress, State
 from trimaran.values import Source, source_of
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
@@ -66,7 +66,9 @@ def cat(
         write_to_stdout(client, shared, discovery.places, has_bar=is_to_file and not common.quiet)
 
 
-def write_to_stdout(client: CommandClient, shared: Sequence[str], discovery: Discovery, *, has_bar: bool) -> None:
+def write_to_stdout(
+    client: CommandClient, shared: Sequence[str], discovery: Discovery, *, has_bar: bool
+) -> None:
     """Stream shares or send links to stdout in order. A closed pipe counts as success."""
     sources = [source_of(name) for name in shared]
     if Source.TORRENT in sources:

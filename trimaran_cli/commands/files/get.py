@@ -15,7 +15,7 @@ from trimaran.client import own_umask
 from trimaran.errors import Exit, TrimaranError, usage_error
 from trimaran.formatting import format_count, format_duration, format_names, format_rate, format_size
 from trimaran.hints import command_line
-from trimaran.reports import DownloadOptions, DownloadResult, Discovery
+from trimaran.reports import Discovery, DownloadOptions, DownloadResult
 from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.access.key import peer_label
@@ -167,7 +167,10 @@ def _selected(shared: Sequence[str], include: tuple[str, ...]) -> dict[str, tupl
 
 
 def _get_all(
-    client: CommandClient, downloads: list[Callable[[], DownloadResult]], out: Output, display: ProgressDisplay
+    client: CommandClient,
+    downloads: list[Callable[[], DownloadResult]],
+    out: Output,
+    display: ProgressDisplay,
 ) -> int:
     """Run the downloads concurrently, and print their results in order. Return the exit code of the first failure."""
     exit_code = Exit.DONE
@@ -245,7 +248,7 @@ def _get_torrent(
         document |= {"group": shared.group, "name": shared.name, "manifest_id": shared.manifest_id}
         when = " when a tracker is reachable" if shared.is_waiting else ""
         lines.append(f"  shared as {shared.group}/{shared.name}{when}")
-    out.answer(document, lambda: out.lines(*lines))
+    out.result(document, lambda: out.lines(*lines))
 
 
 def _print_report(out: Output, report: DownloadResult) -> None:
@@ -265,9 +268,9 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         )
         listing = command_line("trash list", report.path)
         lines.append(f"  {format_count(report.trashed, 'file')} went to the trash{yours}. To list: {listing}")
-    if report.obeyed:
+    if report.unsafe_paths:
         lines.append(
-            f"  Warning: {format_names(report.obeyed)} can make other programs run code. Review it first."
+            f"  Warning: {format_names(report.unsafe_paths)} can make other programs run code. Review it first."
         )
     if report.outdated_files:
         whole = command_line("get", f"{report.group}/{report.name}", replace=True)
@@ -289,4 +292,4 @@ def _print_report(out: Output, report: DownloadResult) -> None:
         )
     if report.sha256:
         lines.append(f"  sha256 {report.sha256}")
-    out.answer(document, lambda: out.lines(*lines))
+    out.result(document, lambda: out.lines(*lines))

@@ -123,7 +123,7 @@ def mv(
             f"Its versions have new numbers, because {renamed} has already used the old ones: {changes}.",
             f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
         ]
-    out.answer(file, lambda: out.lines(*lines))
+    out.result(file, lambda: out.lines(*lines))
 
 
 def rm(
@@ -164,7 +164,7 @@ def rm(
     if not purge:
         confirm(f"Only a replica can restore it. Delete {shared} from the group, for all members?", yes=yes)
         with CommandClient(common) as client:
-            out.answer(
+            out.result(
                 client.rm(shared), f"Deleted {shared} from the group. Members keep their working copies."
             )
         return
@@ -174,7 +174,7 @@ def rm(
             done = client.purge(shared, file_id=file_id, orphaned=orphaned)
         else:
             done = _delete_and_purge(client, out, shared)
-    out.answer(done, f"Purged {shared}. Members keep their working copies.")
+    out.result(done, f"Purged {shared}. Members keep their working copies.")
 
 
 def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
@@ -223,11 +223,11 @@ def restore(
     with CommandClient(common) as client:
         deleted = client.files.deleted(group) if is_deleted else []
         share = client.restore(shared, message=message, file_id=file_id, orphaned=orphaned)
-    out.answer(share, f"Restored {shared} as version {share.version}.")
+    out.result(share, f"Restored {shared} as version {share.version}.")
     for warning in share.warnings:
         out.note(warning)
     for entry in deleted:
-        if entry.file_id == share.file_id and all(replica.offline_since for replica in entry.keepers):
+        if entry.file_id == share.file_id and all(replica.offline_since for replica in entry.replicas):
             out.note(
-                f"It is available when a replica is online: {', '.join(map(format_device, entry.keepers))}."
+                f"It is available when a replica is online: {', '.join(map(format_device, entry.replicas))}."
             )

@@ -56,7 +56,7 @@ def create(
                 torrent=torrent or None,
                 on_progress=display.update,
             )
-        out.answer(link, lambda: _print_link(out, link))
+        out.result(link, lambda: _print_link(out, link))
         if link.torrent:
             out.note(f"{link.torrent} contains the link. You can send that file instead.")
 
@@ -126,4 +126,4 @@ def revoke(
     """
     with CommandClient(common) as client:
         revoked = client.links.revoke(link)
-    Output.of(common).answer(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")
+    Output.of(common).result(revoked, f"Revoked the link to {revoked.group}/{revoked.name}.")

@@ -11,7 +11,7 @@ from trimaran.client import Client
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
-from trimaran.reports import Computer, CopyCount, FileInfo
+from trimaran.reports import CopyCount, Device, FileInfo
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.access.key import peer_label
 from trimaran_cli.commands.common.arguments import check_name
@@ -65,7 +65,7 @@ def ls(
         path = path or client.only_group()
         if peers:
             share = client.files.info(path)
-            out.answer(share, lambda: _print_peers(out, share))
+            out.result(share, lambda: _print_peers(out, share))
             _note_if_cached(out, share.as_of)
         elif deleted:
             _list_deleted(client, out, path)
@@ -124,13 +124,13 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
             share.versions,
             share.removed_by,
             format_time(share.retained_until),
-            ", ".join(map(format_device, share.keepers)) or "none",
+            ", ".join(map(format_device, share.replicas)) or "none",
         )
         for share in shares
     ]
     columns = ("NAME", "ID", "SIZE", "VERSIONS", "DELETED BY", "RETAINED UNTIL", "REPLICAS")
     out.result_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
-    if any(share.keepers for share in shares) and not out.json:
+    if any(share.replicas for share in shares) and not out.json:
         out.note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
 
 
@@ -170,7 +170,7 @@ def format_copies(copies: CopyCount | None) -> str:
     return f"{copies.all}{online}{', at risk' if copies.at_risk else ''}"
 
 
-def format_device(device: Computer) -> str:
+def format_device(device: Device) -> str:
     """Return USER/DEVICE, and since when the device has been offline, if it is."""
     offline = f" (offline since {format_time(device.offline_since)})" if device.offline_since else ""
-    return f"{device.user}/{device.computer}{offline}"
+    return f"{device.user}/{device.device}{offline}"

@@ -12,7 +12,7 @@ from trimaran.errors import TrimaranError
 from trimaran.formatting import format_count, format_names, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
-from trimaran.reports import JoinResult, Keeper, LocalReplica
+from trimaran.reports import JoinResult, LocalReplica, Replica
 from trimaran.values import parse_size
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name, check_not_empty
@@ -55,7 +55,7 @@ def add(
     out = Output.of(common)
     with CommandClient(common) as client:
         report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes)
-    out.answer(report, lambda: _print_local(out, [report]))
+    out.result(report, lambda: _print_local(out, [report]))
 
 
 @app.command
@@ -85,7 +85,7 @@ def remove(
         if impact.last_copies:
             confirm(f"Remove the replica of {group} on {name}?", yes=yes)
         client.replicas.remove(group, device)
-    out.answer({"group": group}, f"Removed the replica of {group} on {name}. Its files stay on disk.")
+    out.result({"group": group}, f"Removed the replica of {group} on {name}. Its files stay on disk.")
 
 
 @app.command(name="list")
@@ -115,10 +115,7 @@ def list_replicas(
     out.result_table(
         listed,
         ("REPLICA", "FILES", "STATE"),
-        [
-            (f"{replica.user}/{replica.computer}", replica.files, _state(replica))
-            for replica in listed.keepers
-        ],
+        [(f"{replica.user}/{replica.device}", replica.files, _state(replica)) for replica in listed.replicas],
         empty=f"{group} has no replicas. Any member but a reader can add one, on a device that is usually on: {command_line('replica add', group)}",
     )
     return 0
@@ -142,10 +139,10 @@ def approve(
     """
     with CommandClient(common) as client:
         done = client.replicas.approve(group, device)
-    Output.of(common).answer(done, f"Approved the replica of {group} on {device}.")
+    Output.of(common).result(done, f"Approved the replica of {group} on {device}.")
 
 
-def _state(replica: Keeper) -> str:
+def _state(replica: Replica) -> str:
     if not replica.accepted:
         return "awaiting approval"
     if replica.offline_since:
@@ -163,16 +160,16 @@ def _print_local(out: Output, reports: list[LocalReplica]) -> None:
         out.lines(
             replica_summary(report),
             *(f"  {line}" for line in replica_problems(report)),
-            *(f"  skipped: {share.name}: {share.why}" for share in report.held_back[:SHOWN_MAX]),
+            *(f"  skipped: {share.name}: {share.why}" for share in report.skipped[:SHOWN_MAX]),
             *(f"  {share.name} is in {share.path}" for share in report.elsewhere[:SHOWN_MAX]),
         )
-        if max(len(report.held_back), len(report.elsewhere), len(report.forgotten)) > SHOWN_MAX:
+        if max(len(report.skipped), len(report.elsewhere), len(report.forgotten)) > SHOWN_MAX:
             out.lines("  and more; --json lists all")
 
 
 def replica_summary(report: LocalReplica) -> str:
     """Return one line with the location, contents and size of a replica on this device."""
-    quota = f" of {format_size(report.room_bytes)}" if report.room_bytes else ""
+    quota = f" of {format_size(report.quota_bytes)}" if report.quota_bytes else ""
     pending = f", {report.coming} pending" if report.coming else ""
     shares = format_count(report.files, "share")
     return f"{report.group} in {report.folder}: {shares}{pending}, {format_size(report.used_bytes)}{quota}"

@@ -62,7 +62,7 @@ def rollout(
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     with CommandClient(common) as client:
         report = client.rollout(shared, key=key, wait=wait, timeout_seconds=timeout_seconds, on_progress=note)
-    out.answer(report, lambda: _print_report(out, report))
+    out.result(report, lambda: _print_report(out, report))
 
 
 def _print_report(out: Output, report: Rollout) -> None:

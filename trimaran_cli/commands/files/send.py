@@ -159,6 +159,6 @@ def _print_link(out: Output, report: SendResult) -> None:
         "",
         f"They install Trimaran and run: {command_line('get', 'LINK')}",
     )
-    out.answer(report, lambda: out.lines(*lines))
+    out.result(report, lambda: out.lines(*lines))
     if report.left_out:
         out.note(f"Ignored by patterns: {format_count(report.left_out, 'name')}.")

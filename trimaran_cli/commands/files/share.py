@@ -162,7 +162,7 @@ def share(
                     "declined",
                     "unauthenticated",
                     "cluster-unavailable",
-                    "no-keeper",
+                    "no-replica",
                     "timeout",
                 ):
                     raise
@@ -182,15 +182,15 @@ def _print_share(out: Output, report: ShareResult) -> None:
         message = f"{shared} ({size}) is queued. Its latest content is shared when a tracker is reachable."
     else:
         message = f"Sharing {shared}: {size}."
-    out.answer(report, message)
+    out.result(report, message)
     for warning in report.warnings:
         out.note(warning)
     if report.saved_at and not out.json:
         out.note(f"It is saved as {report.saved_at}.")
     if report.version > 1 and not out.json:
         out.note(f"This is version {report.version}.")
-    if report.keepers and not out.json:
-        out.note(f"Stored on {format_count(report.keepers, 'replica')}.")
+    if report.replicas and not out.json:
+        out.note(f"Stored on {format_count(report.replicas, 'replica')}.")
     if report.kept:
         out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
     if report.left_out:
@@ -211,7 +211,7 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
         if shared and "/" not in shared:
             confirm(f"Remove all of {shared} from this device, and delete its unfinished downloads?", yes=yes)
             count = client.files.forget(shared)
-            out.answer(
+            out.result(
                 {"removed": count}, f"Removed {format_count(count, 'transfer')} of {shared}. The files stay."
             )
         else:
@@ -224,4 +224,4 @@ def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = 
                     out.note(error.message)
                 confirm("Nobody else can get it afterwards. Stop sharing it?", yes=yes)
                 done = client.unshare(shared, force=True)
-            out.answer(done, f"{shared} is no longer shared from this device.")
+            out.result(done, f"{shared} is no longer shared from this device.")

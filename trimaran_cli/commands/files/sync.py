@@ -112,7 +112,7 @@ def add(
                 dereference=dereference,
                 on_progress=display.update,
             )
-        out.answer(report, lambda: _print_folders(out, [report]))
+        out.result(report, lambda: _print_folders(out, [report]))
 
     if not foreground:
         begin()
@@ -133,7 +133,7 @@ def remove(shared: Synced, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         client.sync.remove(shared)
-    Output.of(common).answer({"removed": shared}, f"Stopped syncing {shared}. The files stay.")
+    Output.of(common).result({"removed": shared}, f"Stopped syncing {shared}. The files stay.")
 
 
 @app.command(name="list")
@@ -157,8 +157,8 @@ def folder_summary(report: SyncFolder) -> str:
     parts = [f"{format_count(report.here, 'share')} {'present' if report.reason else 'up to date'}"]
     if report.coming:
         parts.append(f"{report.coming} pending")
-    if report.held_back:
-        parts.append(f"{len(report.held_back)} skipped")
+    if report.skipped:
+        parts.append(f"{len(report.skipped)} skipped")
     if report.reason:
         parts.append(f"stalled: {report.reason}")
     return f"{report.group} in {report.folder} ({report.mode}): {', '.join(parts)}"
@@ -181,7 +181,7 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
         for problems in (
             [f"exec failed: {failure.name}: {failure.why}" for failure in report.command_failures],
             [f"conflict: {conflict.path}: {conflict.why}" for conflict in report.conflicts],
-            [f"skipped: {share.name}: {share.why}" for share in report.held_back],
+            [f"skipped: {share.name}: {share.why}" for share in report.skipped],
         ):
             details += abridged(problems, SHOWN_MAX, "--json lists all")
         out.lines(folder_summary(report), *(f"  {line}" for line in details))

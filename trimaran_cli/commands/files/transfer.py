@@ -14,7 +14,7 @@ from cyclopts import App, Parameter
 
 from trimaran.formatting import format_rate, format_size
 from trimaran.hints import command_line
-from trimaran.reports import Transfer, State
+from trimaran.reports import State, Transfer
 from trimaran.values import parse_shared_name
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import SharedName, Yes
@@ -59,7 +59,7 @@ def list_transfers(
             if rows != printed:
                 if sys.stdout.isatty() and not out.json:
                     print(CLEAR_SCREEN, end="")
-                out.answer(rows, partial(print_rows, out, rows))
+                out.result(rows, partial(print_rows, out, rows))
                 printed = rows
             time.sleep(WATCH_SECONDS)
     return 0
@@ -74,7 +74,7 @@ def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran transfer pause crew/dataset
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(client.transfers.pause(shared), f"{shared} is paused.")
+        Output.of(common).result(client.transfers.pause(shared), f"{shared} is paused.")
 
 
 @app.command
@@ -86,7 +86,7 @@ def resume(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
         trimaran transfer resume crew/dataset
     """
     with CommandClient(common) as client:
-        Output.of(common).answer(client.transfers.resume(shared), f"{shared} is resumed.")
+        Output.of(common).result(client.transfers.resume(shared), f"{shared} is resumed.")
 
 
 @app.command
@@ -100,7 +100,7 @@ def cancel(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = D
     parse_shared_name(shared)  # Reject an invalid name before prompting.
     confirm(f"Cancel {shared}, and delete its partial data?", yes=yes)
     with CommandClient(common) as client:
-        Output.of(common).answer(client.transfers.cancel(shared), f"{shared} is cancelled.")
+        Output.of(common).result(client.transfers.cancel(shared), f"{shared} is cancelled.")
 
 
 def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
@@ -114,7 +114,7 @@ def verify(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
     """
     with CommandClient(common) as client:
         row = client.verify(shared)
-    Output.of(common).answer(
+    Output.of(common).result(
         row, f"{shared}: {format_size(row.done_bytes)} of {format_size(row.size_bytes)} verified"
     )
 

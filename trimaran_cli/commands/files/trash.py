@@ -77,7 +77,7 @@ def restore(
         found = client.trash.restore(what, output)
     out, restored = Output.of(common), [item for item in found if not item.stays]
     where = restored[0].stored_at if len(restored) == 1 else format_count(len(restored), "file")
-    out.answer(found, f"Restored {where}.")
+    out.result(found, f"Restored {where}.")
     if staying := [item.path for item in found if item.stays]:
         out.note(
             f"Still in the trash, because the path is in use: {format_names(staying)}. "
@@ -101,4 +101,4 @@ def empty(below: Below = None, /, *, yes: Yes = False, common: CommonOptions = D
             confirm(f"Delete {format_count(len(listed), 'file')} permanently{yours}?", yes=yes)
         deleted = client.trash.empty(below)
     size = format_size(sum(item.size_bytes for item in deleted))
-    Output.of(common).answer(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")
+    Output.of(common).result(deleted, f"Deleted {format_count(len(deleted), 'file')}, {size}.")

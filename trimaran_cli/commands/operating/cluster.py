@@ -27,7 +27,12 @@ from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.operator_access import operator_client, operator_folder, with_cluster_of, with_remembered_cluster
+from trimaran_cli.operator_access import (
+    operator_client,
+    operator_folder,
+    with_cluster_of,
+    with_remembered_cluster,
+)
 from trimaran_cli.output import Output
 
 from . import cluster_operator, cluster_user
@@ -75,7 +80,7 @@ async def status(
                 nodes = [(node.view.id, node.role, node.unready_reason) for node in current.nodes]
                 seen = current.has_quorum, current.leader, current.latest.term, nodes
                 if seen != last_seen:
-                    out.answer(status_document(current), functools.partial(print_status, out, current))
+                    out.result(status_document(current), functools.partial(print_status, out, current))
                     printed += 1
                 last_seen = seen
                 if not watch or printed == count:
@@ -200,7 +205,7 @@ async def remove(
     async with operator_client(common, operator) as client:
         done = await client.remove_node(node_id)
     out = Output.of(common)
-    out.answer(
+    out.result(
         {"revision": done.revision, "revoked_operators": done.revoked_operators},
         f"Removed {node_id} from the cluster.",
     )
@@ -230,7 +235,7 @@ async def move_leader(
     """
     async with operator_client(common, operator) as client:
         done = await client.transfer_leadership(node_id or None)
-    Output.of(common).answer({"revision": done.revision}, f"The leader is {done.leader or node_id}.")
+    Output.of(common).result({"revision": done.revision}, f"The leader is {done.leader or node_id}.")
 
 
 @app.command
@@ -285,7 +290,7 @@ async def snapshot(
         except TrackerError as error:
             out.note(f"The cluster has not recorded this snapshot: {error.message}")
     removed = remove_older(path, about.cluster_id, keep) if keep > 0 else []
-    out.answer(
+    out.result(
         snapshot_summary(path, about, state) | {"removed": [str(older) for older in removed]},
         f"Saved revision {about.revision} in {path}.",
     )
@@ -333,7 +338,7 @@ async def rotate_ca(
                 f"`{command_line('cluster remove', 'NODE')}`. Then run this command again.",
             ) from error
         await client.status()  # This updates the operator's copy of the CA certificate.
-    out.answer(
+    out.result(
         {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
         f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
     )

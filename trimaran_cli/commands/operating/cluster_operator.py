@@ -17,7 +17,12 @@ from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import DataDir, OperatorFolder, Yes
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
-from trimaran_cli.operator_access import WARNING, given_or_own_node_folder, issue_operator_certificate, operator_client
+from trimaran_cli.operator_access import (
+    WARNING,
+    given_or_own_node_folder,
+    issue_operator_certificate,
+    operator_client,
+)
 from trimaran_cli.output import Output
 
 app = App(name="operator", help="Add, list and revoke the operators of the cluster.")
@@ -52,7 +57,7 @@ async def add(
     if output_folder is None:
         record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
-    Output.of(common).answer(
+    Output.of(common).result(
         {"name": name, "key": issued.key, "folder": str(folder), "expires_at_ms": issued.expires_at_ms},
         f"{name} is an operator until {format_time(rfc3339(issued.expires_at_ms))}. The certificate is in {folder}.",
     )
@@ -117,6 +122,6 @@ async def revoke(
                 f"To list the keys: {command_line('cluster operator list')}",
             )
         done = await client.revoke_operator(found[0].key)
-    Output.of(common).answer(
+    Output.of(common).result(
         {"revision": done.revision, "key": found[0].key}, f"{found[0].name} is no longer an operator."
     )

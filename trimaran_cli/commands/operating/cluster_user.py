@@ -64,7 +64,7 @@ async def disable(
     """
     async with operator_client(common, operator) as client:
         done = await client.disable_user(user)
-    Output.of(common).answer(
+    Output.of(common).result(
         {"revision": done.revision}, f"Disabled {user}, and stopped all sessions and transfers."
     )
 
@@ -81,7 +81,7 @@ async def enable(
     """
     async with operator_client(common, operator) as client:
         done = await client.enable_user(user)
-    Output.of(common).answer({"revision": done.revision}, f"{user} can log in again.")
+    Output.of(common).result({"revision": done.revision}, f"{user} can log in again.")
 
 
 @app.command
@@ -100,7 +100,7 @@ async def delete(
     confirm(f"Permanently delete the user {user}?", yes=yes)
     async with operator_client(common, operator) as client:
         done = await client.delete_user(user)
-    Output.of(common).answer(
+    Output.of(common).result(
         {"revision": done.revision},
         f"{user} is deleted. The name stays reserved, and still appears on shared files, in audit logs and in snapshots.",
     )
@@ -140,12 +140,12 @@ async def reset(
     async with operator_client(common, operator) as client:
         if password is not None:
             done = await client.reset_password(user, password)
-            out.answer({"revision": done.revision}, f"{user} must log in again with the new password.")
+            out.result({"revision": done.revision}, f"{user} must log in again with the new password.")
             return
         link = await new_link(client, "device", user)
         expires_at = (await client.recover_user(user, hash_of(link.secret), seconds)).invite.expires_at
     assert expires_at is not None, "a device invite always expires"
-    out.answer(
+    out.result(
         {"link": str(link), "user": user, "expires_at": expires_at},
         lambda: out.lines(
             f"All devices of {user} are locked out. This invite works once, until {format_time(expires_at)}:",

@@ -78,7 +78,7 @@ async def local(
     try:
         await cluster.start()
         record_data_folder(common.home_folder, folder)
-        out.answer(cluster.document(), lambda: _print_cluster(out, cluster))
+        out.result(cluster.document(), lambda: _print_cluster(out, cluster))
         await cluster.wait()
     except asyncio.CancelledError:
         return
@@ -145,7 +145,7 @@ async def init(
     ca = None if config.insecure else str(config.folder.ca)
     cluster_id = ClusterIdentity.load(config.folder).cluster_id
     out = Output.of(common)
-    out.answer(
+    out.result(
         _node_document(config) | {"cluster_id": cluster_id, "ca": ca, "created": not exists},
         f"The node {config.node_id} {'exists' if exists else 'was created'} in {config.data_dir}.",
     )
@@ -194,7 +194,7 @@ def run(
     out = Output.of(common)
 
     def report_ready(_node: RunningNode) -> None:
-        out.answer(
+        out.result(
             _node_document(config) | {"pid": os.getpid()},
             f"The node {config.node_id} serves {config.http} (process {os.getpid()}).",
         )

@@ -106,7 +106,7 @@ async def restore(
     record_data_folder(home, config.data_dir)
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
     out = Output.of(common)
-    out.answer(
+    out.result(
         state.summary()
         | {
             "id": config.node_id,

@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from state_machine.limits import COMPUTER_NAME_CHARS_MAX
+from state_machine.limits import DEVICE_NAME_CHARS_MAX
 from state_machine.schema.names import name_error
 
 VARIABLE: Final = "TRIMARAN_MACHINE"
@@ -34,11 +34,11 @@ def machine_id() -> str:
     return hashlib.sha256(b"trimaran machine " + os.fsencode(source)).hexdigest()[:32]
 
 
-def computer_name() -> str:
+def device_name() -> str:
     """Return the name shown by `device list`: `TRIMARAN_MACHINE` or the short host name, sanitized."""
     raw_name = os.environ.get(VARIABLE) or socket.gethostname().partition(".")[0]
-    name = re.sub(r"[^\w.]+", "-", raw_name).strip("-")[:COMPUTER_NAME_CHARS_MAX]
-    return "computer" if name_error(name, "name") else name
+    name = re.sub(r"[^\w.]+", "-", raw_name).strip("-")[:DEVICE_NAME_CHARS_MAX]
+    return "device" if name_error(name, "name") else name
 
 
 @cache

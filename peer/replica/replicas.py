@@ -1,4 +1,4 @@
-"""The keepers of this peer, one for each kept group, and the commands for them. The groups are saved in the state database."""
+"""The replicas of this peer, one for each kept group, and the commands for them. The groups are saved in the state database."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER
 from peer.replica import archive
 from peer.replica.holder import forgotten_versions, kept_of
-from peer.replica.keeper import Keeper, Keeping
+from peer.replica.replica import Keeping, Replica
 from peer.sharing.publisher import Publisher
-from peer.storage.unsafe_paths import refuse_group_folder, refuse_homes
+from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.hints import command_line
 from trimaran.reports import LocalReplica, State
@@ -40,7 +40,7 @@ def saved_keep_reports(database: StateDatabase, user: str) -> list[LocalReplica]
         LocalReplica(
             group=each.group.name,
             folder=each.folder,
-            room_bytes=each.room_bytes,
+            quota_bytes=each.quota_bytes,
             reason="the daemon is not running",
         )
         for each in _load(database, user)
@@ -48,7 +48,7 @@ def saved_keep_reports(database: StateDatabase, user: str) -> list[LocalReplica]
     ]
 
 
-class Keepers:
+class Replicas:
     """They work between `start` and `stop`. For the event loop only. Methods raise TrimaranError, and OSError."""
 
     def __init__(
@@ -63,7 +63,7 @@ class Keepers:
         self._publisher = publisher
         self._on_listed = on_listed
         self._saved: dict[GroupKey, Keeping] = {}
-        self.by_group: dict[str, Keeper] = {}
+        self.by_group: dict[str, Replica] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
     async def restore(self) -> None:
@@ -72,10 +72,10 @@ class Keepers:
         for each in await asyncio.to_thread(_load, context.database, context.records_owner):
             self._saved[each.group] = each
             if not each.is_ended:
-                self.by_group[each.group.name] = Keeper(context, self._downloads, each, self._on_listed)
-        for keeper in self.by_group.values():
-            await keeper.check_folder()
-            keeper.holder.refresh()
+                self.by_group[each.group.name] = Replica(context, self._downloads, each, self._on_listed)
+        for replica in self.by_group.values():
+            await replica.check_folder()
+            replica.holder.refresh()
 
     def start(self) -> None:
         for name in self.by_group.keys() - self._tasks.keys():
@@ -85,9 +85,9 @@ class Keepers:
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks.values())
 
-    def tell(self, group: str, news: Callable[[Keeper], None]) -> None:
-        if (keeper := self.by_group.get(group)) is not None:
-            news(keeper)
+    def tell(self, group: str, news: Callable[[Replica], None]) -> None:
+        if (replica := self.by_group.get(group)) is not None:
+            news(replica)
 
     # --- commands -------------------------------------------------------------------------------
 
@@ -96,8 +96,8 @@ class Keepers:
 
     async def check_folder(self, group: GroupKey, folder: Path) -> None:
         """Raise TrimaranError unless a folder can become this peer's folder for a group."""
-        refuse_group_folder(group.name, folder)
-        await asyncio.to_thread(refuse_homes, self._context.home.folder, folder / METADATA_FOLDER)
+        reject_group_folder(group.name, folder)
+        await asyncio.to_thread(reject_homes, self._context.home.folder, folder / METADATA_FOLDER)
         path_as_utf8(folder)
         for each in self._saved.values():
             other = Path(each.folder)
@@ -125,8 +125,8 @@ class Keepers:
                 hint=f"Move that folder to {folder}, or delete it. Then repeat the command.",
             )
 
-    async def keep(self, group: GroupKey, folder: Path, room_bytes: int) -> LocalReplica:
-        """Keep a group in a folder that `check_folder` has accepted. The trackers know the keeper already."""
+    async def keep(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
+        """Keep a group in a folder that `check_folder` has accepted. The trackers know the replica already."""
         before, catalog = self.folder_of(group), self._context.catalog
         await self._end(group.name)
         await asyncio.to_thread(archive.take_folder, folder, group, self._context.peer_id)
@@ -137,7 +137,7 @@ class Keepers:
             finally:
                 for copy in moved:
                     catalog.note_path(copy)
-        self._saved[group] = Keeping(group=group, folder=str(folder), room_bytes=room_bytes)
+        self._saved[group] = Keeping(group=group, folder=str(folder), quota_bytes=quota_bytes)
         await self._save()
         # The folder may be a new and empty one.
         await asyncio.to_thread(self._context.trash.rows, folder)
@@ -145,12 +145,12 @@ class Keepers:
             if copy.version is not None:
                 await catalog.inspect(copy, reads=False)
             await catalog.refresh(group, copy.name)
-        keeper = Keeper(self._context, self._downloads, self._saved[group], self._on_listed)
-        self.by_group[group.name] = keeper
+        replica = Replica(self._context, self._downloads, self._saved[group], self._on_listed)
+        self.by_group[group.name] = replica
         await self._publisher.flush_announcements()  # the trackers must know that this peer runs
-        await keeper.try_round()
+        await replica.try_round()
         self.start()
-        return await keeper.report()
+        return await replica.report()
 
     async def unkeep(self, name: str) -> bool:
         """Return whether the group was kept. Its files stay."""
@@ -161,11 +161,11 @@ class Keepers:
 
     async def _end(self, name: str) -> None:
         await cancel_and_wait(self._tasks.pop(name, None))
-        if (keeper := self.by_group.pop(name, None)) is None:
+        if (replica := self.by_group.pop(name, None)) is None:
             return
-        keeper.keeping.is_ended = True
-        self._context.catalog.set_keeping(keeper.keeping.group, is_keeping=False)
-        for copy in keeper.holder.copies.values():
+        replica.keeping.is_ended = True
+        self._context.catalog.set_keeping(replica.keeping.group, is_keeping=False)
+        for copy in replica.holder.copies.values():
             if (download := self._downloads.unfinished.get(copy.id)) is not None:
                 await download.stop(State.WAITING)
 
@@ -176,13 +176,13 @@ class Keepers:
         )
 
     async def reports(self) -> list[LocalReplica]:
-        return [await keeper.report() for _, keeper in sorted(self.by_group.items())]
+        return [await replica.report() for _, replica in sorted(self.by_group.items())]
 
     async def verify(self, group: str, name: str) -> None:
         """Read all that is kept of a file. Raises IntegrityError if some of it is damaged."""
-        keeper = self.by_group.get(group)
+        replica = self.by_group.get(group)
         for copy in self._copies(group, name):
-            if keeper is not None and not await keeper.holder.read_again(copy, is_slow=False):
+            if replica is not None and not await replica.holder.read_again(copy, is_slow=False):
                 raise IntegrityError(
                     f"The replica's copy of {group}/{name} is corrupt, in its current or an earlier version.",
                     code="integrity",
@@ -190,8 +190,8 @@ class Keepers:
                 )
 
     def _copies(self, group: str, name: str) -> list[Copy]:
-        keeper = self.by_group.get(group)
-        return [each for each in keeper.holder.copies.values() if each.name == name] if keeper else []
+        replica = self.by_group.get(group)
+        return [each for each in replica.holder.copies.values() if each.name == name] if replica else []
 
     # --- what the trackers have forgotten -------------------------------------------------------
 
@@ -207,9 +207,9 @@ class Keepers:
 
     async def publish_forgotten(self, copy: Copy) -> t.FileView:
         """Publish the forgotten versions of a file again, in their order, and return the last."""
-        context, kept, keeper = self._context, kept_of(copy), self.by_group[copy.group.name]
+        context, kept, replica = self._context, kept_of(copy), self.by_group[copy.group.name]
         shared = f"{copy.group.name}/{copy.name}"
-        async with keeper.lock:
+        async with replica.lock:
             current, published = await self._publisher.file_in_group(copy.group.name, copy.name), None
             if current is not None and current.file_id != copy.file_id:
                 raise ConflictError(
@@ -244,21 +244,21 @@ class Keepers:
                 code="integrity",
                 hint=f"Copy what you need from {copy.path}, then run: {command_line('rm', shared, purge=True)}",
             )
-        await keeper.try_round(looks_at_all=True)
+        await replica.try_round(looks_at_all=True)
         await self._publisher.flush_announcements()
         return published
 
     async def delete_forgotten(self, copy: Copy) -> None:
-        keeper = self.by_group[copy.group.name]
-        async with keeper.lock:
+        replica = self.by_group[copy.group.name]
+        async with replica.lock:
             if kept_of(copy).is_forgotten:
-                await keeper.holder.delete(copy)
+                await replica.holder.delete(copy)
                 return
             # As if they had been withdrawn. One that is still in place ends when another has replaced it.
             for manifest_id in forgotten_versions(copy):
                 kept_of(copy).versions[manifest_id].is_purged = True
             await self._context.catalog.save(copy)
-        keeper.look_at_all()
+        replica.look_at_all()
 
 
 def _unusable(folder: Path, why: str) -> ConflictError:

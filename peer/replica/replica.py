@@ -1,7 +1,7 @@
-"""The keeper of one group: asks the trackers which files need it, claims them, and has their versions downloaded.
+"""The replica of one group: asks the trackers which files need it, claims them, and has their versions downloaded.
 
 It works in rounds. A round looks at the files of which it has heard something. From time to time a round looks at all
-files, because no event tells that another keeper has become silent. `rules.py` decides about each file.
+files, because no event tells that another replica has become silent. `rules.py` decides about each file.
 
 One version of a file is fetched at a time. So that a slow one holds back no other, they take turns; see `_is_turn_over`.
 """
@@ -37,7 +37,7 @@ from peer.storage.index import disk_bytes
 from state_machine import limits
 from trimaran.errors import TrimaranError
 from trimaran.hints import command_line
-from trimaran.reports import SkippedShare, LocalReplica, ReplicaFile, State
+from trimaran.reports import LocalReplica, ReplicaFile, SkippedShare, State
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -60,7 +60,7 @@ class _Reason(NamedTuple):
     text: str
 
 
-NO_ROOM: Final = _Reason("no-room", "it would exceed the replica's quota")
+NO_ROOM: Final = _Reason("over-quota", "it would exceed the replica's quota")
 TOO_MANY: Final = _Reason(
     "too-many-versions", "this device has reached its limit of versions; the group needs another replica"
 )
@@ -74,12 +74,12 @@ class Keeping(Struct, kw_only=True):
 
     group: GroupKey
     folder: str
-    room_bytes: int
+    quota_bytes: int
     is_ended: bool = False  # by the user; the files and their records stay
 
 
 class _Waiting(Struct, frozen=True):
-    """A file with a version to fetch. `claim` is None unless the keeper has claimed the file."""
+    """A file with a version to fetch. `claim` is None unless the replica has claimed the file."""
 
     file: t.FileView
     claim: int | None
@@ -117,7 +117,7 @@ class _Obstacle(Struct, frozen=True):
 
 
 class _Steps(Struct):
-    """What a keeper will do about some files, all by name."""
+    """What a replica will do about some files, all by name."""
 
     claims: dict[str, int] = {}
     releases: list[str] = []
@@ -125,7 +125,7 @@ class _Steps(Struct):
     free_bytes: int | None = None  # after those downloads; None until it is needed
 
 
-class Keeper:
+class Replica:
     """Works while `run` does. `on_listed` gets the group's files. For the event loop only."""
 
     def __init__(
@@ -156,7 +156,7 @@ class Keeper:
         self._obstacles: dict[_Key, _Obstacle] = {}
         self._failed: set[_Key] = set()  # versions whose last download has failed
         self._unplaceable: dict[_Key, float] = {}  # until when it is only kept as history
-        self._unfit: dict[str, _Reason] = {}  # by name: why the keeper is too full for it
+        self._unfit: dict[str, _Reason] = {}  # by name: why the replica is too full for it
         self._forgotten: set[str] = set()  # the manifests of files that the trackers have forgotten
         self._safe: set[str] = (
             set()
@@ -178,7 +178,7 @@ class Keeper:
         self._woken.set()
 
     def look_at_all(self) -> None:
-        """Any member can cause this, so the keeper rests in between."""
+        """Any member can cause this, so the replica rests in between."""
         self._look_at = min(self._look_at, self._rested_at)
         self._woken.set()
 
@@ -231,7 +231,7 @@ class Keeper:
         return min(seconds, self._timings.stall_seconds) if self._attempts or self._queue else seconds
 
     async def check_folder(self) -> _Reason | None:
-        """Let the kept versions count only while the folder is this keeper's. Return why it is not."""
+        """Let the kept versions count only while the folder is this replica's. Return why it is not."""
         context, group, folder = self._context, self.keeping.group, self.holder.folder
         owner = await asyncio.to_thread(archive.owner_of, folder)
         context.catalog.set_keeping(group, is_keeping=owner == (str(group), context.peer_id))
@@ -246,7 +246,7 @@ class Keeper:
         return None
 
     async def _round(self) -> _Reason | None:
-        """Return why this keeper does not work, or None."""
+        """Return why this replica does not work, or None."""
         context, loop = self._context, asyncio.get_running_loop()
         if context.agent.credentials.is_former_group(*self.keeping.group):
             return GROUP_REPLACED
@@ -287,8 +287,8 @@ class Keeper:
         await self._context.agent.ensure_token(self._name)
         if self._context.agent.credentials.is_former_group(*self.keeping.group):
             return GROUP_REPLACED
-        keepers = (await self._client.list_keepers(self._name)).keepers
-        own = next((each for each in keepers if each.peer_id == self._context.peer_id), None)
+        replicas = (await self._client.list_replicas(self._name)).replicas
+        own = next((each for each in replicas if each.peer_id == self._context.peer_id), None)
         if own is None or not own.accepted:
             await self._note_forgotten()
         if own is None:
@@ -298,7 +298,7 @@ class Keeper:
                 f"this device is no longer a replica of the group. The files are kept. To add it again: {again}",
             )
         if not own.accepted:
-            accept = command_line("replica approve", self._name, f"{own.user}/{own.computer}")
+            accept = command_line("replica approve", self._name, f"{own.user}/{own.device}")
             return _Reason("not-approved", f"waiting for an admin's approval: {accept}")
         self._is_full = own.full
         # In this order: a file that is restored in between must not be missing in both lists.
@@ -338,12 +338,12 @@ class Keeper:
             self._noted_era = removed.era
 
     async def _tell_removed(self, removed: t.RemovedFilesResponse) -> None:
-        """Correct what the trackers think this keeper holds. It may have a new disk, or one that was away."""
+        """Correct what the trackers think this replica holds. It may have a new disk, or one that was away."""
         held, peer_id = await self.holder.held(removed), self._context.peer_id
         wrong = [
             (file.removal, file.removal in held)
             for file in removed.files
-            if (file.removal in held) != any(each.peer_id == peer_id for each in file.keepers)
+            if (file.removal in held) != any(each.peer_id == peer_id for each in file.replicas)
         ]
         for start in range(0, len(wrong), limits.CLAIMS_PER_REQUEST_MAX):
             batch = tuple(wrong[start : start + limits.CLAIMS_PER_REQUEST_MAX])
@@ -408,7 +408,9 @@ class Keeper:
             ):
                 copy, activity = copy or await self.holder.add(current), Activity(self._timings.stall_seconds)
                 if (before := self._attempts.get(copy.id)) is not None:
-                    self._changes.setdefault(copy.id, Counter())[_change(before, waiting.file, assignment)] += 1
+                    self._changes.setdefault(copy.id, Counter())[
+                        _change(before, waiting.file, assignment)
+                    ] += 1
                     await self._end(before)
                 fetching = self._fetch(copy, waiting.file, waiting.file is current, answer, activity)
                 task, now = asyncio.create_task(fetching), asyncio.get_running_loop().time()
@@ -499,13 +501,16 @@ class Keeper:
         context, keeping = self._context, self.keeping
         begun = len(self._attempts) + len(steps.downloads)
         is_offered = context.catalog.knows((keeping.group, file.manifest_id))
-        if not is_offered and context.agent.announcer.offered_count + begun >= limits.SWARM_ENTRIES_PER_PEER_MAX:
+        if (
+            not is_offered
+            and context.agent.announcer.offered_count + begun >= limits.SWARM_ENTRIES_PER_PEER_MAX
+        ):
             return TOO_MANY
         if not is_new:
             return None
         if steps.free_bytes is None:
             free = await asyncio.to_thread(
-                archive.free_bytes, context, keeping.group, self.holder.folder, keeping.room_bytes
+                archive.free_bytes, context, keeping.group, self.holder.folder, keeping.quota_bytes
             )
             moving = (each.waiting.file for each in self._attempts.values() if not each.activity.is_stalled)
             steps.free_bytes = free - sum(each.size_bytes for each in moving)
@@ -519,7 +524,7 @@ class Keeper:
 
     def _may_fetch(self, copy: Copy | None, assignment: t.AssignmentView, file: t.FileView) -> bool:
         update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
-        if obstacle is not None and obstacle.reason.code in ("no-room", "no-space"):
+        if obstacle is not None and obstacle.reason.code in ("over-quota", "no-space"):
             self._unfit[assignment.name] = NO_ROOM
         if obstacle is not None or (update and update.state is State.PAUSED):
             return False
@@ -539,7 +544,7 @@ class Keeper:
         return any(each.is_kept and each.manifest_id == file.manifest_id for each in offers)
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
-        """Each request also tells whether this keeper is full."""
+        """Each request also tells whether this replica is full."""
         result = await self._client.change_claims(
             self._name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )
@@ -548,7 +553,7 @@ class Keeper:
         return result
 
     async def _tell_trackers(self) -> None:
-        """Tell whether this keeper is full; and that the claimed versions are on their way, but only while bytes arrive."""
+        """Tell whether this replica is full; and that the claimed versions are on their way, but only while bytes arrive."""
         if self._is_full != bool(self._unfit):
             self._is_full = bool(self._unfit)
             await self._send_claims({}, [])
@@ -565,7 +570,12 @@ class Keeper:
     # --- downloads ------------------------------------------------------------------------------
 
     async def _fetch(
-        self, copy: Copy, file: t.FileView, is_current: bool, answer: t.AssignmentsResponse, activity: Activity
+        self,
+        copy: Copy,
+        file: t.FileView,
+        is_current: bool,
+        answer: t.AssignmentsResponse,
+        activity: Activity,
     ) -> None:
         mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
         try:
@@ -573,11 +583,11 @@ class Keeper:
                 file, self._timings.stall_seconds, activity.note, saves=False
             )
             await self._downloads.manifest_quota.store(
-                copy, manifest, file.shared_by, self.keeping.room_bytes
+                copy, manifest, file.shared_by, self.keeping.quota_bytes
             )
             self.holder.note(copy, file, answer)
             await self._context.catalog.save(copy)
-            await self._downloads.keep(copy, file, manifest, mode, self.keeping.room_bytes, activity.note)
+            await self._downloads.keep(copy, file, manifest, mode, self.keeping.quota_bytes, activity.note)
             self._failed.discard(_key(file))
             if is_current:
                 self._changes.pop(copy.id, None)
@@ -591,8 +601,8 @@ class Keeper:
         except NewerVersionError:
             self._hold_back(file, "superseded", "its publisher has a newer version")
         except TrimaranError as error:
-            if error.code == "unsafe-path" and not kept_of(copy).has_obeyed_name:
-                kept_of(copy).has_obeyed_name = True
+            if error.code == "unsafe-path" and not kept_of(copy).has_unsafe_path:
+                kept_of(copy).has_unsafe_path = True
             elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
                 self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
             elif error.code in ("no-peers", "unfinished"):
@@ -640,25 +650,27 @@ class Keeper:
         current = [
             each for each in copies if each.version and not each.is_removed and not kept_of(each).released_at
         ]
-        held_back = {each.name: each.reason for each in self._obstacles.values()}
-        held_back |= {
+        skipped = {each.name: each.reason for each in self._obstacles.values()}
+        skipped |= {
             each.copy.name: _Reason("queued", each.holds_back)
             for each in self._attempts.values()
             if each.holds_back
         }
-        held_back |= self._unfit
+        skipped |= self._unfit
         return LocalReplica(
             group=self._name,
             folder=keeping.folder,
-            room_bytes=keeping.room_bytes,
+            quota_bytes=keeping.quota_bytes,
             used_bytes=used_bytes,
             files=len(current),
             coming=len({each.copy.name for each in self._attempts.values()} | self._queue.keys()),
             is_full=bool(self._unfit),
-            held_back=[
-                SkippedShare(name=name, code=why.code, why=why.text) for name, why in sorted(held_back.items())
+            skipped=[
+                SkippedShare(name=name, code=why.code, why=why.text) for name, why in sorted(skipped.items())
             ],
-            elsewhere=[ReplicaFile(name=each.name, path=each.path) for each in current if each.top != each.name],
+            elsewhere=[
+                ReplicaFile(name=each.name, path=each.path) for each in current if each.top != each.name
+            ],
             forgotten=[
                 ReplicaFile(
                     name=each.name,
