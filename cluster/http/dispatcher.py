@@ -30,6 +30,19 @@ from cluster.api.routes import BY_NAME, ROUTES
 from cluster.api.tokens import SessionClaims
 from cluster.api.types import Announce, ApiResponse, Watch
 from cluster.http.admin import ca_rotation, nodes, operators, user_management  # noqa: F401
+from cluster.http.endpoints import (  # noqa: F401 - importing a module registers its handlers
+    files,
+    groups,
+    health,
+    invites,
+    peers,
+    redemption,
+    replicas,
+    sync_status,
+    tokens,
+    users,
+    watch,
+)
 from cluster.http.handlers import HANDLERS, Handler, execute_command
 from cluster.http.time_slices import TimeSlices
 from cluster.service.access import authorize, check_access_key

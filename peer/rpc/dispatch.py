@@ -12,8 +12,37 @@ from typing import Any, get_type_hints
 
 import msgspec
 
+from peer.rpc.admin import (  # noqa: F401 - importing a module registers its handlers
+    access_keys,
+    accounts,
+    config,
+    daemon,
+    devices,
+    groups,
+    impact,
+    invites,
+    join,
+    key_expiry,
+    members,
+    redemption,
+    replication,
+)
 from peer.rpc.errors import user_error
 from peer.rpc.host import HANDLERS, Host, SendData
+from peer.rpc.shares import (  # noqa: F401
+    browse,
+    conflicts,
+    files,
+    permissions,
+    range_reads,
+    rollout,
+    send_links,
+    spooling,
+    streams,
+    sync,
+    versions,
+    working_copies,
+)
 from trimaran.errors import usage_error
 from trimaran.rpc.method import RPC_METHODS
 
