@@ -64,8 +64,8 @@ def test_an_empty_table_prints_a_note_on_stderr(capsys: pytest.CaptureFixture[st
 
 def test_each_result_is_one_json_document_on_one_line(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
     source = DownloadSource(peer_id="p", bytes=1, pieces=1)
-    Output(json=True).answer([source], "never")
-    Output(json=True).answer({"revision": 3}, "never")
+    Output(json=True).result([source], "never")
+    Output(json=True).result({"revision": 3}, "never")
     first, second = capsysbinary.readouterr().out.splitlines()
     assert orjson.loads(first) == [
         {"peer_id": "p", "bytes": 1, "pieces": 1, "user": "", "device": "", "address": ""}

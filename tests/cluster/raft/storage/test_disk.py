@@ -280,7 +280,7 @@ def test_every_kill_point_is_documented() -> None:
 def test_invalid_kill_point_is_rejected() -> None:
     with pytest.raises(ValueError, match=r"no kill point 'journal.sink.before'"):
         KillPoint.parse("journal.sink.before")
-    with pytest.raises(ValueError, match="no number"):
+    with pytest.raises(ValueError, match="invalid count"):
         KillPoint.parse("journal.sync.before:x")
     assert [area_of(name) for name in ("journal-000000000001.log", "journal.head.tmp", "snapshot-1-1-1.tmp")] == [
         "journal", "head", "snapshot",
