@@ -118,9 +118,6 @@ def sync_statuses(
             is_part = follower.report.has_patterns and latest.kind == "folder"
             is_held = swarm_entry is not None and (swarm_entry.complete or is_part)
             sync_status, why = _reported_status(follower.report, name, latest.first_revision, is_held=is_held)
-            # A missing swarm entry proves nothing, because a quota may have excluded the entry.
-            if sync_status == "done" and swarm_entry is not None and not is_held:
-                sync_status, why = "fetching", ""
             yield peer_id, sync_status, why
         else:
             yield peer_id, "fetching", ""
