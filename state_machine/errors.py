@@ -552,13 +552,13 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     Error.FILE_CHANGED: _Template(
         Code.CONFLICT,
         "{name} in {group} has changed meanwhile: {author} published version {version}",
-        "replaces",
+        "parent_id",
         lambda params: f"Review that version before you replace it. {_see_versions(params)}",
     ),
     Error.FILE_GONE: _Template(
         Code.CONFLICT,
         "{name} was removed from {group} or renamed meanwhile",
-        "replaces",
+        "parent_id",
         lambda params: (
             f"Check the group's files before you share it again: {command_line('ls', params.group)}"
         ),

@@ -30,6 +30,7 @@ from peer.send_links.peer_search import ADDRESSES_MAX, PeerSearch, user_of
 from state_machine.commands import PeerFault, PublishVersion
 
 GROUP: Final = ""  # The name is empty, so that commands print only the file name.
+SHARE_ID: Final = 1  # The id of the only share, and of its only version.
 KEY_ID: Final = "link"
 TOKEN_MS: Final = 30 * 60_000
 # The peers of a link share no clock, so each token's validity is extended by a day in both directions.
@@ -120,6 +121,7 @@ class SendLinkTrackers:
             for field, value in structs.asdict(version).items()
             if field in t.FileView.__struct_fields__
         }
+        fields |= {"parent_id": 0, "file_id": SHARE_ID, "version_id": SHARE_ID, "modified_revision": SHARE_ID}
         self.files[version.name] = t.FileView(seeders=1, leechers=0, shared_by="", shared_at="", **fields)
         return t.FileResponse(file=self.files[version.name])
 
@@ -213,6 +215,9 @@ def _file_view(link: SendLink) -> t.FileView:
         leechers=0,
         shared_by="",
         shared_at="",
+        file_id=SHARE_ID,
+        version_id=SHARE_ID,
+        modified_revision=SHARE_ID,
     )
 
 

@@ -47,7 +47,7 @@ class FileRights(Struct, frozen=True):
 
     def may_replace(self, file: t.FileView | SharedFile) -> bool:
         """Whether the user may share a new version of a file, and restore an earlier one."""
-        is_open = self.editors != "sharers" or is_key_user(self.user)
+        is_open = self.editors != "sharers" or file.editors == "all" or is_key_user(self.user)
         return self.role != "reader" and (is_open or self.may_manage(file))
 
     def name_taken(self, file: t.FileView, outcome: str) -> TrimaranError:

@@ -259,7 +259,7 @@ class Publisher:
             piece_bytes=manifest.piece_bytes,
             manifest_id=manifest.id,
             replace=replaces is not None,
-            replaces=replaces.version or None if replaces is not None else None,
+            parent_id=replaces.version_id if replaces is not None else None,
             message=message,
             is_watch=is_watch,
             machine=context.agent.announcer.machine,

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from state_machine import limits
 from state_machine.schema.fields import (
+    FILE_EDITORS,
     KIND,
     FileName,
     InRequest,
@@ -33,9 +34,12 @@ RemovedFileId = Annotated[Number | None, Meta(description="Chooses among removed
 class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     """Share a new file, or with `replace` publish a new version of a file.
 
-    If `replaces` is set, the request is rejected unless it is the number of the current version. Versions
-    that a file watcher published (`is_watch`) are pruned by age. `machine` is the id of the publisher's
-    device. A replica on that device is never sufficient as the only replica of the version.
+    A nonzero `parent_id` makes the request a compare-and-set: it is rejected unless `parent_id` is the
+    `version_id` of the current version. Versions that a file watcher published (`is_watch`) are pruned by age.
+    `machine` is the id of the publisher's device. A replica on that device is never sufficient as the only
+    replica of the version. `editors` applies only if the request creates the file.
+
+    The response is the version that this request created, or the current version if it has the same manifest.
     """
 
     group: str
@@ -49,10 +53,12 @@ class PublishVersion(Command, Operation[FileResponse], tag="version.publish"):
     actor: str = ""
     at_ms: Milliseconds = 0
     token_expiry_ms: Milliseconds = 0
-    replaces: Annotated[int | None, InRequest(Number | None)] = None
+    parent_id: Annotated[int | None, InRequest(Number | None)] = None
     message: Annotated[str, InRequest(Message)] = ""
     is_watch: bool = False
     machine: Annotated[str, InRequest(MachineId)] = ""
+    is_busy: bool = False
+    editors: FILE_EDITORS = "owner"
 
 
 @Route("POST", "/v1/groups/{group}/files/{name}/versions", allows_keys=True)
@@ -86,6 +92,21 @@ class RenameFile(Command, Operation[FileResponse], tag="file.rename"):
     group: str
     name: str
     new_name: Annotated[str, InRequest(FileName)]
+    actor: str = ""
+    at_ms: Milliseconds = 0
+
+
+@Route("PUT", "/v1/groups/{group}/files/{name}/editors")
+class SetFileEditors(Command, Operation[FileResponse], tag="file.editors"):
+    """Choose who may publish versions of a file: its `owner` and the admins, or `all` members who may write.
+
+    The file's owner and admins may do this. An editor cannot remove or rename the file, or remove the versions
+    of others.
+    """
+
+    group: str
+    name: str
+    editors: FILE_EDITORS
     actor: str = ""
     at_ms: Milliseconds = 0
 

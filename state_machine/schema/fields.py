@@ -58,6 +58,7 @@ DeviceName = Annotated[
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
 EDITORS = Literal["all", "sharers"]
+FILE_EDITORS = Literal["owner", "all"]
 ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]
 # For verifying a password, so the minimum length does not apply.

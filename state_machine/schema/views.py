@@ -9,7 +9,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from state_machine.schema.fields import KIND, ROLE
+from state_machine.schema.fields import FILE_EDITORS, KIND, ROLE
 from state_machine.schema.operations import ApiResponse, Done
 
 
@@ -130,6 +130,19 @@ class FileView(Struct, frozen=True, kw_only=True):
     All versions of a file have the same `file_id`, even after a rename, and a file that is shared later has a
     higher id. `copies` is set only with the query parameter `copies=true`. `owner` is the member who first
     shared the file, and who may rename and remove it.
+
+    - `version_id`: the revision that published the version. Unlike the number in `version`, it does not change
+      when the file is renamed or restored.
+    - `parent_id`: the `version_id` of the version that this one replaced, or 0 for the first version.
+    - `era`: the group's era when the version was published. The era changes when the cluster is restored from
+      a snapshot. Within one era, the history of a file is linear.
+    - `is_busy`: whether the manifest lists paths that were still being written.
+
+    These fields describe the whole file, and are up to date only in its current version:
+
+    - `editors`: with `all`, every member who may write can publish versions, whatever the group's setting is.
+    - `withdrawn_revision`: the revision at which a version was last removed, or 0.
+    - `modified_revision`: the revision of the last change to the file. It orders responses and events.
     """
 
     group: str
@@ -148,6 +161,13 @@ class FileView(Struct, frozen=True, kw_only=True):
     message: str = ""
     copies: CopyCount | None = None
     owner: str = ""
+    version_id: int = 0
+    parent_id: int = 0
+    era: int = 0
+    is_busy: bool = False
+    editors: FILE_EDITORS = "owner"
+    withdrawn_revision: int = 0
+    modified_revision: int = 0
 
 
 class FileResponse(ApiResponse, frozen=True, kw_only=True):

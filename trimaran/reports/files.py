@@ -130,6 +130,8 @@ class SharedFile(Struct, frozen=True, kw_only=True):
     message: str = ""
     copies: CopyCount | None = None  # Set in lists of shares and of versions, and by `info`.
     owner: str = ""  # The user who first shared it, and who may rename and delete it. Empty if unknown.
+    # With "all", every member who may write can publish versions. Up to date only in the current version.
+    editors: Literal["owner", "all"] = "owner"
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):

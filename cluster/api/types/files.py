@@ -14,9 +14,13 @@ WithCopies = Annotated[bool, Meta(description="Count the copies of each version"
 
 
 class FilesResponse(Page, frozen=True, kw_only=True):
-    """One page of a group's files, ordered by `file_id`, which is stable across renames."""
+    """One page of a group's files, ordered by `file_id`, which is stable across renames.
+
+    `era` changes when the cluster is restored from a snapshot.
+    """
 
     files: list[FileView]
+    era: int = 0
 
 
 @Route("GET", "/v1/groups/{group}/files", role="member", allows_keys=True)

@@ -1,4 +1,4 @@
-"""HTTP handlers that list, show and publish the files of a group and their versions."""
+"""HTTP handlers that list and show the files of a group and their versions."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from cluster.http.pagination import paginate
 from cluster.service.replica_counts import in_slices
 from cluster.service.request import Request
 from cluster.service.service import Service
-from state_machine import commands as c
 from state_machine import queries
-from state_machine.rules.content.files import file_view, find_file, find_version, new_file
+from state_machine.rules.content.files import file_view, find_file, find_version
+from state_machine.rules.content.history import group_row
 
 
 @handler
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
     state, group, revision = service.machine.state, args.group, service.machine.revision
+    era = group_row(state, group).restored_floor
     files, cursor = paginate(
         service,
         request,
@@ -25,7 +26,8 @@ async def list_files(service: Service, request: Request, args: t.ListFiles) -> t
         key=lambda item: (item[1].first_revision, ""),
         view=lambda item: file_view(state, group, *item),
     )
-    return t.FilesResponse(files=await _with_copies(service, request, files), next=cursor, revision=revision)
+    files = await _with_copies(service, request, files)
+    return t.FilesResponse(files=files, era=era, next=cursor, revision=revision)
 
 
 async def _with_copies(service: Service, request: Request, views: list[t.FileView]) -> list[t.FileView]:
@@ -50,24 +52,6 @@ async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.F
     file = file_view(state, group, name, find_version(state, group, name, args.version))
     grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)
     return t.FileResponse(file=file, public_link_grant=grant)
-
-
-@handler
-async def publish_version(service: Service, request: Request, args: c.PublishVersion) -> t.FileResponse:
-    """Publish a new version of a file.
-
-    The response is built from the state after the write, so that the idempotency cache does not have to store
-    it.
-    """
-    state = service.machine.state
-    outcome = await service.write(request, replace(args, replaces=args.replaces or None))
-    row = state.files.get(args.group, args.name)
-    if row is None or row.manifest_id != args.manifest_id:
-        # The file has been replaced or removed since, but the response must describe what this request
-        # published. The write's revision substitutes for the file id: it is at least that id, and below the
-        # id of any later file.
-        row = replace(new_file(args, outcome.revision), number=outcome.value["version"])
-    return t.FileResponse(file=file_view(state, args.group, args.name, row), revision=outcome.revision)
 
 
 @handler

@@ -54,6 +54,13 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         version=row.number,
         message=row.message,
         owner=row.owner,
+        version_id=row.revision,
+        parent_id=row.parent_id,
+        era=row.era,
+        is_busy=row.is_busy,
+        editors=row.editors,
+        withdrawn_revision=row.withdrawn_revision,
+        modified_revision=row.modified_revision,
     )
 
 
@@ -112,6 +119,8 @@ def new_file(command: PublishVersion, revision: int) -> File:
         message=command.message,
         is_watch=command.is_watch,
         publisher_device_id=command.machine,
+        is_busy=command.is_busy,
+        editors=command.editors,
     )
 
 
@@ -244,6 +253,7 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     revoked = revoke_unshared(state, draft, command, state.drop_file(group, name))
     free_name(state, group, name, file.number)
     value = {
+        "file_id": file.first_revision,
         "manifest_id": file.manifest_id,
         "epoch": draft.revision,
         "revoked_manifest_ids": revoked,

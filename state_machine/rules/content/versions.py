@@ -1,4 +1,4 @@
-"""Rules that publish, revert to and remove a version, and rename a file with its history."""
+"""Rules that publish, revert to and remove a version, rename a file with its history, and set its editors."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, RevertFile
+from state_machine.commands import PublishVersion, RemoveVersion, RenameFile, RevertFile, SetFileEditors
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.rules.audit_log import log_action
@@ -21,23 +21,23 @@ from . import files, history
 
 @rule
 def publish_version(state: State, command: PublishVersion, draft: Draft) -> Any:
-    """Publish a version. Publishing the current content again succeeds without a change."""
+    """Publish a version and return its view. Publishing the current content again succeeds without a change."""
     group, name = command.group, command.name
     actor = require_writer(state, group, command.actor)
     files.check_publish_fields(command)
     _check_message(command.message)
     before = state.files.get(group, name)
     if before is not None and before.manifest_id == command.manifest_id:
-        return {"manifest_id": before.manifest_id, "changed": False, "version": before.number}
+        return {"file": asdict(files.file_view(state, group, name, before))}
     if before is not None:
         _check_replace(state, command, before, actor)
-    elif command.replaces is not None:
+    elif command.parent_id:
         raise RuleError(Error.FILE_GONE, group=group, name=name)
     else:
         files.check_file_count(state, group, command.actor, actor)
 
     new = _add_version(state, draft, group, name, files.new_file(command, draft.revision), actor)
-    return {"manifest_id": new.manifest_id, "changed": True, "version": new.number}
+    return {"file": asdict(files.file_view(state, group, name, new))}
 
 
 def _check_message(message: str) -> None:
@@ -48,21 +48,21 @@ def _check_message(message: str) -> None:
 def _check_replace(state: State, command: PublishVersion, before: File, actor: Member) -> None:
     group, name = command.group, command.name
     may_replace = _may_replace(state, group, before, command.actor, actor)
-    if not command.replace and command.replaces is None:
+    if not command.replace and not command.parent_id:
         raise RuleError(
             Error.FILE_EXISTS, group=group, name=name, author=before.shared_by, may_replace=may_replace
         )
     if not may_replace:
         raise RuleError(Error.CANNOT_REPLACE_FILE, group=group, name=name, owner=before.owner)
-    if command.replaces not in (None, before.number):
+    if command.parent_id and command.parent_id != before.revision:
         raise RuleError(
             Error.FILE_CHANGED, group=group, name=name, author=before.shared_by, version=before.number
         )
 
 
 def _may_replace(state: State, group: str, file: File, user: str, member: Member) -> bool:
-    editors = history.group_row(state, group).settings.editors
-    return editors == "all" or _is_maintainer(state, group, file, user, member)
+    group_editors = history.group_row(state, group).settings.editors
+    return "all" in (file.editors, group_editors) or _is_maintainer(state, group, file, user, member)
 
 
 def _is_maintainer(state: State, group: str, file: File, user: str, member: Member) -> bool:
@@ -77,7 +77,8 @@ def _is_maintainer(state: State, group: str, file: File, user: str, member: Memb
 def _add_version(state: State, draft: Draft, group: str, name: str, new: File, actor: Member) -> File:
     """Make `new` the current version, and return it with its number. Raises `RuleError` if the history is full."""
     before = state.files.get(group, name)
-    new = replace(new, number=history.last_number(state, group, name) + 1)
+    era = history.group_row(state, group).restored_floor
+    new = replace(new, number=history.last_number(state, group, name) + 1, era=era)
     if before is None:
         history.take_name(state, group, name)
         draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
@@ -90,10 +91,15 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         first_revision=before.first_revision,
         first_shared_by=before.owner,
         renamed_revision=before.renamed_revision,
+        parent_id=before.revision,
+        editors=before.editors,
+        editors_revision=before.editors_revision,
+        withdrawn_revision=before.withdrawn_revision,
     )
     state.put_version(group, name, before)
     value = files.put_current(state, group, name, new)
     value["replaced_manifest_id"] = before.manifest_id
+    value["pruned_version_ids"] = [version.revision for version in pruned]
     value["unlisted_manifest_ids"] = history.unlist(state, group, name, pruned)
     draft.emit("file.replaced", files.path_of(group, name), value)
     return new
@@ -146,7 +152,10 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
     files.reserve_revocations(state, group, command.actor, actor, 1)
 
     unlisted = history.unlist(state, group, name, [version])
+    state.files.put(group, name, replace(current, withdrawn_revision=draft.revision))
     value = {
+        "file_id": current.first_revision,
+        "version_id": version.revision,
         "version": version.number,
         "manifest_id": version.manifest_id,
         "epoch": draft.revision,
@@ -183,4 +192,21 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     value = asdict(files.file_view(state, group, new_name, renumbered[-1]))
     draft.emit("file.renamed", files.path_of(group, new_name), {**value, "old_name": name})
     log_action(state, draft, group, command.at_ms, command.actor, "rename", name=name, new_name=new_name)
+    return {"file": value}
+
+
+@rule
+def set_file_editors(state: State, command: SetFileEditors, draft: Draft) -> Any:
+    """Set who may publish versions of a file, and return its view."""
+    group, name, editors = command.group, command.name, command.editors
+    actor = require_trusted_member(state, group, command.actor)
+    current = files.find_file(state, group, name)
+    files.require_manager(name, current, command.actor, actor)
+    if current.editors == editors:
+        return {"file": asdict(files.file_view(state, group, name, current))}
+
+    changed = replace(current, editors=editors, editors_revision=draft.revision)
+    value = files.put_current(state, group, name, changed)
+    draft.emit("file.changed", files.path_of(group, name), value)
+    log_action(state, draft, group, command.at_ms, command.actor, "set_editors", name=name, editors=editors)
     return {"file": value}
