@@ -1,4 +1,4 @@
-"""The typed settings of the daemon, parsed from `HomeOptions`, and the sync options that it saves in the home."""
+"""The typed settings of the daemon, parsed from `HomeOptions`."""
 
 from __future__ import annotations
 
@@ -20,21 +20,6 @@ ANY_ADDRESS: Final = "0.0.0.0:0"
 Compress: TypeAlias = Literal["auto", "always", "never"]
 
 
-class SyncOptions(Struct, frozen=True, kw_only=True):
-    """The options of a synced folder. Patterns use `.gitignore` syntax, and a limit of 0 is unlimited.
-
-    They are saved in the home by field name, so a new field needs a default.
-    """
-
-    only: tuple[str, ...] = ()
-    exclude: tuple[str, ...] = ()
-    max_size_bytes: int = 0  # Larger shares are skipped.
-    quota_bytes: int = 0  # The quota for all of the group's files, including their trash.
-    from_now: bool = False  # Sync only what is shared after the folder was added.
-    command: str = ""  # A shell command to run after each new version.
-    mirror: bool = False  # The group's version always wins, and local changes go to the trash.
-
-
 class PublicLinkAddress(Struct, frozen=True, kw_only=True):
     """Where public links are served. Saved in the home by field name, so a new field needs a default."""
 
@@ -47,23 +32,21 @@ class PublicLinkAddress(Struct, frozen=True, kw_only=True):
 class Timings(Struct, frozen=True, kw_only=True):
     """The daemon's intervals and timeouts that tests change. Users cannot configure them."""
 
-    debounce_seconds: float = 0.2  # Changes to a synced group within this time are handled together.
-    settle_seconds: float = 10.0  # A watched file is published when it has not changed for this long.
+    debounce_seconds: float = 0.2  # File system events within this time cause one scan.
+    settle_seconds: float = 2.0  # A synced file is published when it has not changed for this long.
     rescan_seconds: float = 60.0  # Between the periodic checks that find what no event has reported.
     peer_retry_seconds: float = 1.0  # Before the known peers are asked for a manifest again.
     reachability_check_seconds: float = 2.0  # Between checks of whether this device's addresses have changed.
     reachability_retry_seconds: float = 60.0  # After a tracker could not connect to this device.
     certify_seconds: float = 60.0  # Between requests for a new certificate and session.
-    conflict_recheck_seconds: float = 20.0  # Between checks of whether the user has resolved a conflict.
     flush_seconds: float = 2.0  # Between fsyncs of an unfinished download.
     stall_seconds: float = 2.0  # A download without progress and without a source then frees its slot.
-    turn_seconds: float = 10.0  # A slow download then lets the queued ones go first.
+    turn_seconds: float = 60.0  # A slow download then frees its slot, and continues beside the next one.
     unavailable_seconds: float = 3.0  # A download then finishes the files whose content is available.
-    superseded_seconds: float = 5.0  # A stalled download then switches to a newer version.
+    superseded_seconds: float = 5.0  # An automatic or stalled download then yields to a newer version.
     give_up_seconds: float = 60.0  # A `get` or a read fails after this long without progress and peers.
     hook_retry_seconds: float = 5.0  # Before the first retry of a failed `--exec` command.
     status_report_seconds: float = 10.0  # The longest delay of a status report to the trackers.
-    revert_wait_seconds: float = 10.0  # How long a revert waits for a watched directory to go back.
     peer_lookup_seconds: float = 1.0  # Between two requests for the peers of one download.
     shutdown_report_seconds: float = 2.0  # How long a stopping daemon waits to report faulty peers.
     sign_in_retry_seconds: float = 60.0  # Between two automatic logins.

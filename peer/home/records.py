@@ -1,18 +1,19 @@
-"""The persistent records of a peer's content: working copies (`Copy`) and the versions that it seeds (`Offer`).
+"""The persistent records of the sync engine: synced folders, working copies, and the requests made for them.
 
-Share options and the per-file index are stored separately. Records are saved as MessagePack by field name, so a new
-field needs a default, and renaming a field changes the home's format.
+The per-file index is stored separately. Records are saved as MessagePack by field name, so a new field needs a
+default, and renaming a field changes the home's format.
 """
 
 from __future__ import annotations
 
-from enum import StrEnum
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from msgspec import Struct
 
-from trimaran.reports import State
+from cluster.api import types as t
+from trimaran.errors import ErrorDocument
+from trimaran.reports import SyncMode
 
 
 class GroupKey(NamedTuple):
@@ -33,39 +34,6 @@ class ShareKey(NamedTuple):
     manifest_id: str
 
 
-class Mode(StrEnum):
-    """How a download treats the files that already exist in its target."""
-
-    ADD = "add"  # `get`: the download fails rather than overwrite a file.
-    REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash.
-    FOLLOW = "follow"  # Sync: local changes stay, and the group's file becomes a conflict copy.
-    MIRROR = "mirror"  # Like `REPLACE`, but files that are not in the version also go to the trash.
-    # For replicas: like `REPLACE`, but files are read-only, and replaced files are retained as history.
-    KEEP = "keep"
-    # For replicas: fetch the files that the history lacks, and leave the target unchanged.
-    HISTORY = "history"
-
-    @property
-    def is_automatic(self) -> bool:
-        """Whether sync or replication started the download, rather than the user."""
-        return self not in (Mode.ADD, Mode.REPLACE)
-
-    @property
-    def is_followed(self) -> bool:
-        return self in (Mode.FOLLOW, Mode.MIRROR)
-
-
-class Version(Struct, frozen=True, kw_only=True):
-    """The trackers' metadata of one version."""
-
-    manifest_id: str
-    number: int
-    kind: Literal["file", "folder"]
-    size_bytes: int
-    shared_by: str
-    shared_at: str = ""  # RFC 3339. See `Offer.publications`.
-
-
 class Selection(Struct, frozen=True):
     """The wanted files of a folder, as `.gitignore` patterns. Without patterns, all files are wanted."""
 
@@ -78,89 +46,136 @@ class Selection(Struct, frozen=True):
         return bool(self.only or self.exclude)
 
 
-class Update(Struct, kw_only=True):
-    """An unfinished download: the version that a working copy is being updated to, and the progress so far."""
+class PathIssue(Struct, frozen=True):
+    """Why one path is not received or not published. The other paths of its share are not affected.
 
-    version: Version
-    mode: Mode
+    `code` is "unsafe-path", "name-clash", "unwritable", "keeps-changing", "not-shareable", "secrets" or "unreadable".
+    """
+
+    code: str
+    message: str
+
+
+class FolderConfig(Struct, frozen=True, kw_only=True):
+    """A synced folder, as `sync add` configured it. Patterns use `.gitignore` syntax, and a limit of 0 is unlimited."""
+
+    group: GroupKey
+    path: str
+    mode: SyncMode
+    # The share whose working copy is `path`. If it is empty, `path` contains a working copy of every share.
+    name: str = ""
+    include: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()
+    max_size_bytes: int = 0  # Larger shares are skipped.
+    quota_bytes: int = 0  # The quota for the group's files in the folder, including their trash.
+    since_revision: int = 0  # Versions that were published up to this revision are skipped.
+    command: str = ""  # The hook: a shell command that runs after each version.
+    allow_secrets: tuple[str, ...] = ()  # Paths that may be published although they look like secrets.
+    allow_unsafe: tuple[str, ...] = ()  # Unsafe paths, such as `.vscode`, that may be received.
+    allow_mass_deletion: bool = False
+    dereference: bool = False
+    busy_timeout_seconds: float = 60.0  # A path that keeps changing for this long stops blocking hooks.
+
+    @property
+    def publishes(self) -> bool:
+        return self.mode in ("two-way", "send-only")
+
+    @property
+    def receives(self) -> bool:
+        return self.mode != "send-only"
+
+    @property
+    def selection(self) -> Selection:
+        if not self.include and not self.exclude:
+            return Selection()
+        return Selection(self.include, self.exclude, has_name=not self.name)
+
+
+class GetRequest(Struct, frozen=True, kw_only=True, tag=True):
+    """An unfinished `get`."""
+
+    version: t.FileView  # Unless it is pinned, a newer head takes its place.
+    is_pinned: bool = False
+    replace: bool = False
     selection: Selection = Selection()
-    is_pinned: bool = False  # The user asked for this version, so a newer one does not supersede it.
-    umask: int | None = None  # The umask of the command that started the download, or None for the daemon's.
-    quota_bytes: int = 0  # The quota of the synced folder, including its trash. 0 is unlimited.
-    # The name of the hidden staging folder next to the copy. It is saved just before the folder is created.
-    staging: str = ""
-    # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
-    file_system: str = ""
-    state: State = State.QUEUED
-    reason: str = ""
-    done_bytes: int = 0  # The progress at the last save.
-    # Whether peers have been contacted. A download that fails earlier leaves no record.
-    is_begun: bool = False
-    # Unless this is None, the download needs matching consent to overwrite a user's file or create an unsafe path.
+    umask: int | None = None  # The umask of the command, or None for the daemon's.
+    # Unless this is None, overwriting a local change or creating an unsafe path needs this consent token.
     consent: str | None = None
 
 
-class ReplicaVersion(Struct):
-    """A version that a replica stores. The trackers listed it in this `era`, at this `revision` of their state."""
+class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
+    """An unfinished `share`. The group gets what is on disk when the request runs."""
 
-    number: int
-    era: int
-    revision: int
-    was_whole: bool = False
-    is_forgotten: bool = False  # The version is orphaned: the trackers no longer know it, as after a restore.
-    is_purged: bool = False  # The version was orphaned, and the user has purged it.
-    # Whether the version was short-lived, for the retention policy. Decided once it has a successor.
-    is_passing: bool | None = None
-
-
-class ReplicaRecord(Struct, kw_only=True):
-    """A replica's record of one share. Times are Unix times by this device's clock."""
-
-    versions: dict[str, ReplicaVersion] = {}  # By manifest id.
-    lasting: set[bytes] = set()  # Content hashes of history files that are exempt from early eviction.
-    read_at: float  # When the last scrub, which hashes all bytes, finished.
-    read_path: str = ""  # The position of the current scrub.
-    released_at: float | None = None
-    removed_at: float | None = None  # When the replica learned that the share was deleted.
-    removed_era: int = 0
-    # The share is orphaned: the trackers list it neither as current nor as deleted.
-    is_forgotten: bool = False
-    has_unsafe_path: bool = False  # The share contains an unsafe path, so its folder has a hidden name.
+    replace: bool = False
+    force: bool = False
+    allow_mass_deletion: bool = False
+    message: str = ""
+    exclude: tuple[str, ...] = ()
+    allow_secrets: tuple[str, ...] = ()
+    dereference: bool | None = None  # None keeps the saved choice.
+    is_spooled: bool = False  # The file holds the input of `share -`, and is renamed once it is published.
+    # Set for a request that was queued without a tracker: the head that the user meant to replace, or 0 for none.
+    seen_version_id: int | None = None
+    size_bytes: int = 0  # Of a queued request.
+    error: ErrorDocument | None = (
+        None  # Why a queued request was rejected. It stays listed until it is replaced.
+    )
 
 
-class Copy(Struct, kw_only=True, eq=False):
-    """A working copy: a local file or folder that was shared or downloaded. There is one per path, group and share
-    name.
+class PendingPublish(Struct, frozen=True, kw_only=True):
+    """A version that was sent to the trackers, whose response is not recorded yet.
+
+    It is saved before it is sent. Otherwise a lost response would make this device conflict with its own version.
     """
+
+    parent_id: int  # 0 for the first version of a share.
+    manifest_id: str
+    # The manifest that the local changes were applied to. Empty if the version is the whole working copy.
+    parent_manifest_id: str = ""
+    message: str = ""
+    is_automatic: bool = False
+
+
+class WorkingCopy(Struct, kw_only=True, eq=False):
+    """One share at one local path. Its rows in the index are the base of each path for three-way merges."""
 
     id: int
     user: str  # From `owner_of_records`. Never compare this with a user name from the trackers.
     group: GroupKey
-    name: str
+    name: str  # The share's last known name.
     path: str
-    # The trackers' id of the share. None until the copy is published or its download starts.
-    file_id: int | None = None
-    version: Version | None = None  # The last completed version. None until the first download finishes.
-    selection: Selection = Selection()  # The part of that version that was selected.
-    is_mixed: bool = False  # The copy also has files of another version.
-    update: Update | None = None
-    state: State = State.COMPLETE  # COMPLETE, CHANGED or MISSING, as found by the last scan.
-    reason: str = ""
-    lost_bytes: int = 0  # The size of the files that the last scan found changed or missing.
-    # The id of the manifest that was last sent to the trackers, whose response may have been lost.
-    publishing: str = ""
-    is_pinned: bool = False  # The user asked for this version, and wants no newer one here.
+    share_id: int = 0  # The trackers' `file_id`. 0 until the working copy is first published.
+    era: int = 0  # The latest era in which the trackers listed the share.
+    is_removed: bool = (
+        False  # The share was deleted in that era, as opposed to lost in a restore of the trackers.
+    )
+    base: t.FileView | None = None  # The newest version that has been merged, completely or in part.
+    is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
+    selection: Selection = Selection()  # The part of `base` that was downloaded.
+    issues: dict[str, PathIssue] = {}  # The paths that the last update skipped.
     is_source: bool = False  # The user shared the files from this path.
-    is_watched: bool = False
-    kept: ReplicaRecord | None = None  # Set for a replica's copy, which only the replica may change.
-    is_removed: bool = False  # The share was deleted from its group.
-    command_mark: str = ""  # Identifies the content for which the `--exec` command last succeeded.
-    # The paths that the last update could not bring to the version's content, with the reasons.
-    conflicts: dict[str, str] = {}
+    has_own_name: bool = (
+        False  # It was shared under another name, so it is not part of a synced group folder.
+    )
+    is_renamed_locally: bool = (
+        False  # The user renamed it in a two-way folder, and the share has yet to follow.
+    )
+    is_pinned: bool = False  # The user asked for `base` by number, and wants no newer version here.
+    is_paused: bool = False
+    is_dismissed: bool = False  # The user cancelled its first automatic download.
+    request: GetRequest | ShareRequest | None = None
+    pending: PendingPublish | None = None
+    # The name of the hidden staging folder next to the working copy. It is saved before the folder is created.
+    staging: str = ""
+    # Identifies the staging folder's file system, so that an unmounted disk is not mistaken for a deletion.
+    file_system: str = ""
+    done_bytes: int = 0  # The progress of an unfinished download when it last stopped.
+    hook_mark: str = ""  # Identifies the command and the content for which the hook last succeeded.
+    hook_output: frozenset[str] = frozenset()  # The paths that the hook created or changed.
 
     @property
     def folder(self) -> Path:
-        """The parent folder. The paths of the copy's files are relative to it, so they start with `top`."""
+        """The parent folder. The paths of the working copy's files are relative to it, so they start with `top`."""
         return Path(self.path).parent
 
     @property
@@ -170,46 +185,10 @@ class Copy(Struct, kw_only=True, eq=False):
 
     @property
     def output(self) -> Path:
-        """The output path with which `get` updates this copy. It is `path` if the copy was shared under another name."""
-        return Path(self.path) if self.is_source and self.top != self.name else self.folder
-
-    @property
-    def hidden_top(self) -> str:
-        """The folder name of a replica's copy that cannot use the share's name."""
-        return f".trimaran-kept-{self.id:x}"
-
-    @property
-    def history_name(self) -> str:
-        """The name under which the trash stores the history of a replica's copy. No share can have this name."""
-        return f"//{self.id:x}"
+        """The output path with which `get` updates this working copy."""
+        return Path(self.path) if self.has_own_name and self.top != self.name else self.folder
 
     @property
     def is_whole(self) -> bool:
-        """Whether the copy has all files of its version, and no others."""
-        return not self.selection.has_patterns and not self.is_mixed
-
-    def is_before(self, file_id: int) -> bool:
-        """Whether this is a copy of an earlier share that had the same name as the share `file_id`."""
-        return self.file_id is not None and self.file_id < file_id
-
-
-class Offer(Struct, kw_only=True, eq=False):
-    """A version whose manifest came from its group, and the pieces of it that this peer can serve."""
-
-    user: str  # From `owner_of_records`. Never compare this with a user name from the trackers.
-    group: GroupKey
-    name: str
-    manifest_id: str
-    pieces: int
-    have: bytes = b""  # The piece bitfield.
-    is_whole: bool = False  # This peer has all files of the version.
-    is_kept: bool = False  # All files are in this peer's replica or the replica's history.
-    is_old: bool = False  # No working copy had this version at the last check.
-    # The `shared_at` of each version with this manifest that this peer has seen in the history. If none of them is
-    # still listed, the content was withdrawn, even if the same manifest was published again. Version numbers cannot
-    # show that, because a rename may change them.
-    publications: frozenset[str] = frozenset()
-
-    @property
-    def key(self) -> ShareKey:
-        return ShareKey(self.group.name, self.name, self.manifest_id)
+        """Whether every path of `base` was merged."""
+        return self.is_complete and not self.selection.has_patterns and not self.issues

@@ -1,4 +1,4 @@
-"""The SQLite state database: a peer's working copies, offers, file index, settings and idempotency keys.
+"""The SQLite state database: a peer's synced folders, working copies, file index, settings and idempotency keys.
 
 It uses WAL mode with `synchronous=FULL`, so a committed change survives `kill -9` and power loss. Writes wait for the
 disk, so code in the event loop must call them in a thread. All threads share one connection, which a lock protects.
@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from peer.home.records import Copy, Offer
+from peer.home.records import FolderConfig, WorkingCopy
 from trimaran.errors import TrimaranError
 from trimaran.home import HOME_FORMAT, check_home_format
 
@@ -27,17 +27,18 @@ _SCHEMA = """
 CREATE TABLE IF NOT EXISTS pending (
     intent TEXT PRIMARY KEY, request_id TEXT NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, body BLOB NOT NULL) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS copies (id INTEGER PRIMARY KEY, group_key TEXT, folder TEXT, body BLOB);
-CREATE TABLE IF NOT EXISTS offers (key TEXT PRIMARY KEY, body BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS copies (id INTEGER PRIMARY KEY, group_key TEXT, share_id INT, folder TEXT, body BLOB);
+CREATE INDEX IF NOT EXISTS copies_by_share ON copies (group_key, share_id);
+CREATE TABLE IF NOT EXISTS folders (user TEXT, group_key TEXT, path TEXT, body BLOB, PRIMARY KEY (user, group_key, path));
 CREATE TABLE IF NOT EXISTS files (
     copy INT, is_pending INT, path TEXT, content BLOB, size INT, mtime INT, inode INT, ctime INT,
     executable INT, status INT, listing INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS files_by_content ON files (content);
 CREATE TABLE IF NOT EXISTS trash (
-    stored TEXT PRIMARY KEY, group_key TEXT, name TEXT, folder TEXT, path TEXT, reason TEXT, version INT,
-    trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, listing INT);
+    stored TEXT PRIMARY KEY, group_key TEXT, share_id INT, name TEXT, folder TEXT, path TEXT, reason TEXT,
+    version INT, trashed_at REAL, content BLOB, size INT, mtime INT, inode INT, listing INT);
 CREATE INDEX IF NOT EXISTS trash_by_content ON trash (content);
-CREATE INDEX IF NOT EXISTS trash_by_name ON trash (group_key, name);
+CREATE INDEX IF NOT EXISTS trash_by_share ON trash (group_key, share_id);
 CREATE TABLE IF NOT EXISTS lists (
     id INTEGER PRIMARY KEY AUTOINCREMENT, group_key TEXT, file_hash BLOB, used_at REAL, body BLOB,
     UNIQUE (group_key, file_hash));
@@ -103,36 +104,34 @@ class StateDatabase:
         with self._lock:
             self.connection.close()
 
-    # --- working copies and offers ----------------------------------------------------------------
+    # --- working copies and synced folders --------------------------------------------------------
 
-    def put_copy(self, copy: Copy) -> None:
+    def put_copy(self, copy: WorkingCopy) -> None:
         with self._lock:  # Encode under the lock too, so that the last write has the newest state.
-            values = copy.id, str(copy.group), str(copy.folder), msgspec.msgpack.encode(copy)
-            self.write("INSERT OR REPLACE INTO copies VALUES (?, ?, ?, ?)", values)
+            values = copy.id, str(copy.group), copy.share_id, str(copy.folder), msgspec.msgpack.encode(copy)
+            self.write("INSERT OR REPLACE INTO copies VALUES (?, ?, ?, ?, ?)", values)
 
-    def delete_copy(self, copy: Copy) -> None:
+    def delete_copy(self, copy: WorkingCopy) -> None:
         with self.transaction() as sql:
             sql.execute("DELETE FROM files WHERE copy=?", (copy.id,))
             sql.execute("DELETE FROM copies WHERE id=?", (copy.id,))
 
-    def copies(self) -> list[Copy]:
-        return [
-            msgspec.msgpack.decode(body, type=Copy) for (body,) in self.read("SELECT body FROM copies", ())
-        ]
+    def copies(self) -> list[WorkingCopy]:
+        """Return the working copies of all users of the home."""
+        rows = self.read("SELECT body FROM copies", ())
+        return [msgspec.msgpack.decode(body, type=WorkingCopy) for (body,) in rows]
 
-    def put_offer(self, offer: Offer) -> None:
-        with self._lock:
-            self.write(
-                "INSERT OR REPLACE INTO offers VALUES (?, ?)", (_key(offer), msgspec.msgpack.encode(offer))
-            )
+    def put_folder(self, user: str, folder: FolderConfig) -> None:
+        values = user, str(folder.group), folder.path, msgspec.msgpack.encode(folder)
+        self.write("INSERT OR REPLACE INTO folders VALUES (?, ?, ?, ?)", values)
 
-    def delete_offer(self, offer: Offer) -> None:
-        self.write("DELETE FROM offers WHERE key=?", (_key(offer),))
+    def delete_folder(self, user: str, folder: FolderConfig) -> None:
+        values = user, str(folder.group), folder.path
+        self.write("DELETE FROM folders WHERE user=? AND group_key=? AND path=?", values)
 
-    def offers(self) -> list[Offer]:
-        return [
-            msgspec.msgpack.decode(body, type=Offer) for (body,) in self.read("SELECT body FROM offers", ())
-        ]
+    def folders(self, user: str) -> list[FolderConfig]:
+        rows = self.read("SELECT body FROM folders WHERE user=? ORDER BY group_key, path", (user,))
+        return [msgspec.msgpack.decode(body, type=FolderConfig) for (body,) in rows]
 
     # --- idempotency keys of pending writes -------------------------------------------------------
 
@@ -196,7 +195,3 @@ def _require_free_space(file: Path) -> None:
             probe.write(bytes(65_536))
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(file)) from error
-
-
-def _key(offer: Offer) -> str:
-    return f"{offer.user}/{offer.group}/{offer.name}/{offer.manifest_id}"

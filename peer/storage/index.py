@@ -2,7 +2,7 @@
 
 - `files` has a row per file, link and folder of a working copy, as downloaded or shared, like Git's index.
   Rows marked pending are the write-ahead journal of an update.
-- `trash` has a row per trashed entry. A replica stores its version history there too.
+- `trash` has a row per trashed entry.
 - `lists` and `chunks` hold the chunk lists of large files, and a reverse index for deduplication.
 - `manifest_charges` records the usage for `ManifestQuota`.
 
@@ -16,14 +16,13 @@ import os
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
-from pathlib import Path
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from peer.chunks import ChunkList
-from peer.home.records import Copy, GroupKey
+from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 
 # A row's `content` is a 32-byte file hash, `FOLDER`, or an encoded link target.
@@ -114,12 +113,7 @@ class Reason(StrEnum):
     DROPPED = "dropped"  # A newer version has no file at its path.
     SHARED = "shared"  # It was shared from this device, so this may be the only copy.
     CHANGED = "changed"  # It was modified or created locally.
-    KEPT = "kept"  # It is part of a replica's history, and does not expire.
-    DAMAGED = "damaged"  # Like `KEPT`, but some of its chunks are corrupt.
-
-    @property
-    def is_history(self) -> bool:
-        return self in (Reason.KEPT, Reason.DAMAGED)
+    SNAPSHOT = "snapshot"  # It is a hidden copy of a published file, which keeps its version available.
 
 
 class TrashRow(Struct, frozen=True, kw_only=True):
@@ -127,7 +121,8 @@ class TrashRow(Struct, frozen=True, kw_only=True):
 
     stored: str  # The location, relative to the trash folder.
     group_key: str
-    name: str  # The share's name, or `Copy.history_name` for a replica's history.
+    share_id: int
+    name: str  # The share's name at that time.
     folder: str  # The parent folder of the working copy, which contains the trash.
     path: str  # The original path, relative to `folder`.
     reason: Reason
@@ -160,35 +155,44 @@ class Index:
 
     # --- Files of working copies ---
 
-    def rows(self, copy: Copy, *, pending: bool = False) -> dict[str, Row]:
+    def rows(self, copy: WorkingCopy, *, pending: bool = False) -> dict[str, Row]:
         """Return a working copy's rows by path. With `pending`, return the journal of an unfinished update."""
         return dict(self.iter_rows(copy, pending=pending))
 
-    def iter_rows(self, copy: Copy, *, pending: bool = False) -> Iterator[tuple[str, Row]]:
+    def iter_rows(self, copy: WorkingCopy, *, pending: bool = False) -> Iterator[tuple[str, Row]]:
         """Yield a working copy's (path, row) pairs in path order, reading one page at a time."""
-        sql = (
-            "SELECT path, content, size, mtime, inode, executable, status, listing, ctime FROM files "
-            "WHERE copy=? AND is_pending=? AND path>? ORDER BY path LIMIT ?"
-        )
-        statuses, listings, path = tuple(Status), tuple(Listing), ""
+        last_path = ""
         while True:
-            found = self._database.read(sql, (copy.id, pending, path, _PAGE_ROWS))
-            for path, content, size, mtime, inode, executable, status, listing, ctime in found:
-                signature = Signature(size, mtime, inode)
-                yield (
-                    path,
-                    Row(content, signature, executable > 0, statuses[status], listings[listing], ctime),
-                )
-            if len(found) < _PAGE_ROWS:
+            page = self._rows_where("path>? ORDER BY path LIMIT ?", copy.id, pending, last_path, _PAGE_ROWS)
+            yield from page
+            if len(page) < _PAGE_ROWS:
                 return
+            last_path = page[-1][0]
 
-    def held_at(self, copy: Copy, path: str) -> tuple[bytes, Status] | None:
+    def _rows_where(self, condition: str, *values: object) -> list[tuple[str, Row]]:
+        """`values` are the id of a working copy, whether the rows are pending, and the condition's parameters."""
+        sql = (
+            "SELECT path, content, size, mtime, inode, executable, status, listing, ctime FROM files "  # noqa: S608
+            f"WHERE copy=? AND is_pending=? AND {condition}"
+        )
+        statuses, listings = tuple(Status), tuple(Listing)
+        rows = []
+        for path, content, size, mtime, inode, executable, status, listing, ctime in self._database.read(
+            sql, values
+        ):
+            signature = Signature(size, mtime, inode)
+            rows.append(
+                (path, Row(content, signature, executable > 0, statuses[status], listings[listing], ctime))
+            )
+        return rows
+
+    def held_at(self, copy: WorkingCopy, path: str) -> tuple[bytes, Status] | None:
         """Return the content and the status of the row at a path, if there is one."""
         sql = "SELECT content, status FROM files WHERE copy=? AND is_pending=0 AND path=?"
         found = self._database.read(sql, (copy.id, path))
         return (found[0][0], Status(found[0][1])) if found else None
 
-    def held_bytes_below(self, copy: Copy, folder: str) -> int:
+    def held_bytes_below(self, copy: WorkingCopy, folder: str) -> int:
         """Return the total size of a working copy's files below a folder."""
         sql = (
             "SELECT total(size) FROM files "
@@ -198,28 +202,30 @@ class Index:
         values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(Status.GONE)
         return int(self._database.read(sql, values)[0][0])
 
-    def held_by(self, copy: Copy) -> Iterator[bytes]:
+    def held_by(self, copy: WorkingCopy) -> Iterator[bytes]:
         """Yield the `LISTED`, unmodified content of a working copy."""
         sql = "SELECT content FROM files WHERE copy=? AND is_pending=0 AND listing=1 AND status=0"
         return (content for (content,) in self._database.read(sql, (copy.id,)))
 
-    def kept_by(self, copy: Copy) -> set[bytes]:
-        """Return the `LISTED`, intact content of a replica's working copy and history."""
-        sql = "SELECT content FROM trash WHERE group_key=? AND name=? AND listing=1 AND reason='kept'"
-        # Read the working copy first. A concurrent update moves files from there to the history, so the other
-        # order could miss a file.
-        held = set(self.held_by(copy))
-        return held.union(
-            content for (content,) in self._database.read(sql, (str(copy.group), copy.history_name))
-        )
+    def rows_below(self, copy: WorkingCopy, paths: Iterable[str]) -> dict[str, Row]:
+        """Return the rows at and below these paths."""
+        rows: dict[str, Row] = {}
+        for path in paths:
+            rows.update(self._rows_where("path=?", copy.id, False, path))
+            rows.update(self._rows_where("path>? AND path<?", copy.id, False, f"{path}/", f"{path}0"))
+        return rows
 
-    def has_rows(self, copy: Copy) -> bool:
+    def modified_rows(self, copy: WorkingCopy) -> dict[str, Row]:
+        """Return the rows whose files were changed or gone at the last scan."""
+        return dict(self._rows_where("status>0", copy.id, False))
+
+    def has_rows(self, copy: WorkingCopy) -> bool:
         return bool(self._database.read("SELECT 1 FROM files WHERE copy=? LIMIT 1", (copy.id,)))
 
-    def change(self, copy: Copy, rows: Mapping[str, Row | None], *, saves_copy: bool = False) -> None:
+    def change(self, copy: WorkingCopy, rows: Mapping[str, Row | None], *, saves_copy: bool = False) -> None:
         """Apply row changes (None deletes a row) and clear the journal, in one transaction.
 
-        With `saves_copy`, the `Copy` record is saved in the same transaction.
+        With `saves_copy`, the `WorkingCopy` record is saved in the same transaction.
         """
         with self._database.transaction() as sql:
             sql.execute("DELETE FROM files WHERE copy=? AND is_pending=1", (copy.id,))
@@ -229,23 +235,22 @@ class Index:
             if saves_copy:
                 self._database.put_copy(copy)
 
-    def write_journal(self, copy: Copy, rows: Mapping[str, Row], trashed: Iterable[TrashRow]) -> None:
-        """Write an update's journal: the pending rows, the planned trash entries, and the `Copy` record."""
+    def write_journal(self, copy: WorkingCopy, rows: Mapping[str, Row], trashed: Iterable[TrashRow]) -> None:
+        """Write an update's journal: the pending rows, the planned trash entries, and the `WorkingCopy` record."""
         with self._database.transaction() as sql:
             sql.executemany(_PUT_ROW, _values(copy, rows, is_pending=True))
             self.put_trash(trashed)
             self._database.put_copy(copy)
 
-    def note(self, copy: Copy, rows: Mapping[str, Row]) -> None:
-        """Update the status and signature of existing rows, and save the `Copy` record."""
+    def note(self, copy: WorkingCopy, rows: Mapping[str, Row]) -> None:
+        """Update the status and signature of existing rows."""
         with self._database.transaction() as sql:
             sql.executemany(
                 "UPDATE files SET status=?, size=?, mtime=?, inode=? WHERE copy=? AND is_pending=0 AND path=?",
                 ((row.status, *astuple(row.signature), copy.id, path) for path, row in rows.items()),
             )
-            self._database.put_copy(copy)
 
-    def move(self, copy: Copy, old_top: str) -> None:
+    def move(self, copy: WorkingCopy, old_top: str) -> None:
         """Record that a working copy was renamed on disk from `old_top` to `copy.top`."""
         with self._database.transaction() as sql:
             sql.execute(
@@ -260,16 +265,11 @@ class Index:
             )
             self._database.put_copy(copy)
 
-    def move_folder(self, group: GroupKey, copies: Sequence[Copy], folder: Path, new_folder: Path) -> None:
-        """Record that a folder moved, with the given working copies and the group's trash. Updates
-        `copy.path`.
-        """
+    def reassign(self, copy: WorkingCopy, listing: Listing) -> None:
+        """Save a working copy that belongs to another share now, and set the listing of its downloaded files."""
         with self._database.transaction() as sql:
-            values = str(new_folder), str(group), str(folder)
-            sql.execute("UPDATE trash SET folder=? WHERE group_key=? AND folder=?", values)
-            for copy in copies:
-                copy.path = str(new_folder / copy.top)
-                self._database.put_copy(copy)
+            sql.execute("UPDATE files SET listing=? WHERE copy=? AND listing>0", (listing, copy.id))
+            self._database.put_copy(copy)
 
     def received_links(self) -> set[int]:
         """Return the inodes of the symlinks that were downloaded from any group."""
@@ -284,11 +284,6 @@ class Index:
         )
         return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder, Status.GONE))[0][0])
 
-    def unevictable_trash_bytes(self, group: GroupKey, folder: str) -> int:
-        """Return the estimated disk usage of a group's trash in a folder, excluding evictable old versions."""
-        sql = "SELECT total(size / ?1 + 1) * ?1 FROM trash WHERE group_key=?2 AND folder=?3 AND reason!='replaced'"
-        return int(self._database.read(sql, (BLOCK_BYTES, str(group), folder))[0][0])
-
     # --- Lookup by hash ---
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
@@ -298,7 +293,7 @@ class Index:
             found.setdefault(file_hash, []).append(ContentLocation(copy_id, path, Status(status)))
         return found
 
-    def unlisted_places(self, copy: Copy) -> dict[bytes, list[ContentLocation]]:
+    def unlisted_places(self, copy: WorkingCopy) -> dict[bytes, list[ContentLocation]]:
         """Return a working copy's `UNLISTED` files. Only the same author's next version may reuse their
         chunks.
         """
@@ -316,7 +311,7 @@ class Index:
         self,
         group: GroupKey,
         name: str,
-        copies: Sequence[Copy],
+        copies: Sequence[WorkingCopy],
         file_hashes: Iterable[bytes],
         listing: Listing,
         *,
@@ -338,7 +333,7 @@ class Index:
                     [(listing, file_hash, str(group), trash_name) for trash_name in names],
                 )
 
-    def unlisted(self, group: GroupKey, name: str, copies: Sequence[Copy]) -> set[bytes]:
+    def unlisted(self, group: GroupKey, name: str, copies: Sequence[WorkingCopy]) -> set[bytes]:
         """Return the hashes of the `UNLISTED` files in these working copies and in the share's trash."""
         read = self._database.read
         sql = "SELECT content FROM trash WHERE group_key=? AND name=? AND listing=2"
@@ -349,7 +344,7 @@ class Index:
             found += read("SELECT content FROM files WHERE copy=? AND listing=2", (copy.id,))
         return {content for (content,) in found}
 
-    def unlist_copy(self, copy: Copy, listing: Listing) -> None:
+    def unlist_copy(self, copy: WorkingCopy, listing: Listing) -> None:
         """Record that the group removed a share, so that its working copy and trash are no longer served."""
         with self._database.transaction() as sql:
             sql.execute("UPDATE files SET listing=? WHERE copy=? AND listing>0", (listing, copy.id))
@@ -464,16 +459,9 @@ class Index:
         """Return the entries of the trash in `folder`, or of every trash, oldest first."""
         return self._trash_rows("?1 IS NULL OR folder=?1", folder)
 
-    def history_rows(self, copy: Copy) -> list[TrashRow]:
-        """Return the trash entries that form a replica's version history."""
-        return self._trash_rows("group_key=? AND name=?", str(copy.group), copy.history_name)
-
-    def note_damage(self, row: TrashRow, *, is_damaged: bool) -> None:
-        """Mark a history entry as damaged or intact. Does nothing if the entry has since left the history."""
-        reason = Reason.DAMAGED if is_damaged else Reason.KEPT
-        self._database.write(
-            "UPDATE trash SET reason=? WHERE stored=? AND name=?", (reason, row.stored, row.name)
-        )
+    def snapshots(self, folder: str) -> list[TrashRow]:
+        """Return the snapshots in the trash in `folder`, oldest first."""
+        return self._trash_rows("folder=? AND reason='snapshot'", folder)
 
     def _trash_rows(self, condition: str, *values: object) -> list[TrashRow]:
         sql = f"SELECT * FROM trash WHERE {condition} ORDER BY trashed_at, path"  # noqa: S608 - only constants
@@ -489,7 +477,7 @@ class Index:
     def put_trash(self, rows: Iterable[TrashRow]) -> None:
         with self._database.transaction() as sql:
             sql.executemany(
-                "INSERT OR REPLACE INTO trash VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?)", map(astuple, rows)
+                "INSERT OR REPLACE INTO trash VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?)", map(astuple, rows)
             )
 
     def delete_trash(self, rows: Iterable[TrashRow]) -> None:
@@ -512,17 +500,19 @@ _PLACES: Final = """
 SELECT content, copy, path, max(status, is_pending) FROM files INDEXED BY files_by_content
     CROSS JOIN copies ON copies.id=copy
     WHERE content IN ({}) AND group_key=?1 AND listing=1 AND status<2
-UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, reason='damaged'
+UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0
     FROM trash INDEXED BY trash_by_content
     WHERE content IN ({}) AND group_key=?1 AND listing=1
 ORDER BY 4"""
 
 
-def _trash_names(name: str, copies: Iterable[Copy]) -> list[str]:
+def _trash_names(name: str, copies: Iterable[WorkingCopy]) -> list[str]:
     return [name, *(copy.history_name for copy in copies if copy.kept is not None)]
 
 
-def _values(copy: Copy, rows: Mapping[str, Row | None], *, is_pending: bool) -> Iterator[tuple[object, ...]]:
+def _values(
+    copy: WorkingCopy, rows: Mapping[str, Row | None], *, is_pending: bool
+) -> Iterator[tuple[object, ...]]:
     for path, row in rows.items():
         if row is not None:
             flags = row.executable, row.status, row.listing

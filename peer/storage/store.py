@@ -21,7 +21,7 @@ from typing import Final, Generic, TypeVar
 from peer.bitfield import PieceSet, full_mask, mask_of, without
 from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, ChunkListError, cut, hash_of, hash_of_list
 from peer.home.home import Home
-from peer.home.records import Copy, GroupKey
+from peer.home.records import GroupKey, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.storage.cache import ReadCache
 from peer.storage.index import ContentLocation, Index, Status
@@ -75,7 +75,11 @@ class Store:
     """
 
     def __init__(
-        self, home: Home, index: Index, copies: Mapping[int, Copy], on_suspect: Callable[[int, str], object]
+        self,
+        home: Home,
+        index: Index,
+        copies: Mapping[int, WorkingCopy],
+        on_suspect: Callable[[int, str], object],
     ) -> None:
         self.index = index
         self.cache = ReadCache(home.folder / "read-cache")
@@ -137,7 +141,11 @@ class Store:
         return self._lists.get((group, file_hash, size_bytes), load)
 
     def holding(
-        self, group: GroupKey, manifest: Manifest, likely: Iterable[Copy] = (), staged: Iterable[bytes] = ()
+        self,
+        group: GroupKey,
+        manifest: Manifest,
+        likely: Iterable[WorkingCopy] = (),
+        staged: Iterable[bytes] = (),
     ) -> tuple[PieceSet, bool]:
         """Return the pieces for which this peer has any data, and whether it has every file unmodified.
 
@@ -165,7 +173,7 @@ class Store:
         }
         return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
 
-    def is_kept(self, manifest: Manifest, copy: Copy) -> bool:
+    def is_kept(self, manifest: Manifest, copy: WorkingCopy) -> bool:
         """Whether a replica's working copy and history together have all files of a version."""
         held = self.index.kept_by(copy)
         return all(entry.file_hash in held for entry in manifest.files if entry.size_bytes)

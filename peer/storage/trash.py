@@ -4,7 +4,7 @@ An entry expires after 30 days by both the local clock and the trackers' clock. 
 versions of files that still exist are evicted early, after their hash is verified. Deleted files and local
 changes are never evicted. The index has a row for each entry.
 
-A replica also stores its version history here. That history does not expire; only the replica prunes it.
+Synced folders also keep snapshots of the files that they publish here. Those are hidden from the user.
 
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `stored_path`).
@@ -26,13 +26,10 @@ from typing import Final
 from msgspec.structs import asdict, replace
 
 from cluster.api.durable_files import sync_open_folder
-from peer.chunks import hash_of
-from peer.home.records import Copy, GroupKey
+from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
 from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
-from peer.storage.index import Index, Listing, Reason, Row, Signature, Status, TrashRow, disk_bytes, is_file
-from peer.storage.plan import Step
-from peer.storage.staging import Staging
+from peer.storage.index import Listing, Reason, Row, Signature, Status, TrashRow, disk_bytes, is_file
 from peer.storage.store import Store, opened
 from trimaran.ownership import make_own_folder
 
@@ -47,16 +44,12 @@ def make_trash(folder: Path) -> None:
     make_own_folder(folder / TRASH)
 
 
-def stored_name(path: str, unique: str = "") -> str:
-    """Return a name for a trash entry: a unique id plus the original name, so that users can find it by hand."""
-    unique = unique or secrets.token_hex(ID_CHARS // 2)
-    name = path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
-    return f"{unique}-{name}"
-
-
 def stored_path(path: str, *, keeps_depth: bool) -> str:
     """Return a new location for `path`, relative to the trash. With `keeps_depth`, it ends with the whole of `path`."""
-    name = stored_name(path)
+    unique = secrets.token_hex(ID_CHARS // 2)
+    # The entry keeps its original name after a unique id, so that users can find it by hand.
+    original = path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
+    name = f"{unique}-{original}"
     return f"{name}/{path}" if keeps_depth else name
 
 
@@ -127,11 +120,8 @@ class Trash:
                 continue
             # The inode is not compared, because some file systems change it on every mount.
             is_modified = (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
-            if is_modified and row.reason is not Reason.DAMAGED:
-                if row.reason is Reason.KEPT:
-                    row = replace(row, reason=Reason.DAMAGED)
-                else:
-                    row = as_local_change(row, now)
+            if is_modified:
+                row = as_local_change(row, now)
                 changed.append(row)
             rows.append(row)
         if gone or changed:
@@ -140,7 +130,7 @@ class Trash:
             self._on_deleted(gone + changed)
         return rows
 
-    def put(self, copy: Copy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
+    def put(self, copy: WorkingCopy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
         """Move an entry of a working copy to the trash. It counts as a local change unless it matches
         `known`.
 
@@ -151,11 +141,12 @@ class Trash:
         row = TrashRow(
             stored=stored_path(path, keeps_depth=may_hold_links(copy.folder / path)),
             group_key=str(copy.group),
+            share_id=copy.share_id,
             name=copy.name,
             folder=str(copy.folder),
             path=path,
             reason=Reason.CHANGED,
-            version=copy.version.number if copy.version else 0,
+            version=copy.base.version if copy.base else 0,
             trashed_at=time.time(),
             content=b"",
             listing=Listing.OWN,
@@ -184,11 +175,7 @@ class Trash:
     def delete_expired(self, trackers_seconds: float) -> None:
         """Delete the entries past the retention period. `trackers_seconds` is the trackers' Unix time."""
         now = min(time.time(), trackers_seconds)  # Either clock may be wrong.
-        self.delete(
-            row
-            for row in self.rows()
-            if now - row.trashed_at > TRASH_RETENTION_SECONDS and not row.reason.is_history
-        )
+        self.delete(row for row in self.rows() if now - row.trashed_at > TRASH_RETENTION_SECONDS)
 
     def restore(self, row: TrashRow, folder: Path, path: str) -> None:
         """Move an entry out of the trash to `path` below `folder`, without following symlinks below `folder`.
@@ -214,7 +201,7 @@ class Trash:
     def evictable_rows(self, rows: Sequence[TrashRow]) -> list[TrashRow]:
         """Return the rows that may be evicted early, in eviction order.
 
-        Intermediate versions of each file go first, then the oldest versions, then the newest.
+        Snapshots go first, then intermediate versions of each file, then the oldest versions, then the newest.
         """
         by_path: dict[str, list[TrashRow]] = {}
         for row in rows:
@@ -224,7 +211,7 @@ class Trash:
                     row.size_bytes, Path(row.folder, row.path).lstat().st_size
                 ):
                     by_path.setdefault(row.path, []).append(row)
-        ranked = []
+        ranked = [(-1, row.trashed_at, row) for row in rows if row.reason is Reason.SNAPSHOT]
         for versions in by_path.values():
             for row in versions:
                 if row is versions[-1]:
@@ -253,47 +240,6 @@ class Trash:
                     self._index.put_trash([as_local_change(row, Signature.of(os.fstat(file)))])
         self.delete(chosen)
         return freed_bytes
-
-
-def add_to_history(copy: Copy, staging: Staging, steps: Iterable[Step], index: Index, now: float) -> None:
-    """Move the fully staged files of `steps` into a replica's version history. Raises OSError.
-
-    A row is written only after its file is durable. The stored name is derived from the content, so a retry
-    overwrites a file that a crash left without a row.
-    """
-    assert copy.update is not None
-    make_trash(copy.folder)
-    staging.sync()
-    rows = []
-    with Tree(copy.folder) as tree:
-        trash = tree.at(f"{TRASH}/.").folder
-        for step in steps:
-            if step.new is None or not staging.has(content := step.new.content):
-                continue
-            stored = stored_name(
-                step.path, hash_of(copy.history_name.encode() + content).hex()[: 2 * ID_CHARS]
-            )
-            with suppress(PermissionError):  # Some file systems do not support modes.
-                os.chmod(content.hex(), 0o444 & ~PROCESS_UMASK, dir_fd=staging.folder)
-            os.rename(content.hex(), stored, src_dir_fd=staging.folder, dst_dir_fd=trash)
-            signature = Signature.of(At(trash, stored).status())
-            rows.append(
-                TrashRow(
-                    stored=stored,
-                    group_key=str(copy.group),
-                    name=copy.history_name,
-                    folder=str(copy.folder),
-                    path=step.path,
-                    reason=Reason.KEPT,
-                    version=copy.update.version.number,
-                    trashed_at=now,
-                    content=content,
-                    listing=Listing.LISTED,
-                    **asdict(signature),
-                )
-            )
-        sync_open_folder(trash)
-    index.put_trash(rows)
 
 
 def _copy_to_other_disk(source: Path, path: Path, target: At) -> None:

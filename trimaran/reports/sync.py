@@ -11,17 +11,19 @@ from trimaran.hints import command_line
 from .common import Device
 from .transfers import (
     Conflict,
+    SyncState,
 )
 
-SyncMode = Literal["receive-only", "mirror", "send-only"]
+SyncMode = Literal["two-way", "receive-only", "mirror", "send-only"]
 
 
 class SkippedShare(Struct, frozen=True, kw_only=True):
     """A share that a synced folder or a replica skips. `code` is stable, and `why` is human-readable.
 
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
-    "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "changed-locally", "pinned", "paused",
-    "superseded", "send-only", "rename-blocked", "hook-running", "hook-failed" and "too-many-versions".
+    "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
+    "removed", "rename-blocked", "unsafe-path", "local-changes", "unpublished", "stale-copy", "ahead", "busy-paths",
+    "mass-deletion", "hook-failed" and "too-many-versions".
     """
 
     name: str
@@ -42,13 +44,18 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0
     quota_bytes: int = 0
-    # The number of shares that are up to date.
+    sync_state: SyncState = (
+        SyncState.WAITING
+    )  # The worst state among its shares that are not skipped by choice.
+    # The number of shares whose current version has arrived.
     here: int = 0
-    # The number of shares that are still to be downloaded.
+    # The number of shares that are being downloaded or published.
     coming: int = 0
     skipped: list[SkippedShare] = []
     behind_since: str | None = None  # When the oldest missing version was shared.
-    conflicts: list[Conflict] = []
+    conflicts: list[Conflict] = []  # Conflict copies, and paths that cannot be received or published.
+    unpublished: list[str] = []  # Up to 100 paths with local changes that the group does not have.
+    warnings: tuple[str, ...] = ()  # Set only by `sync.add`.
     old_versions: int = 0  # The number of files in the trash.
     old_versions_bytes: int = 0
     reason: str = ""  # Why syncing is stalled. Empty while it works.

@@ -26,6 +26,18 @@ class State(StrEnum):
     FAILED = "failed"
 
 
+class SyncState(StrEnum):
+    """How a working copy compares with the current version of its share."""
+
+    UP_TO_DATE = "up-to-date"  # The disk has the current version, and nothing is waiting to be published.
+    SYNCING = "syncing"
+    WAITING = (
+        "waiting"  # It waits for a peer, a tracker or a file that is being written. No action is needed.
+    )
+    BLOCKED = "blocked"  # It stays as it is until somebody acts.
+    SKIPPED = "skipped"  # The user's options or actions leave it out.
+
+
 class ShareResult(Struct, frozen=True, kw_only=True):
     """The result of `share`."""
 
@@ -58,10 +70,13 @@ class DownloadSource(Struct, frozen=True, kw_only=True):
 
 
 class Conflict(Struct, frozen=True, kw_only=True):
-    """A path that does not have the version's content, and why."""
+    """A conflict copy, or a path that is not synced, and why."""
 
     path: str
     why: str
+    # "conflict" for a conflict copy. Otherwise "unsafe-path", "name-clash", "unwritable", "keeps-changing",
+    # "not-shareable", "secrets" or "unreadable".
+    code: str = "conflict"
 
 
 class DownloadResult(Struct, frozen=True, kw_only=True):
@@ -127,7 +142,8 @@ class Transfer(Struct, frozen=True, kw_only=True):
     is_source: bool = False  # Whether it was shared from this path.
     # Whether it was deleted from its group. A later share of the same name is unrelated.
     is_removed: bool = False
-    # Whether changes are published automatically, which pauses while `has_new_version`.
+    sync_state: SyncState | None = None  # Set for a working copy in a synced folder.
+    # Whether changes are published automatically.
     is_watched: bool = False
     # Whether you are no longer a member of its group. `files.forget` removes the row.
     is_group_lost: bool = False

@@ -1,0 +1,374 @@
+"""The planner: a pure function from a working copy's situation to its next step, or to the reason why it has none.
+
+The planner sees states, never events, so a device that was offline decides like one that saw every change. Decisions
+about single paths are made by the three-way merge, within a step.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, TypeAlias
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, GetRequest, PendingPublish, ShareRequest, WorkingCopy
+from peer.storage.plan import Policy
+from peer.sync.situation import (
+    Adopt,
+    Confirm,
+    Discard,
+    Get,
+    Move,
+    Presence,
+    Publish,
+    Rebase,
+    Rebind,
+    Record,
+    RenameShare,
+    Resend,
+    RunHook,
+    SetAside,
+    Share,
+    Situation,
+    Status,
+    Step,
+    Update,
+)
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
+from trimaran.reports import SyncState
+
+# The steps that apply, most urgent first, optionally followed by the status that remains when all of them back off.
+Candidates: TypeAlias = Iterator[Step | Status]
+
+UP_TO_DATE: Final = Status(SyncState.UP_TO_DATE)
+SYNCING: Final = Status(SyncState.SYNCING)
+STARTING: Final = Status(SyncState.WAITING, "starting", "waiting for the trackers")
+PAUSED: Final = Status(SyncState.BLOCKED, "paused", "the download is paused")
+REMOVED: Final = Status(SyncState.SKIPPED, "removed", "the share was deleted from the group")
+DELETED: Final = Status(
+    SyncState.SKIPPED, "deleted-locally", "it was deleted locally, so it is no longer synced"
+)
+
+
+def next_step(situation: Situation) -> Step | Status:
+    """Return the most urgent step that is not backing off. If there is none, return the working copy's status."""
+    failed: Status | None = None
+    for candidate in _candidates(situation):
+        if isinstance(candidate, Status):
+            return failed or candidate
+        failure = situation.failures.get(type(candidate))
+        if failure is None or failure.step != candidate or failure.retry_at <= situation.now:
+            return candidate
+        failed = failure.status or failed
+    return failed or SYNCING
+
+
+def status_of(situation: Situation, running: Step | None = None, stall: Status | None = None) -> Status:
+    """Return the sync status of a working copy. `stall` is the reason why the `running` step makes no progress."""
+    step = running or next_step(situation)
+    if isinstance(step, Status):
+        return step
+    failure = situation.failures.get(type(step))
+    if failure is not None and failure.step == step and failure.status is not None:
+        return failure.status  # A retry has fixed nothing yet.
+    return stall or SYNCING
+
+
+def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
+    """Whether the head of a history is `version` or one of its descendants, even if `version` was pruned.
+
+    Within one era, a share's history is linear and version ids increase. The first version of a later era names
+    the last surviving version of an earlier one as its parent.
+    """
+    for listed in history:
+        if listed.era == version.era and listed.version_id >= version.version_id:
+            return True
+        if listed.era > version.era and listed.parent_id == version.version_id:
+            return True
+    return False
+
+
+def common_ancestor(
+    history: Sequence[t.FileView], base: t.FileView, held: Collection[t.FileView]
+) -> t.FileView | None:
+    """Return the newest listed version that a lost `base` descends from. `held` are the versions merged before."""
+    own_lineage = [base, *(version for version in held if version.era <= base.era)]
+    return next((version for version in reversed(history) if descends_from(own_lineage, version)), None)
+
+
+def hook_mark(copy: WorkingCopy, command: str) -> str:
+    """Identify a run of a hook. A working copy needs a run while its saved mark differs from this one."""
+    assert copy.base is not None
+    facts = command, copy.id, copy.path, copy.base.version_id, copy.base.manifest_id, copy.selection
+    return hashlib.sha256(repr(facts).encode()).hexdigest()[:16]
+
+
+def _candidates(situation: Situation) -> Candidates:
+    copy, view = situation.copy, situation.view
+    if view.lost_reason:
+        yield Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
+        return
+    if copy.pending is not None:
+        yield _settle(situation, copy.pending)
+        return
+    if view.is_listed and (record := _unrecorded_listing(situation)) is not None:
+        yield record
+    if isinstance(copy.request, GetRequest):
+        yield _get(situation, copy.request)
+        return
+    if isinstance(copy.request, ShareRequest) and copy.request.error is None:
+        yield Share(copy.request)
+        return
+    if not view.is_listed:
+        yield STARTING
+        return
+    if (successor := _successor(situation)) is not None:
+        yield Rebind(successor.file_id)
+        return
+    candidates = _sync(situation, situation.folder) if situation.folder else iter([_compare(situation)])
+    is_downloading = False
+    for candidate in candidates:
+        is_downloading |= isinstance(candidate, Update) or candidate is PAUSED
+        is_final = isinstance(candidate, Status) and candidate.state is not SyncState.WAITING
+        if is_final and copy.staging and not is_downloading:
+            yield Discard()
+        yield candidate
+
+
+def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
+    """Find out whether a version whose response was lost has been published."""
+    copy, view = situation.copy, situation.view
+    if not view.is_listed:
+        return STARTING
+    head = situation.head if pending.parent_id else view.by_name(copy.name)
+    if (head.version_id if head else 0) == pending.parent_id:
+        return Resend()
+    if head is None:
+        return Confirm(None)
+    history = view.history(head.file_id)
+    for version in history or [head]:
+        if (version.parent_id, version.manifest_id) == (pending.parent_id, pending.manifest_id):
+            return Confirm(version)
+    return STARTING if history is None else Confirm(None)
+
+
+def _unrecorded_listing(situation: Situation) -> Record | None:
+    copy, head, era = situation.copy, situation.head, situation.view.era
+    if head is not None:
+        base = copy.base
+        is_renumbered = (
+            base is not None and base.version_id == head.version_id and base.version != head.version
+        )
+        if is_renumbered or (copy.name, copy.era, copy.is_removed) != (head.name, era, False):
+            return Record(head.name, era, is_removed=False)
+    elif copy.share_id and not copy.is_removed and copy.era == era:
+        return Record(copy.name, era, is_removed=True)
+    return None
+
+
+def _get(situation: Situation, request: GetRequest) -> Step | Status:
+    head, history = situation.head, situation.history
+    if situation.view.is_listed and head is None:
+        return Status(SyncState.BLOCKED, "withdrawn", "it was deleted from the group")
+    version_id = request.version.version_id
+    if request.is_pinned and history is not None and all(each.version_id != version_id for each in history):
+        return Status(SyncState.BLOCKED, "withdrawn", "this version was removed from the history")
+    if situation.copy.is_paused:
+        return PAUSED
+    return Get(request, version_id if request.is_pinned or head is None else head.version_id)
+
+
+def _successor(situation: Situation) -> t.FileView | None:
+    """Return the other share that the working copy should belong to, if there is one."""
+    copy, folder = situation.copy, situation.folder
+    follows_name = folder is not None and bool(folder.name) and not folder.publishes
+    other = situation.view.by_name(folder.name if folder and follows_name else copy.name)
+    if other is None or other.file_id == copy.share_id:
+        return None
+    # A server that syncs one name deploys whichever share has that name.
+    if follows_name:
+        return other
+    if situation.head is not None:
+        return None
+    if copy.base is None:
+        return other if folder is not None and not copy.share_id else None
+    # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content back.
+    is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, copy.base.shared_by)
+    return other if is_same else None
+
+
+def _sync(situation: Situation, folder: FolderConfig) -> Candidates:
+    """Yield the candidates for a working copy in a synced folder."""
+    copy, disk, head = situation.copy, situation.disk, situation.head
+    if disk.presence is Presence.AWAY:
+        yield Status(
+            SyncState.BLOCKED, "directory-missing", f"{copy.folder} is missing, or its disk is unmounted"
+        )
+        return
+    if disk.presence is Presence.UNKNOWN:
+        yield Status(SyncState.WAITING, "scanning", "scanning the files")
+        return
+    if head is None:
+        yield from _without_share(situation, folder)
+        return
+    if not folder.name and copy.top != head.name:
+        if not copy.is_renamed_locally:
+            yield from _follow_rename(situation, head)
+            return
+        yield RenameShare(copy.top)
+    if (skipped := _why_skipped(situation, folder, head)) is not None:
+        yield skipped
+        return
+
+    base = copy.base
+    if base is None and (folder.name or folder.publishes) and not situation.has_tried_adoption:
+        yield Adopt(head.version_id)
+        return
+    if base is not None and not copy.is_pinned and not descends_from([head], base):
+        if situation.history is None:
+            yield STARTING
+            return
+        if not descends_from(situation.history, base):
+            if folder.publishes:
+                yield Rebase(head.version_id)
+                return
+            # A version that was published after the restore is deliberate. An older one would be a rollback.
+            if head.era <= base.era:
+                message = (
+                    f"the trackers have lost version {base.version}, which is kept here; publish it again"
+                )
+                yield Status(SyncState.BLOCKED, "ahead", message)
+                return
+    yield from _exchange(situation, folder, head)
+
+
+def _without_share(situation: Situation, folder: FolderConfig) -> Candidates:
+    """Yield the candidates for a working copy whose share is new, deleted, or lost in a restore of the trackers."""
+    copy, disk = situation.copy, situation.disk
+    if not copy.share_id:
+        if folder.publishes and disk.changes:
+            yield Publish(0, disk.serial)
+        yield Status(SyncState.WAITING, "no-share", "the group has no such share yet")
+    elif not copy.is_removed and folder.publishes and disk.presence is Presence.PRESENT:
+        yield Rebase(0)
+    elif not folder.name and (other := situation.view.by_name(copy.top)) is not None:
+        yield SetAside(other.file_id)
+    elif not copy.is_removed:
+        yield Status(SyncState.BLOCKED, "ahead", "the trackers have lost this share, which is kept here")
+    else:
+        yield REMOVED
+
+
+def _follow_rename(situation: Situation, head: t.FileView) -> Candidates:
+    yield Move(head.name)
+    # Two working copies that swap their names would wait for each other forever.
+    failure = situation.failures.get(Move)
+    other = situation.view.by_name(situation.copy.top)
+    if other is not None and failure is not None and failure.status and failure.status.code == "name-in-use":
+        yield SetAside(other.file_id)
+
+
+def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status | None:
+    """Return why the user's options or actions leave a share out, or None if they do not."""
+    copy = situation.copy
+    if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and folder.mode != "mirror"):
+        return DELETED
+    if situation.is_excluded:
+        code = "not-included" if folder.include else "excluded"
+        return Status(SyncState.SKIPPED, code, "the patterns leave it out")
+    if _has_version(copy, head):
+        return None
+    if copy.base is None and situation.is_elsewhere:
+        return Status(SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder")
+    if 0 < folder.max_size_bytes < head.size_bytes:
+        return Status(SyncState.SKIPPED, "too-large", "it is larger than --max-size")
+    if head.version_id <= folder.since_revision:
+        return Status(SyncState.SKIPPED, "shared-earlier", "it was shared before this folder was added")
+    return None
+
+
+def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> Candidates:
+    """Yield the steps that run the hook, publish and download, for a head that may be merged."""
+    copy, disk, base = situation.copy, situation.disk, situation.copy.base
+    hook = _due_hook(situation, folder)
+    hook_failure = situation.failures.get(RunHook)
+    # Every version gets one run before the next one replaces it. After a failure, the next version may be the fix.
+    if hook is not None and (hook_failure is None or hook_failure.step != hook):
+        yield hook
+    # A busy head needs a successor once its paths have settled, even if they ended up unchanged.
+    if folder.publishes and _has_version(copy, head) and (disk.changes or (head.is_busy and not disk.busy)):
+        yield Publish(head.version_id, disk.serial)
+
+    is_current = _has_version(copy, head) and copy.is_complete
+    if copy.selection.has_patterns and copy.selection != folder.selection:
+        is_current = False
+    is_mirror = folder.mode == "mirror"
+    must_revert = is_mirror and (bool(disk.changes) or disk.presence is Presence.DELETED)
+    if folder.receives and (must_revert or not is_current):
+        if base is not None and copy.is_pinned and not _has_version(copy, head):
+            again = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
+            yield Status(
+                SyncState.BLOCKED, "pinned", f"pinned to version {base.version}; to sync again: {again}"
+            )
+        elif copy.is_paused:
+            yield PAUSED
+        elif is_mirror and head.is_busy:
+            yield _busy_head(head)
+        else:
+            policy = Policy.MIRROR if is_mirror else Policy.MERGE
+            yield Update(head.version_id, policy, disk.serial if is_current else 0)
+            yield SYNCING
+        return
+    if hook is not None:
+        yield hook
+    yield _compare(situation)
+
+
+def _due_hook(situation: Situation, folder: FolderConfig) -> RunHook | None:
+    copy = situation.copy
+    if not folder.command or copy.base is None or not copy.is_complete or copy.base.is_busy:
+        return None
+    mark = hook_mark(copy, folder.command)
+    is_due = mark != copy.hook_mark and situation.disk.presence is Presence.PRESENT
+    return RunHook(mark) if is_due else None
+
+
+def _compare(situation: Situation) -> Status:
+    """Return the status of a working copy that has no step left to take."""
+    copy, disk, folder, head = situation.copy, situation.disk, situation.folder, situation.head
+    if head is None:
+        return REMOVED
+    if not _has_version(copy, head) or not copy.is_complete:
+        update = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
+        message = f"the group has version {head.version}, by {head.shared_by}; to download it: {update}"
+        return Status(SyncState.BLOCKED, "stale-copy", message)
+    for path, issue in (*copy.issues.items(), *disk.issues.items()):
+        return Status(SyncState.BLOCKED, issue.code, f"{path}: {issue.message}")
+    if folder is None:
+        return UP_TO_DATE
+    if folder.publishes and (disk.busy or disk.changes):
+        return Status(
+            SyncState.WAITING, "unpublished", f"not published yet: {_named([*disk.busy, *disk.changes])}"
+        )
+    if disk.changes:
+        return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_named(disk.changes)}")
+    if folder.command and head.is_busy:
+        return _busy_head(head)
+    if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
+        return SYNCING
+    return UP_TO_DATE
+
+
+def _has_version(copy: WorkingCopy, version: t.FileView) -> bool:
+    base = copy.base
+    return base is not None and (base.version_id, base.era) == (version.version_id, version.era)
+
+
+def _busy_head(head: t.FileView) -> Status:
+    message = f"version {head.version} was published while files were still being written"
+    return Status(SyncState.WAITING, "busy-paths", message)
+
+
+def _named(paths: Collection[str]) -> str:
+    return format_names(sorted(path.partition("/")[2] or path for path in paths))

@@ -1,0 +1,185 @@
+"""The planner's input and output types. They are plain data, so that a simulation can construct them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, GetRequest, PathIssue, ShareRequest, WorkingCopy
+from peer.storage.plan import Policy
+from peer.tracker.group_view import GroupView
+from trimaran.reports import SyncState
+
+
+class Status(Struct, frozen=True):
+    """The sync status of a working copy. `code` is stable, and `message` is for people."""
+
+    state: SyncState
+    code: str = ""
+    message: str = ""
+
+
+class Presence(Enum):
+    UNKNOWN = auto()  # It has not been scanned since the daemon started.
+    AWAY = auto()  # The folder around it is missing, as if its disk were unmounted.
+    DELETED = auto()  # It has had files, and its path no longer exists.
+    PRESENT = auto()  # It exists, or has yet to be downloaded.
+
+
+class DiskState(Struct, frozen=True, kw_only=True):
+    """How a working copy differed from its rows at the last scan. Paths are those of the index."""
+
+    presence: Presence = Presence.UNKNOWN
+    # Paths that were modified, deleted or added, and have settled. In receive-only mode, additions are in `added`.
+    changes: Collection[str] = ()
+    added: Collection[str] = ()
+    busy: Collection[
+        str
+    ] = ()  # Changed paths that are still being written. Only publishing modes wait for them.
+    issues: Mapping[str, PathIssue] = {}  # Paths that cannot be published.
+    serial: int = 0  # Increases whenever a scan finds other changes, so that a failed step is tried again.
+
+
+class Get(Struct, frozen=True):
+    """Carry out a `get` by updating the working copy to this version."""
+
+    request: GetRequest
+    version_id: int
+
+
+class Share(Struct, frozen=True):
+    """Carry out a `share` by publishing the whole working copy."""
+
+    request: ShareRequest
+
+
+class Update(Struct, frozen=True):
+    """Merge the head into the working copy. `serial` is set if a mirror reverts local changes."""
+
+    version_id: int
+    policy: Policy
+    serial: int = 0
+
+
+class Publish(Struct, frozen=True):
+    """Publish the head plus the local changes, unless the head has moved. Parent 0 creates the share."""
+
+    parent_id: int
+    serial: int
+
+
+class Resend(Struct, frozen=True):
+    """Send the pending version again. The compare-and-set makes that idempotent."""
+
+
+class Confirm(Struct, frozen=True):
+    """Record the outcome of the pending version: the version that it became, or None if it was rejected."""
+
+    version: t.FileView | None
+
+
+class Record(Struct, frozen=True):
+    """Save the share's name and era, or that it was deleted, from the group view."""
+
+    name: str
+    era: int
+    is_removed: bool
+
+
+class Adopt(Struct, frozen=True):
+    """Look for a version that existing files are equal to, and take it as the base."""
+
+    version_id: int
+
+
+class Rebase(Struct, frozen=True):
+    """Take a common ancestor as the base after a restore of the trackers. Without one, every local file is new."""
+
+    version_id: int  # Of the head, or 0 if the trackers have lost the whole share.
+
+
+class Rebind(Struct, frozen=True):
+    """Make the working copy belong to the share that has its name now."""
+
+    share_id: int
+
+
+class Move(Struct, frozen=True):
+    """Rename the working copy on disk, because its share was renamed."""
+
+    name: str
+
+
+class SetAside(Struct, frozen=True):
+    """Move the working copy out of the way of the share that has its name now."""
+
+    share_id: int
+
+
+class RenameShare(Struct, frozen=True):
+    """Rename the share, because the user renamed its working copy."""
+
+    name: str
+
+
+class RunHook(Struct, frozen=True):
+    mark: str
+
+
+class Discard(Struct, frozen=True):
+    """Delete the staging folder of a download that is no longer wanted."""
+
+
+Step: TypeAlias = (
+    Get
+    | Share
+    | Update
+    | Publish
+    | Resend
+    | Confirm
+    | Record
+    | Adopt
+    | Rebase
+    | Rebind
+    | Move
+    | SetAside
+    | RenameShare
+    | RunHook
+    | Discard
+)
+
+
+class Failure(Struct, frozen=True):
+    """A step that is backing off until `retry_at`. `status` is None if the step merely had no effect."""
+
+    step: Step
+    status: Status | None
+    retry_at: float
+    count: int = 1  # Of consecutive failures.
+
+
+class Situation(Struct, frozen=True, kw_only=True):
+    """Everything that decides what happens to one working copy."""
+
+    copy: WorkingCopy
+    folder: FolderConfig | None  # None if the working copy is not synced.
+    view: GroupView
+    disk: DiskState
+    failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
+    now: float = 0.0  # On the clock of `Failure.retry_at`.
+    is_excluded: bool = False  # The folder's patterns leave out the whole share.
+    is_elsewhere: bool = False  # Another working copy on this device syncs the share, or published its head.
+    has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
+
+    @property
+    def head(self) -> t.FileView | None:
+        """The current version of the working copy's share. None if the group does not list the share."""
+        return self.view.shares.get(self.copy.share_id)
+
+    @property
+    def history(self) -> Sequence[t.FileView] | None:
+        return self.view.history(self.copy.share_id)
