@@ -2,8 +2,8 @@
 
 Paths from another peer are untrusted. `check_paths` rejects path traversal, and control characters that could
 mislead a terminal. The same rules apply when files are shared. Valid paths are never rewritten. If a file
-system cannot store some of them, such as two that differ only in case, the receiver reports them as
-conflicts.
+system cannot store some of them, such as two that differ only in case, the receiver skips and
+reports them.
 
 A path is relative, UTF-8 and "/"-separated. The length limits are those of common file systems.
 """
@@ -11,8 +11,9 @@ A path is relative, UTF-8 and "/"-separated. The length limits are those of comm
 from __future__ import annotations
 
 import re
+import time
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 from state_machine.schema.names import looks_like_version
@@ -27,6 +28,9 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u206
 # HFS+ ignores these characters in a name (Apple Technical Note TN1150).
 _HFS_IGNORED: Final = re.compile("[\u200c-\u200f\u202a-\u202e\u206a-\u206f\ufeff]")
 _INTERNAL_NAME: Final = re.compile(r"\.trimaran(-[0-9a-f]{16}-[0-9a-f]{8}\.(part|replaced))?")
+# The part that `conflict_copy_path` adds to a name: the device, the date and an optional counter.
+_CONFLICT_MARKER: Final = re.compile(r"(?<=[^/])\.conflict-[\w-]+-\d{4}-\d\d-\d\d(-\d+)?(?=[./]|$)")
+_LABEL_DEVICE_CHARS_MAX: Final = 24
 
 
 class PathError(ValueError):
@@ -64,6 +68,14 @@ def _check_part(path: str, part: str) -> None:
         raise PathError(path, f"a name longer than {PART_BYTES_MAX} bytes")
     if is_reserved_name(part):
         raise PathError(path, "a name that Trimaran uses itself")
+
+
+def check_entry(path: str) -> None:
+    """Check the length, depth and last component of a path whose parent is known to be valid. Raises PathError."""
+    _check_length_and_characters(path, path)
+    if path.count("/") >= PATH_DEPTH_MAX:
+        raise PathError(path, f"folders nested deeper than {PATH_DEPTH_MAX}")
+    _check_part(path, path.rpartition("/")[2])
 
 
 def check_name(name: str) -> None:
@@ -130,14 +142,11 @@ def path_errors(files: Iterable[str], empty_folders: Iterable[str]) -> Iterator[
     parents: set[str] = set()
     for path in (*files, *empty_folders):
         try:
-            _check_length_and_characters(path, path)
-            if path.count("/") >= PATH_DEPTH_MAX:
-                raise PathError(path, f"folders nested deeper than {PATH_DEPTH_MAX}")
+            check_entry(path)
             if path in leaves:
                 raise PathError(path, "named twice")
             leaves.add(path)
-            parent, _, name = path.rpartition("/")
-            _check_part(path, name)
+            parent = path.rpartition("/")[0]
             while parent and parent not in parents:
                 parents.add(parent)
                 parent, _, name = parent.rpartition("/")
@@ -158,6 +167,13 @@ def with_folders(paths: Iterable[str]) -> list[str]:
     return list(found)
 
 
+def covering_path(path: str, paths: Container[str]) -> str | None:
+    """Return `path` or its nearest ancestor that is in `paths`, or None if there is none."""
+    while path and path not in paths:
+        path = path.rpartition("/")[0]
+    return path or None
+
+
 def iter_with_folders(paths: Iterable[str]) -> Iterator[str]:
     """Yield the paths and the folders above them, without keeping the folders in memory.
 
@@ -172,6 +188,34 @@ def iter_with_folders(paths: Iterable[str]) -> Iterator[str]:
             yield folder
             folder = folder.rpartition("/")[0]
         previous = path
+
+
+def conflict_label(device: str, unix_seconds: float) -> str:
+    """Return the `DEVICE-DATE` part of the names of a device's conflict copies. The date is local."""
+    name = re.sub(r"[^\w-]", "-", device)[:_LABEL_DEVICE_CHARS_MAX] or "local"
+    return f"{name}-{time.strftime('%Y-%m-%d', time.localtime(unix_seconds))}"
+
+
+def conflict_copy_path(path: str, label: str, number: int = 1) -> str:
+    """Return the path of a conflict copy, such as `notes.conflict-LABEL.txt` for `notes.txt`.
+
+    `label` comes from `conflict_label`. A `number` above 1 is appended to the label. The copy keeps its extension, as
+    in Syncthing, so that people can open it. A long name is shortened to fit `PART_BYTES_MAX`.
+    """
+    folder, slash, name = path.rpartition("/")
+    stem, dot, extension = name.rpartition(".")
+    if not stem or len(extension.encode()) > PART_BYTES_MAX // 4:
+        stem, dot, extension = name, "", ""
+    counter = f"-{number}" if number > 1 else ""
+    suffix = f".conflict-{label}{counter}{dot}{extension}"
+    stem = stem.encode()[: PART_BYTES_MAX - len(suffix.encode())].decode(errors="ignore")
+    return f"{folder}{slash}{stem}{suffix}"
+
+
+def original_of(path: str) -> str | None:
+    """Return the path that a conflict copy, or an entry inside one, had before. Return None for any other path."""
+    original, markers = _CONFLICT_MARKER.subn("", path)
+    return original if markers else None
 
 
 def fold(name: str) -> str:

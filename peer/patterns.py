@@ -11,6 +11,7 @@ from typing import Final
 
 from pathspec import GitIgnoreSpec
 
+from peer.paths import original_of
 from trimaran.errors import TrimaranError, UsageError
 
 PATTERNS_MAX: Final = 1_000
@@ -19,6 +20,8 @@ PATTERN_CHARS_MAX: Final = 1_024
 # Temporary and metadata files of editors and operating systems. `share` ignores them unless "!NAME" includes
 # them again.
 DEFAULT_IGNORES: Final = (
+    "*~",
+    "!*~/",  # Only files are editor backups. Unity packages, for example, have a directory "Samples~".
     ".DS_Store",
     ".directory",
     "Thumbs.db",
@@ -38,7 +41,11 @@ DEFAULT_IGNORES: Final = (
     "~$*",
     "*.swp",
     "*.swo",
-    "*~",
+    "*.swx",
+    "*.kate-swp",
+    "*.crswap",
+    ".goutputstream-*",
+    "*___jb_???___",
     ".#*",
     "\\#*#",
 )
@@ -92,8 +99,13 @@ class Patterns:
             raise _bad_pattern(f"A pattern is invalid: {error}.") from error
 
     def match(self, path: str, *, is_folder: bool = False) -> bool:
-        """Whether a path matches, relative to the shared folder."""
-        return self._spec.match_file(f"{path}/" if is_folder else path)
+        """Whether a path, relative to the shared folder, matches. A conflict copy also matches if its original does."""
+        if is_folder:
+            path += "/"
+        if self._spec.match_file(path):
+            return True
+        original = original_of(path)
+        return original is not None and self._spec.match_file(original)
 
 
 def _bad_pattern(message: str) -> TrimaranError:

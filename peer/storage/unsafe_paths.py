@@ -1,6 +1,6 @@
 """Detects unsafe paths: files that other programs load or execute automatically, such as `.git` or `.vscode`.
 
-Folder sync skips shares with such paths, and the web UI asks for confirmation first. The list covers common
+Folder sync skips such paths, and the web UI asks for confirmation first. The list covers common
 programs and cannot be complete; see the security policy. This module also prevents downloads from writing
 into a Trimaran home or a tracker's data folder.
 """
@@ -16,7 +16,7 @@ from typing import Final
 
 from platformdirs import user_data_path
 
-from peer.paths import canonical_name, with_folders
+from peer.paths import canonical_name, original_of, with_folders
 from trimaran.errors import DeniedError, TrimaranError
 
 _UNSAFE_NAME: Final = re.compile(
@@ -73,7 +73,10 @@ def iter_unsafe_paths(name: str, paths: Iterable[str] = ()) -> Iterator[str]:
 
 def _is_unsafe(name: str) -> bool:
     # An SMB server may read a backslash as a path separator.
-    return any(_UNSAFE_NAME.fullmatch(canonical_name(part)) for part in name.split("\\"))
+    parts = name.split("\\")
+    if original := original_of(name):
+        parts += original.split("\\")
+    return any(_UNSAFE_NAME.fullmatch(canonical_name(part)) for part in parts)
 
 
 def reject_group_folder(group: str, folder: Path) -> None:
