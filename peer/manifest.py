@@ -27,12 +27,14 @@ from msgspec import Meta, Struct
 
 from peer.chunks import FILE_BYTES_MAX, HASH_BYTES, hash_of
 from peer.compression import DecompressionError, compress, decompress
-from peer.paths import PATH_BYTES_MAX, PathError, check_link, check_paths, iter_with_folders
+from peer.paths import PATH_BYTES_MAX, PathError, check_entry, check_link, check_paths, iter_with_folders
 
 Kind: TypeAlias = Literal["file", "folder"]
 
 FORMAT: Final = 2
 FILES_MAX: Final = 200_000  # Includes links and empty folders.
+BUSY_PATHS_MAX: Final = 100
+_DEVICE_CHARS_MAX: Final = 200
 MANIFEST_BYTES_MAX: Final = 48 << 20
 # The limit of `Manifest.expanded_bytes`. Planning a download takes about three times as much memory.
 EXPANDED_BYTES_MAX: Final = 128 << 20
@@ -82,12 +84,25 @@ class LinkEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     target: _Path
 
 
-class _Wire(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class BusyPath(Struct, frozen=True, order=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A path that `device` was still writing when the version was published, so the version may be inconsistent.
+
+    The path need not be in the manifest, and is empty if the share is a single file. `since_ms` is the Unix time, by
+    the clock of `device`, since which the path has been changing.
+    """
+
+    path: _Path
+    device: str
+    since_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class _Wire(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
     format: int
     kind: Kind
     files: Annotated[tuple[FileEntry, ...], Meta(max_length=FILES_MAX)]
     empty_folders: Annotated[tuple[_Path, ...], Meta(max_length=FILES_MAX)]
     links: Annotated[tuple[LinkEntry, ...], Meta(max_length=FILES_MAX)]
+    busy: Annotated[tuple[BusyPath, ...], Meta(max_length=BUSY_PATHS_MAX)] = ()
 
 
 _decoder: Final = msgspec.msgpack.Decoder(_Wire)
@@ -106,7 +121,7 @@ def piece_bytes_for(size_bytes: int) -> int:
 class Manifest:
     """A validated, immutable manifest. Create one with `of` or `decode`.
 
-    `files`, `links` and `empty_folders` are sorted by path. A file's *number* is its index in `files`, and
+    `files`, `links`, `empty_folders` and `busy` are sorted by path. A file's *number* is its index in `files`, and
     `starts[number]` is its offset in the concatenated files. `pieces` is the piece count.
 
     The constructor enforces `EXPANDED_BYTES_MAX`, so the limit holds wherever a manifest comes from.
@@ -118,6 +133,7 @@ class Manifest:
         self.files = wire.files
         self.empty_folders = wire.empty_folders
         self.links = wire.links
+        self.busy = wire.busy
         self.memory_bytes = self.expanded_bytes(share_name="")
         if not is_checked:
             _validate(wire)
@@ -133,6 +149,7 @@ class Manifest:
         files: Iterable[FileEntry],
         empty_folders: Iterable[str] = (),
         links: Iterable[LinkEntry] = (),
+        busy: Iterable[BusyPath] = (),
     ) -> Manifest:
         """Make a manifest from entries in any order. Raises ManifestError."""
         wire = _Wire(
@@ -141,6 +158,7 @@ class Manifest:
             tuple(sorted(files, key=_path_of)),
             tuple(sorted(empty_folders)),
             tuple(sorted(links, key=_path_of)),
+            tuple(sorted(busy)),
         )
         _validate(wire)
         encoded = msgspec.msgpack.encode(wire)
@@ -150,7 +168,7 @@ class Manifest:
 
     def encode(self) -> bytes:
         """Return the compressed encoding. It is not cached, so that a large manifest is in memory only once."""
-        wire = _Wire(FORMAT, self.kind, self.files, self.empty_folders, self.links)
+        wire = _Wire(FORMAT, self.kind, self.files, self.empty_folders, self.links, self.busy)
         return compress(msgspec.msgpack.encode(wire))
 
     @classmethod
@@ -196,8 +214,8 @@ class Manifest:
         """Whether two manifests differ at most in modification times, and so count as the same version."""
         content = attrgetter("path", "file_hash", "executable")
         return (
-            (self.kind, len(self.files), self.empty_folders, self.links)
-            == (other.kind, len(other.files), other.empty_folders, other.links)
+            (self.kind, len(self.files), self.empty_folders, self.links, self.busy)
+            == (other.kind, len(other.files), other.empty_folders, other.links, other.busy)
         ) and all(
             content(left) == content(right) for left, right in zip(self.files, other.files, strict=True)
         )
@@ -247,6 +265,7 @@ def _validate(wire: _Wire) -> None:
     """Check the format, sizes, limits, paths and sort order of a manifest. Raises ManifestError."""
     if wire.format != FORMAT:
         raise ManifestError(f"a manifest of format {wire.format}; this program reads format {FORMAT}")
+    _validate_busy_paths(wire.busy)
     sizes: dict[bytes, int] = {_EMPTY_HASH: 0}
     for entry in wire.files:
         if not 0 <= entry.size_bytes <= FILE_BYTES_MAX:
@@ -272,3 +291,17 @@ def _validate(wire: _Wire) -> None:
         raise ManifestError(error.reason, error.path) from None
     if any(left > right for paths in (files, links, wire.empty_folders) for left, right in pairwise(paths)):
         raise ManifestError("the paths are not in order")
+
+
+def _validate_busy_paths(busy: tuple[BusyPath, ...]) -> None:
+    """Check that the busy paths are few, sorted and safe to print. Raises ManifestError."""
+    if len(busy) > BUSY_PATHS_MAX or any(left >= right for left, right in pairwise(busy)):
+        raise ManifestError("the busy paths are too many, or not in order")
+    for entry in busy:
+        if len(entry.device) > _DEVICE_CHARS_MAX or not entry.device.isprintable():
+            raise ManifestError("an invalid device name", entry.path)
+        try:
+            if entry.path:
+                check_entry(entry.path)
+        except PathError as error:
+            raise ManifestError(error.reason, error.path) from None
