@@ -1,20 +1,18 @@
-"""Chunks and hashes the files of a scan in parallel, and builds their index rows and the manifest."""
+"""Chunks and hashes the files of a scan in parallel, and builds their index rows."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from concurrent.futures import Executor
 from typing import Final
 
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, cut
-from peer.home.records import GroupKey
-from peer.manifest import FileEntry, Kind, LinkEntry, Manifest
-from peer.paths import with_folders
-from peer.storage.index import FOLDER, Index, Row, Signature, is_file, link_content, link_target
-from peer.storage.scanner import Scan, ScannedFile, unreadable
+from peer.home.records import GroupKey, PathIssue
+from peer.storage.index import Index, Row, link_content
+from peer.storage.scanner import Scan, ScannedFile, unreadable_issue
 from peer.storage.store import opened
 
 _LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
@@ -43,11 +41,12 @@ class Hasher:
         self.done_bytes = 0
         self.rows: dict[str, Row] = {}
         self.changed: list[str] = []  # Paths that changed while being read. They get no row.
+        self.issues: dict[str, PathIssue] = {}  # Paths that could not be read. They get no row either.
 
     async def run(self, executor: Executor, workers: int) -> None:
         """Hash the files with up to `workers` threads. On cancellation, the threads stop at the next chunk.
 
-        Raises TrimaranError for an unreadable file, and OSError if the home's disk is full.
+        Raises OSError if the home's disk is full.
         """
         loop = asyncio.get_running_loop()
         # Small files gain nothing from more threads, so scale the workers with the average file size.
@@ -92,7 +91,8 @@ class Hasher:
         except FileNotFoundError:
             is_unchanged = False
         except OSError as error:
-            raise unreadable(self._scan.path, error) from error
+            self.issues[path] = unreadable_issue(error)
+            return None
         if not is_unchanged:
             self.changed.append(path)
             return None
@@ -106,26 +106,3 @@ class Hasher:
         if self._is_stopped:
             raise _StoppedError
         self.done_bytes += size_bytes
-
-
-def with_folder_rows(files: Mapping[str, Row], empty_folders: Iterable[str]) -> dict[str, Row]:
-    """Return `files` plus a row for each parent folder and each empty folder."""
-    folder = Row(FOLDER, Signature(0, 0, 0))
-    folders = with_folders({*(path.rpartition("/")[0] for path in files), *empty_folders})
-    return {**dict.fromkeys(folders, folder), **files}
-
-
-def manifest_of(kind: Kind, rows: Mapping[str, Row]) -> Manifest:
-    """Build a manifest from the index rows of a working copy. Raises ManifestError."""
-    files, links, folders = [], [], set()
-    for path, row in rows.items():
-        relative = path.partition("/")[2]
-        if is_file(row.content):
-            size_bytes, mtime_ns = row.signature.size_bytes, row.signature.mtime_ns
-            files.append(FileEntry(relative, size_bytes, row.content, row.executable, mtime_ns))
-        elif (target := link_target(row.content)) is not None:
-            links.append(LinkEntry(relative, target))
-        elif relative:
-            folders.add(path)
-    folders -= {path.rpartition("/")[0] for path in rows}
-    return Manifest.of(kind, files, (path.partition("/")[2] for path in folders), links)

@@ -1,24 +1,26 @@
-"""Walks a file or folder that is about to be shared, and rejects what cannot be shared. It hashes nothing.
+"""Walks a file or folder that is about to be shared, and reports what cannot be shared. It hashes nothing.
 
 A symlink that stays inside the folder is shared as a link. Any other symlink is rejected, because a folder
 from an untrusted source could use links to publish the user's private files. With `dereference`, the link's
 target is shared instead, unless the link was downloaded from a group.
 
-The scanner also applies the ignore patterns, validates names, and rejects files that look like secrets.
+The scanner also applies the ignore patterns, validates names, and looks for secrets. A problem affects only its own
+path: sync publishes the rest, while a manual share stops with `raise_for_issues`.
 """
 
 from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
+from peer.home.records import PathIssue
 from peer.manifest import Kind
-from peer.paths import PathError, check_link, is_reserved_name, path_errors
+from peer.paths import PathError, check_entry, check_link, covering_path, is_reserved_name, with_folders
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.index import Signature
 from peer.storage.secret_files import (
@@ -35,7 +37,6 @@ from trimaran.values import pattern_of
 
 _DETAILS_MAX: Final = 50  # The maximum number of paths listed in an error.
 _EXCLUDES_PROPOSED_MAX: Final = 30
-_LINK_OUT: Final = "a link out of the folder"
 # SQLite keeps committed rows or rollback data in files with these suffixes.
 _JOURNAL_SUFFIXES: Final = ("-wal", "-journal")
 
@@ -61,14 +62,16 @@ class ScannedFile(Struct, frozen=True, gc=False):
 class Scan(Struct):
     """The result of scanning `path`. As in the index, its paths start with the name of `path`.
 
-    `left_out` counts the files and folders that a pattern excluded.
+    Nothing at or below an ignored path or an issue is in `files` or `folders`, so its absence is not a deletion.
     """
 
     path: Path
     kind: Kind
     files: dict[str, ScannedFile] = {}  # Includes symlinks.
-    empty_folders: list[str] = []
-    left_out: int = 0
+    folders: list[str] = []  # Every directory, including the root, parents before children.
+    ignored: list[str] = []  # The files and directories that a pattern excluded.
+    issues: dict[str, PathIssue] = {}  # The paths that cannot be shared, cannot be read or look secret.
+    outside_links: int = 0  # The number of issues that are symlinks which `dereference` would follow.
     warnings: list[str] = []
 
 
@@ -80,9 +83,10 @@ class ScanOptions(Struct, frozen=True, kw_only=True):
     known: Container[str] = ()  # Paths whose names passed the checks in an earlier scan.
 
 
-def scan(path: Path, options: ScanOptions) -> Scan:
-    """Scan a file or folder. Raises TrimaranError, listing the paths that cannot be shared or look like
-    secrets.
+def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) -> Scan:
+    """Scan a file or folder. Raises TrimaranError if `path` itself is missing, unreadable or not shareable.
+
+    With `only`, the scan covers just these paths, their subtrees and their ancestors.
     """
     path = path.expanduser().absolute()
     try:
@@ -99,95 +103,118 @@ def scan(path: Path, options: ScanOptions) -> Scan:
             ]
             return Scan(path, "file", {path.name: ScannedFile.of(top)}, warnings=warnings)
         if not stat.S_ISDIR(top.st_mode):
-            raise _not_shareable_error(path, [(path, "neither a file nor a folder")])
-        walk = _Walk(Scan(path, "folder"), options)
-        walk.add_folder(str(path), "", (top.st_dev, top.st_ino))
+            raise _not_shareable_error(path, {path.name: "neither a file nor a folder"})
+        walk = _Walk(Scan(path, "folder"), options, only)
+        walk.add_folder(str(path), path.name, (top.st_dev, top.st_ino))
     except (OSError, RuntimeError) as error:  # `resolve` raises RuntimeError for a symlink loop.
         raise unreadable(path, error) from error
-    invalid = [(path / error.path, error.reason) for error in path_errors(walk.new_paths, ())]
-    rejected = walk.rejected + invalid
-    if rejected:
-        raise _not_shareable_error(path, rejected)
-    if walk.secrets:
-        raise secrets_found(path, walk.secrets)
     return walk.scan
 
 
-class _Walk:
-    """The state of one recursive directory walk."""
+def raise_for_issues(found: Scan) -> None:
+    """Raise TrimaranError if a scan has issues, with the code "unreadable", "not-shareable" or "secrets"."""
 
-    def __init__(self, found: Scan, options: ScanOptions) -> None:
+    def reasons_with(code: str) -> dict[str, str]:
+        return {path: issue.message for path, issue in found.issues.items() if issue.code == code}
+
+    for path, reason in reasons_with("unreadable").items():
+        raise _unreadable_error(str(found.path.parent / path), reason, Exit.DENIED, "unreadable")
+    if found.outside_links > 1 and found.outside_links == len(found.issues) and not found.files:
+        raise UsageError(
+            f"All files in {str(found.path)!r} are links out of the folder.",
+            code="not-shareable",
+            hint="To share what the links point to, add --dereference. Nothing was shared.",
+        )
+    if rejected := reasons_with("not-shareable"):
+        raise _not_shareable_error(found.path, rejected, has_outside_links=found.outside_links > 0)
+    if secrets := reasons_with("secrets"):
+        raise secrets_found(found.path, {path.partition("/")[2]: reason for path, reason in secrets.items()})
+
+
+class _Walk:
+    """The state of one recursive directory walk. A `path` starts with the root's name, and a `relative` path does not."""
+
+    def __init__(self, found: Scan, options: ScanOptions, only: Collection[str] | None) -> None:
         self.scan = found
-        self.new_paths: list[str] = []  # Relative to the shared folder, like the keys of `secrets`.
-        self.secrets: dict[str, str] = {}  # Why each path looks like a secret.
-        self.rejected: list[tuple[Path, str]] = []  # Pairs of path and reason.
         self._options = options
-        self._top = f"{found.path.name}/"
+        self._subtrees = {found.path.name} if only is None else set(only)
+        self._subtrees_and_ancestors = set(with_folders(self._subtrees))
         self._excluded = Patterns([*DEFAULT_IGNORES, *options.exclude])
         self._allowed_secrets = Patterns(options.allow_secrets)
 
-    def add_folder(self, folder: str, prefix: str, *ancestors: tuple[int, int]) -> None:
-        """Scan a folder whose path in the share is `prefix`. `ancestors` holds (device, inode) pairs, to
-        detect loops.
+    def add_folder(self, location: str, folder: str, *ancestors: tuple[int, int]) -> None:
+        """Scan the directory at the absolute path `location`, whose path in the scan is `folder`. Raises OSError.
+
+        `ancestors` holds (device, inode) pairs, to detect loops.
         """
-        with os.scandir(folder) as entries:
+        with os.scandir(location) as entries:
             by_name = {entry.name: entry for entry in entries}
         if description := secret_folder(by_name):
-            raise _key_error(Path(folder), description)
-        is_empty = True
+            if folder == self.scan.path.name:
+                raise _key_error(self.scan.path, description)
+            self._skip(folder, PathIssue("not-shareable", description))
+            return
+        self.scan.folders.append(folder)
+        is_whole = covering_path(folder, self._subtrees) is not None
         for name in sorted(by_name):
-            entry, relative = by_name[name], prefix + name
-            is_new = self._top + relative not in self._options.known
-            if is_new and is_reserved_name(name):
-                continue
-            if is_new and self._excluded.match(relative, is_folder=entry.is_dir(follow_symlinks=False)):
-                self.scan.left_out += 1
+            path = f"{folder}/{name}"
+            if not is_whole and path not in self._subtrees_and_ancestors:
                 continue
             try:
-                self._add(entry, relative, ancestors, is_new=is_new)
+                self._add(by_name[name], path, ancestors)
             except FileNotFoundError:
                 continue  # The entry was deleted during the scan.
-            is_empty = False
-            is_journal = name.endswith(_JOURNAL_SUFFIXES) and name.rpartition("-")[0] in by_name
-            seen = self.scan.files.get(self._top + relative) if is_journal else None
-            if seen and seen.signature.size_bytes:
-                self.scan.warnings.append(_open_database_warning(relative))
-        if is_empty and prefix:
-            self.scan.empty_folders.append(self._top + prefix[:-1])
-            self.new_paths.append(prefix[:-1])
+            except PathError as error:
+                self._skip(path, PathIssue("not-shareable", error.reason))
+            except OSError as error:
+                self._skip(path, unreadable_issue(error))
+            if name.endswith(_JOURNAL_SUFFIXES) and name.rpartition("-")[0] in by_name:
+                journal = self.scan.files.get(path)
+                if journal and journal.signature.size_bytes:
+                    self.scan.warnings.append(_open_database_warning(path.partition("/")[2]))
 
-    def _add(
-        self, entry: os.DirEntry[str], relative: str, ancestors: tuple[tuple[int, int], ...], *, is_new: bool
-    ) -> None:
+    def _add(self, entry: os.DirEntry[str], path: str, ancestors: tuple[tuple[int, int], ...]) -> None:
+        """Add an entry and its subtree to the scan. Raises PathError if it cannot be shared, and OSError."""
+        relative = path.partition("/")[2]
+        is_new = path not in self._options.known
+        if is_new:
+            if is_reserved_name(entry.name):
+                return
+            if self._excluded.match(relative, is_folder=entry.is_dir(follow_symlinks=False)):
+                self.scan.ignored.append(_encodable(path))
+                return
+            check_entry(relative)
         status = entry.stat(follow_symlinks=False)
         is_link = stat.S_ISLNK(status.st_mode)
         target = _inner_target(entry.path, relative) if is_link else None
         if is_link and target is None:
             if reason := self._why_not_followed(Path(entry.path), status, ancestors):
-                self.rejected.append((Path(entry.path), reason))
-                return
+                raise PathError(relative, reason)
             status = entry.stat()
-        if stat.S_ISDIR(status.st_mode):
-            self._check_secret(entry, relative, status)
-            self.add_folder(entry.path, f"{relative}/", *ancestors, (status.st_dev, status.st_ino))
-        elif target is None and not stat.S_ISREG(status.st_mode):
-            self.rejected.append((Path(entry.path), "a special file (socket, pipe or device)"))
+        is_folder = stat.S_ISDIR(status.st_mode)
+        if target is None and not is_folder and not stat.S_ISREG(status.st_mode):
+            raise PathError(relative, "a special file (socket, pipe or device)")
+        # A certificate file that was shared before may have gained its private key since, and a link may point to
+        # another file now.
+        needs_check = target is None and (is_new or is_link or relative.endswith(KEY_SUFFIXES))
+        if needs_check and (reason := self._why_secret(entry, relative, status)):
+            self._skip(path, PathIssue("secrets", reason))
+        elif is_folder:
+            self.add_folder(entry.path, path, *ancestors, (status.st_dev, status.st_ino))
         else:
-            self.scan.files[self._top + relative] = ScannedFile.of(status, target)
-            if is_new:
-                self.new_paths.append(relative)
-            # A certificate file that was shared before may have gained its private key since.
-            if target is None and (is_new or relative.endswith(KEY_SUFFIXES)):
-                self._check_secret(entry, relative, status)
+            self.scan.files[path] = ScannedFile.of(status, target)
 
-    def _check_secret(self, entry: os.DirEntry[str], relative: str, status: os.stat_result) -> None:
+    def _skip(self, path: str, issue: PathIssue) -> None:
+        self.scan.issues[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))
+
+    def _why_secret(self, entry: os.DirEntry[str], relative: str, status: os.stat_result) -> str:
+        """Return why an entry looks secret, or "" if it does not or the user has allowed it."""
         if self._allowed_secrets.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
-            return
-        reason = why_secret(Path(entry.path), status)
+            return ""
+        reason = why_secret(Path(entry.path), status, relative)
         if not reason and entry.is_symlink():
-            reason = why_target_secret(Path(entry.path), status)
-        if reason:
-            self.secrets[relative] = reason
+            return why_target_secret(Path(entry.path), status)
+        return reason
 
     def _why_not_followed(
         self, link: Path, status: os.stat_result, ancestors: tuple[tuple[int, int], ...]
@@ -196,7 +223,8 @@ class _Walk:
         if Signature.of(status).inode in self._options.received_links:
             return "a link that has come from a group, and leads out of this folder"
         if not self._options.dereference:
-            return _LINK_OUT
+            self.scan.outside_links += 1
+            return "a link out of the folder"
         try:
             real = link.resolve(strict=True)
         except (OSError, RuntimeError):
@@ -209,6 +237,11 @@ class _Walk:
             target_status.st_ino,
         ) in ancestors or self.scan.path.is_relative_to(real)
         return "a link to a folder that it is in" if is_ancestor else ""
+
+
+def _encodable(text: str) -> str:
+    """Replace the bytes of a file name that are not UTF-8, which can be neither saved nor reported."""
+    return os.fsencode(text).decode(errors="replace")
 
 
 def _inner_target(link: str, relative: str) -> str | None:
@@ -245,21 +278,24 @@ def _key_error(path: Path, description: str) -> TrimaranError:
     )
 
 
-def _not_shareable_error(root: Path, rejected: Sequence[tuple[Path, str]]) -> TrimaranError:
-    """Return one error that lists the paths that cannot be shared."""
+def _not_shareable_error(
+    root: Path, rejected: Mapping[str, str], *, has_outside_links: bool = False
+) -> TrimaranError:
+    """Return one error that lists the paths that cannot be shared. `rejected` has the reason for each path."""
     hint = "Rename it, or leave it out with --exclude. Nothing was shared."
     if len(rejected) == 1:
-        ((path, reason),) = rejected
-        message = f"{str(path)!r} cannot be shared: {reason}."
+        ((path, reason),) = rejected.items()
+        message = f"{str(root.parent / path)!r} cannot be shared: {reason}."
         details: tuple[str, ...] = ()
     else:
         message = f"{len(rejected)} names cannot be shared."
-        details = _truncated([f"{str(path)!r}: {reason}" for path, reason in rejected])
+        details = _truncated([f"{str(root.parent / path)!r}: {reason}" for path, reason in rejected.items()])
         hint = "Rename them, or leave them out with --exclude. Nothing was shared."
-    names = [str(path.relative_to(root)) for path, _ in rejected if path != root]
-    if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and all(name.isprintable() for name in names):
+    names = [path.partition("/")[2] for path in rejected if path != root.name]
+    can_be_typed = all(name.isprintable() and "\N{REPLACEMENT CHARACTER}" not in name for name in names)
+    if 0 < len(names) <= _EXCLUDES_PROPOSED_MAX and can_be_typed:
         hint += " To share the rest, add: " + shell_line(*(f"--exclude={pattern_of(name)}" for name in names))
-    if any(reason == _LINK_OUT for _, reason in rejected):
+    if has_outside_links:
         hint = f"To share what the links point to, add --dereference. Or: {hint[0].lower()}{hint[1:]}"
     return UsageError(message, code="not-shareable", hint=hint, details=details)
 
@@ -268,6 +304,10 @@ def _truncated(lines: list[str]) -> tuple[str, ...]:
     if len(lines) <= _DETAILS_MAX:
         return tuple(lines)
     return (*lines[:_DETAILS_MAX], f"and {len(lines) - _DETAILS_MAX} more")
+
+
+def unreadable_issue(error: OSError) -> PathIssue:
+    return PathIssue("unreadable", error.strerror or str(error))
 
 
 def unreadable(path: Path, error: Exception) -> TrimaranError:
@@ -279,8 +319,12 @@ def unreadable(path: Path, error: Exception) -> TrimaranError:
         exit_code, code = Exit.NOT_FOUND, "no-such-path"
     elif isinstance(error, PermissionError):
         exit_code = Exit.DENIED
+    return _unreadable_error(where, reason, exit_code, code)
+
+
+def _unreadable_error(path: str, reason: str, exit_code: Exit, code: str) -> TrimaranError:
     return TrimaranError(
-        f"{where!r} cannot be read: {reason}.",
+        f"{path!r} cannot be read: {reason}.",
         exit_code=exit_code,
         code=code,
         hint="Check the path and its permissions. Nothing was shared.",

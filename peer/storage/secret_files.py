@@ -76,16 +76,17 @@ _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
 
 
-def why_secret(path: Path, status: os.stat_result) -> str:
+def why_secret(path: Path, status: os.stat_result, relative: str = "") -> str:
     """Return why a file or folder looks secret, or "" if it does not. `status` is that of the file. Raises OSError.
 
+    With `relative`, the path inside the share, an entry of a directory such as `.ssh` looks secret too.
     A mode such as 0600 is no reason, because many libraries write ordinary files with it. It only makes a small file worth
     searching for a private key.
     """
     if stat.S_ISDIR(status.st_mode):
-        is_secret = _secrets.match(path.name, is_folder=True)
+        is_secret = _secrets.match(relative or path.name, is_folder=True)
         return "folders with this name often contain credentials" if is_secret else ""
-    if _secrets.match(path.name):
+    if _secrets.match(relative or path.name):
         return "files with this name often contain credentials"
     is_small_and_private = not status.st_mode & 0o077 and status.st_size <= _KEY_BYTES_MAX
     if path.name.endswith(KEY_SUFFIXES) or is_small_and_private:
