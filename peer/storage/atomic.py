@@ -124,12 +124,25 @@ def rename_new(source: At, target: At) -> None:
     except FileExistsError:
         raise
     except OSError:
-        with suppress(FileNotFoundError):
-            target.status()
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), target.name) from None
-        os.rename(source.name, target.name, src_dir_fd=source.folder, dst_dir_fd=target.folder)
+        _check_and_rename(source, target)
     else:
         os.unlink(source.name, dir_fd=source.folder)
+
+
+def rename_in_use(source: At, target: At) -> None:
+    """Like `rename_new`, for an entry that the user may be saving.
+
+    The fallback of `rename_new` links and then unlinks, which would delete a file that is saved in between.
+    """
+    if not _rename(source, target, _NO_REPLACE):
+        _check_and_rename(source, target)
+
+
+def _check_and_rename(source: At, target: At) -> None:
+    with suppress(FileNotFoundError):
+        target.status()
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), target.name)
+    os.rename(source.name, target.name, src_dir_fd=source.folder, dst_dir_fd=target.folder)
 
 
 def exchange(one: At, other: At) -> bool:

@@ -2,7 +2,7 @@
 
 The plan is a three-way comparison of the target version (`Wanted`), the last synced state (the index rows),
 and the current disk contents (`Found`). Downloads, `--replace`, folder sync and mirrors differ only in their
-`Mode`. `Updater` executes the plan.
+`Policy`. `Updater` executes the plan.
 
 All paths are relative to the working copy's parent folder, so they start with the working copy's name.
 """
@@ -12,14 +12,15 @@ from __future__ import annotations
 import posixpath
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Container, Mapping
+from enum import StrEnum
+from types import MappingProxyType
 from typing import Final
 
 from msgspec import Struct
-from msgspec.structs import replace
 
-from peer.home.records import Mode, Selection
+from peer.home.records import PathIssue, Selection
 from peer.manifest import FileEntry, Manifest
-from peer.paths import PART_BYTES_MAX, with_folders
+from peer.paths import covering_path, fold, with_folders
 from peer.patterns import Patterns
 from peer.storage.index import (
     FOLDER,
@@ -27,7 +28,6 @@ from peer.storage.index import (
     Reason,
     Row,
     Signature,
-    Status,
     disk_bytes,
     is_file,
     link_content,
@@ -35,14 +35,24 @@ from peer.storage.index import (
 )
 
 OTHER: Final = b"other"  # The `content` of an entry that matches neither the version nor its index row.
-_CONFLICT_SUFFIX: Final = ".conflict"
+FOLDER_ROW: Final = Row(FOLDER, Signature(0, 0, 0))
 # Once a path has this many local changes in the trash, a mirror stops reverting it. Otherwise a program that
 # keeps writing the file would fill the disk.
 CHANGES_MAX: Final = 5
-_KEEPS_CHANGING: Final = (
+_KEEPS_CHANGING: Final = PathIssue(
+    "keeps-changing",
     f"it keeps being changed locally, and is not reverted while the trash has {CHANGES_MAX} earlier changes of it; "
-    "stop the program that writes it and empty the trash, or skip it with --exclude"
+    "stop the program that writes it and empty the trash, or skip it with --exclude",
 )
+
+
+class Policy(StrEnum):
+    """How an update treats local changes."""
+
+    ADD = "add"  # `get`: like `REPLACE`, but the caller rejects a plan that has obstacles.
+    REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash.
+    MERGE = "merge"  # Two-way and receive-only sync: local changes stay, if necessary as conflict copies.
+    MIRROR = "mirror"  # Like `REPLACE`, but files that are not in the version also go to the trash.
 
 
 class Wanted(Struct, frozen=True, gc=False):
@@ -61,6 +71,13 @@ class Wanted(Struct, frozen=True, gc=False):
         return self.entry is not None and self.entry.executable
 
 
+def agrees(one: Row | Wanted | None, other: Row | Wanted | None) -> bool:
+    """Whether two entries have the same content and executable bit, or are both absent."""
+    if one is None or other is None:
+        return one is other
+    return one.content == other.content and one.executable == other.executable
+
+
 class Found(Struct, frozen=True, gc=False):
     """What is currently on disk at a path."""
 
@@ -69,23 +86,28 @@ class Found(Struct, frozen=True, gc=False):
 
 
 class Step(Struct, frozen=True, gc=False):
-    """One change: put `new` at `path`, or clear the path if `new` is None. An `old` entry goes to the trash."""
+    """One change: put `new` at `path`, or clear the path if `new` is None.
+
+    An `old` entry goes to the trash for `reason`. With `is_conflict`, it is renamed to a conflict copy instead.
+    """
 
     path: str
     new: Wanted | None
     old: Found | None = None
     reason: Reason = Reason.REPLACED
+    is_conflict: bool = False
 
 
 class LocalChanges(Struct, frozen=True):
     """Extra planner input for a mirror.
 
     `added` holds the untracked paths on disk. `trashed(path)` counts the local changes of a path in the
-    trash.
+    trash. `spared` contains the output of the mirror's hook, which stays until the version changes the same path.
     """
 
     added: Collection[str] = ()
     trashed: Callable[[str], int] = lambda _: 0
+    spared: Container[str] = ()
 
 
 _NO_CHANGES: Final = LocalChanges()
@@ -98,8 +120,8 @@ class Plan(Struct):
     puts: list[Step] = []  # Creations and replacements, parents before children.
     keeps: list[Step] = []  # The content is already on disk, so only the row and mode may change.
     forgotten: list[str] = []  # Paths whose rows are deleted without touching the disk.
-    settled: dict[str, Row] = {}  # New rows for conflicts that the user resolved by keeping the local file.
-    conflicts: dict[str, str] = {}  # A user-facing explanation for each conflicting path.
+    issues: dict[str, PathIssue] = {}  # The paths that the update skips, together with everything below them.
+    conflict_label: str = ""  # Names the conflict copies; see `peer.paths.conflict_label`.
 
     @property
     def obstacles(self) -> list[str]:
@@ -175,157 +197,137 @@ def _add_link_targets(
                         pending_links.append(path)
 
 
-def plan_history(wanted: Mapping[str, Wanted], held: Container[bytes]) -> Plan:
-    """Return a plan that fetches each non-empty file of a version once, unless its hash is in `held`."""
-    by_content = {item.content: Step(path, item) for path, item in wanted.items() if item.size_bytes}
-    return Plan(puts=[step for content, step in by_content.items() if content not in held])
-
-
-def conflict_copy_path(path: str) -> str:
-    """Return the path of the conflict copy, which holds the group's version: `notes.conflict.txt` for
-    `notes.txt`.
-    """
-    folder, slash, name = path.rpartition("/")
-    stem, dot, extension = name.rpartition(".")
-    if not stem or len(extension.encode()) > PART_BYTES_MAX // 2:
-        stem, dot, extension = name, "", ""
-    suffix = f"{_CONFLICT_SUFFIX}{dot}{extension}"
-    stem_bytes_max = PART_BYTES_MAX - len(suffix.encode())
-    stem = stem.encode()[:stem_bytes_max].decode(errors="ignore")
-    return f"{folder}{slash}{stem}{suffix}"
-
-
-def conflict_message(path: str) -> str:
-    """Return the message for a conflict in which the group's version was saved as a conflict copy."""
-    return f"yours stays; the group's is {conflict_copy_path(path).rpartition('/')[2]}"
-
-
 def make_plan(
     wanted: Mapping[str, Wanted],
     rows: Mapping[str, Row],
     look: Callable[[str, Wanted | None], Found | None],
-    mode: Mode,
+    policy: Policy,
     selector: Selector,
-    unstorable: Collection[str] = (),
+    *,
+    blocked: Mapping[str, PathIssue] = MappingProxyType({}),
     local: LocalChanges = _NO_CHANGES,
+    conflict_label: str = "",
 ) -> Plan:
     """Compute the plan that turns the disk contents into `wanted`.
 
     `look(path, wanted)` returns what is on disk, with the content of `wanted`, of the path's row, or `OTHER`.
-    `unstorable` holds paths whose names collide on this file system.
+    Nothing at or below a `blocked` path is changed. Its issue is reported if that holds back a change.
 
-    A synced folder inspects only the paths that the group changed, so a local edit or deletion persists until
-    the group changes the same file.
+    `Policy.MERGE` inspects only the paths at which `wanted` differs from the rows, so other local changes persist.
+    If both sides changed a path, the version keeps the name and the local entry becomes a conflict copy. An edit on
+    either side beats a deletion on the other.
     """
-    planner = _Planner(rows, look, mode, local)
-    blocked = set(unstorable)
-    planner.plan.conflicts |= dict.fromkeys(unstorable, "this disk cannot tell its name from another one")
+    plan = Plan(conflict_label=conflict_label)
+    removed = [
+        path
+        for path in sorted(rows.keys() - wanted.keys())
+        if selector.takes(path, is_folder=rows[path].content == FOLDER)
+    ]
+    # A changed entry needs its parent directories, even if the user has deleted or replaced them.
+    changed = set(with_folders(path for path, new in wanted.items() if not agrees(rows.get(path), new)))
+
+    def is_blocked(path: str, *, reports: bool) -> bool:
+        cause = covering_path(path, blocked) if blocked else None
+        if cause is not None and reports:
+            plan.issues[cause] = blocked[cause]
+        return cause is not None or (bool(plan.issues) and covering_path(path, plan.issues) is not None)
+
+    planner = _Planner(plan, rows, look, policy, local, removed)
     for path in sorted(wanted):
-        new = wanted[path]
-        if path in blocked or (blocked and path.rpartition("/")[0] in blocked):
-            blocked.add(path)
-        elif planner.want(path, new):
+        if is_blocked(path, reports=path in changed):
             continue
-        elif mode is Mode.MIRROR:
-            blocked.add(path)
-            planner.plan.conflicts[path] = _KEEPS_CHANGING
-        elif new.content == FOLDER:
-            blocked.add(path)
-            planner.plan.conflicts[path] = "something of yours is in the place of this folder"
-        elif conflict_copy_path(path) not in wanted and planner.settle(path, new):
-            continue
-        elif conflict_copy_path(path) not in wanted and planner.want(conflict_copy_path(path), new):
-            planner.plan.conflicts[path] = conflict_message(path)
-        else:
-            planner.plan.conflicts[path] = (
-                f"yours stays, and so does your {conflict_copy_path(path).rpartition('/')[2]}"
-            )
-    for path in sorted(rows.keys() - wanted.keys() - planner.placed, reverse=True):
-        if selector.takes(path, is_folder=rows[path].content == FOLDER):
+        if path in changed or (policy is not Policy.MERGE and path not in local.spared):
+            planner.want(path, wanted[path])
+        elif rows[path].listing is not Listing.LISTED:
+            planner.relist(path, wanted[path])
+    for path in removed:
+        if not is_blocked(path, reports=True):
             planner.drop(path)
     for path in local.added:
-        if path not in rows:
+        if path not in rows and path not in local.spared and not is_blocked(path, reports=False):
             planner.evict(path, look(path, None))
-    planner.plan.drops.sort(key=lambda step: step.path, reverse=True)
-    return planner.plan
+    plan.drops.sort(key=lambda step: step.path, reverse=True)
+    return plan
 
 
 class _Planner:
+    """Adds the steps for single paths to a plan. `removed` holds the paths that the version no longer has."""
+
     def __init__(
         self,
+        plan: Plan,
         rows: Mapping[str, Row],
         look: Callable[[str, Wanted | None], Found | None],
-        mode: Mode,
+        policy: Policy,
         local: LocalChanges,
+        removed: Collection[str],
     ) -> None:
+        self._plan = plan
         self._rows = rows
-        self._inspect = look
-        self._mode = mode
+        self._look = look
+        self._policy = policy
         self._local = local
-        self.plan = Plan()
-        self.placed: set[str] = set()
+        self._removed_by_folded_path = {fold(path): path for path in removed}
 
-    def want(self, path: str, new: Wanted) -> bool:
-        """Plan to put `new` at a path. Return False if a local change must stay there instead."""
-        row = self._rows.get(path)
-        matches_row = row is not None and (row.content, row.executable) == (new.content, new.executable)
-        is_synced = row is not None and matches_row and row.listing is Listing.LISTED
-        if not (self._mode is Mode.FOLLOW and is_synced):
-            found = self._inspect(path, new)
-            if found is None:
-                self.plan.puts.append(Step(path, new))
-            elif found.content == new.content:
-                self.plan.keeps.append(Step(path, new, found))
-            elif row is not None and found.content == row.content == FOLDER:
-                # The drops empty the folder first, unless the user has added a file to it.
-                self.plan.puts.append(Step(path, new))
-                self.plan.drops.append(Step(path, None, found))
-            elif row is not None and found.content == row.content:
-                self.plan.puts.append(
-                    Step(path, new, found, Reason.REPLACED if is_file(new.content) else Reason.DROPPED)
-                )
-            elif self._mode is Mode.FOLLOW or self._keeps_changing(path):
-                return False
-            else:
-                self.plan.puts.append(Step(path, new, Found(OTHER, found.signature), Reason.CHANGED))
-        self.placed.add(path)
-        return True
+    def want(self, path: str, new: Wanted) -> None:
+        """Plan to put `new` at a path."""
+        plan, row, found = self._plan, self._rows.get(path), self._look(path, new)
+        if found is None or self._is_dropped_under_other_name(path, found):
+            plan.puts.append(Step(path, new))
+        elif found.content == new.content:
+            plan.keeps.append(Step(path, new, found))
+        elif row is not None and found.content == row.content == FOLDER:
+            # The drops empty the directory first. If the user has added a file to it, the put fails, and the next
+            # plan finds a directory without a row, which is a local change.
+            plan.puts.append(Step(path, new))
+            plan.drops.append(Step(path, None, found))
+        elif row is not None and found.content == row.content:
+            plan.puts.append(
+                Step(path, new, found, Reason.REPLACED if is_file(new.content) else Reason.DROPPED)
+            )
+        elif self._keeps_changing(path):
+            plan.issues[path] = _KEEPS_CHANGING
+        else:
+            is_conflict = self._policy is Policy.MERGE
+            plan.puts.append(Step(path, new, Found(OTHER, found.signature), Reason.CHANGED, is_conflict))
 
-    def settle(self, path: str, new: Wanted) -> bool:
-        """Resolve a conflict if the user has deleted its conflict copy, and return whether that is the case.
-
-        The local file then counts as a modification of the group's version.
-        """
-        row = self._rows.get(conflict_copy_path(path))
-        if (
-            row is None
-            or row.content != new.content
-            or self._inspect(conflict_copy_path(path), None) is not None
-        ):
-            return False
-        self.plan.settled[path] = replace(row, status=Status.CHANGED)
-        return True
+    def relist(self, path: str, new: Wanted) -> None:
+        """Plan to serve a file again that the version did not change, unless the user has changed it."""
+        found = self._look(path, new)
+        if found is not None and found.content == new.content:
+            self._plan.keeps.append(Step(path, new, found))
 
     def drop(self, path: str) -> None:
         """Plan to remove a path that the version no longer has. A local change is kept, except in a mirror."""
-        found = self._inspect(path, None)
+        found = self._look(path, None)
         if found is not None and found.content == self._rows[path].content:
-            self.plan.drops.append(Step(path, None, found, Reason.DROPPED))
-        elif self._mode is not Mode.MIRROR or not self.evict(path, found):
-            self.plan.forgotten.append(path)
+            self._plan.drops.append(Step(path, None, found, Reason.DROPPED))
+        elif self._policy is not Policy.MIRROR or not self.evict(path, found):
+            self._plan.forgotten.append(path)
 
     def evict(self, path: str, found: Found | None) -> bool:
         """Plan to remove a locally added or modified entry from a mirror. Return whether it will be removed."""
         if found is None:
             return False
         if found.content == FOLDER:  # Other drops empty the folder first.
-            self.plan.drops.append(Step(path, None, found))
+            self._plan.drops.append(Step(path, None, found))
         elif self._keeps_changing(path):
-            self.plan.conflicts[path] = _KEEPS_CHANGING
+            self._plan.issues[path] = _KEEPS_CHANGING
             return False
         else:
-            self.plan.drops.append(Step(path, None, Found(OTHER, found.signature), Reason.CHANGED))
+            self._plan.drops.append(Step(path, None, Found(OTHER, found.signature), Reason.CHANGED))
         return True
+
+    def _is_dropped_under_other_name(self, path: str, found: Found) -> bool:
+        """Whether `found` is an entry that the plan drops, seen through a case-insensitive file system.
+
+        That happens when a rename changes only the case. Keeping the entry would lose it, because the drop of the old
+        name moves it to the trash.
+        """
+        old_path = self._removed_by_folded_path.get(fold(path))
+        if old_path is None:
+            return False
+        return self._look(old_path, None) == Found(self._rows[old_path].content, found.signature)
 
     def _keeps_changing(self, path: str) -> bool:
         return self._local.trashed(path) >= CHANGES_MAX

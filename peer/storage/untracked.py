@@ -1,20 +1,16 @@
-"""Detects untracked files and local changes in a mirror, like `git status`.
+"""Lists the untracked files of a mirror, which the planner moves to the trash.
 
-Folder sync calls `differs` on each poll, and the planner moves untracked files to the trash. The functions
-block, read only metadata, and never follow symlinks.
+The walk blocks, reads only metadata, and never follows symlinks.
 """
 
 from __future__ import annotations
 
 import os
-import stat
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from typing import Final
 
-from peer.home.records import Copy
 from peer.paths import METADATA_FOLDER, is_internal_name
 from peer.storage.atomic import Tree
-from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import Selector
 
 DEPTH_MAX: Final = 200  # Folders that are nested deeper are left alone.
@@ -57,24 +53,3 @@ def untracked(tree: Tree, top: str, known: Container[str], selector: Selector) -
 
 def _is_utf8(name: str) -> bool:
     return name.encode(errors="replace").decode() == name
-
-
-def differs(copy: Copy, rows: Mapping[str, Row], selector: Selector) -> bool:
-    """Whether the selected part of a working copy differs from its index rows. Raises OSError."""
-    with Tree(copy.folder) as tree:
-        for path, row in rows.items():
-            is_selected = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
-            if is_selected and not _matches_row(tree, path, row):
-                return True
-        return bool(untracked(tree, copy.top, rows, selector))
-
-
-def _matches_row(tree: Tree, path: str, row: Row) -> bool:
-    try:
-        status = tree.at(path).status()
-    except OSError:
-        return False
-    if row.content == FOLDER:
-        return stat.S_ISDIR(status.st_mode)
-    mode_matches = not is_file(row.content) or bool(status.st_mode & stat.S_IXUSR) == row.executable
-    return mode_matches and row.status is Status.HELD and Signature.of(status) == row.signature

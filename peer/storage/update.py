@@ -7,7 +7,7 @@
   which from the stat signatures.
 
 Unchanged files and folders are not touched, and symlinks below the working copy's parent are never followed.
-No file is deleted: whatever is at a path at the moment of the rename goes to the trash.
+No file is deleted: whatever is at a path at the moment of the rename goes to the trash or becomes a conflict copy.
 """
 
 from __future__ import annotations
@@ -16,18 +16,30 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Final
+from itertools import count
+from pathlib import Path
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api.durable_files import sync_open_folder
-from peer.home.records import Copy, Mode
-from peer.paths import fold, with_folders
-from peer.storage.atomic import PROCESS_UMASK, At, Tree, exchange, make_folder, rename_new, sync_file_system
+from peer.home.records import PathIssue, WorkingCopy
+from peer.manifest import FileEntry
+from peer.paths import conflict_copy_path, conflict_label, fold, with_folders
+from peer.storage.atomic import (
+    PROCESS_UMASK,
+    At,
+    Tree,
+    exchange,
+    make_folder,
+    rename_in_use,
+    rename_new,
+    sync_file_system,
+)
 from peer.storage.index import (
     FOLDER,
     Listing,
@@ -40,7 +52,7 @@ from peer.storage.index import (
     link_content,
     link_target,
 )
-from peer.storage.plan import OTHER, Found, Plan, Step, Wanted
+from peer.storage.plan import FOLDER_ROW, OTHER, Found, Plan, Policy, Step, Wanted
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import NEW_TREE, Store, opened
 from peer.storage.trash import (
@@ -65,9 +77,12 @@ _PER_PATH_ERRORS: Final = (
     errno.EBUSY,
     errno.EOPNOTSUPP,
 )
-_NO_SIGNATURE: Final = Signature(0, 0, 0)
+# Caches compare modification times in whole seconds, and FAT stores them in steps of two seconds.
+_MTIME_STEP_NS: Final = 2_000_000_000
 # The journal row for a path that is cleared and gets no new file.
-_TOMBSTONE: Final = Row(b"", _NO_SIGNATURE, status=Status.GONE)
+_TOMBSTONE: Final = Row(b"", Signature(0, 0, 0), status=Status.GONE)
+# `_set_aside`, bound to a label and to the names that are taken.
+_SetAside: TypeAlias = Callable[[At, int, str], str]
 
 
 class DiskInspector:
@@ -79,7 +94,7 @@ class DiskInspector:
     def __init__(
         self,
         tree: Tree,
-        copy: Copy,
+        copy: WorkingCopy,
         rows: Mapping[str, Row],
         store: Store,
         on_read: Callable[[int], object],
@@ -108,8 +123,11 @@ class DiskInspector:
         if stat.S_ISLNK(status.st_mode):
             return Found(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
         row = self._rows.get(path)
-        if row and row.signature == signature and row.status is Status.HELD and not self._reads_all:
-            return Found(row.content, signature)
+        if row and row.status is Status.HELD and not self._reads_all:
+            # Only the rows of published files record a ctime.
+            has_same_ctime = row.ctime_ns in (0, status.st_ctime_ns)
+            if row.signature == signature and has_same_ctime:
+                return Found(row.content, signature)
         candidates = {row.content: row.signature.size_bytes} if row else {}
         if wanted is not None:
             candidates[wanted.content] = wanted.size_bytes
@@ -122,11 +140,14 @@ class DiskInspector:
         return Found(OTHER, signature)
 
 
-def clashing_paths(paths: Iterable[str], tree: Tree) -> list[str]:
-    """Return the paths that collide with an earlier path, if this file system is case-insensitive."""
+def clashing_paths(paths: Iterable[str], tree: Tree, known: Container[str] = ()) -> list[str]:
+    """Return the paths that collide with another path, if this file system is case-insensitive.
+
+    Among colliding paths, the one that is `known` to be on disk keeps the name, or else the first in sort order.
+    """
     first: dict[str, str] = {}
     clashing = []
-    for path in sorted(paths):
+    for path in sorted(paths, key=lambda path: (path not in known, path)):
         earliest = first.setdefault(fold(path), path)
         if earliest != path:
             clashing.append(path)
@@ -147,27 +168,35 @@ class Outcome(Struct):
 
     # The caller saves these with `Index.change`, which also clears the journal.
     rows: dict[str, Row | None] = {}
-    conflicts: dict[str, str] = {}
+    issues: dict[str, PathIssue] = {}
+    conflict_copies: list[str] = []  # The new paths of the local changes that were in the way.
     trashed: list[TrashRow] = []
     is_outdated: bool = False
 
 
 class Updater:
-    """Executes one plan, for the files that are fully staged. `now` is the Unix time to record for trash
-    entries.
+    """Executes one plan, for the files that are fully staged.
+
+    `now` is the Unix time to record for trash entries. `umask` applies to new entries; None means the daemon's.
     """
 
     def __init__(
-        self, copy: Copy, rows: Mapping[str, Row], store: Store, staging: Staging | None, now: float
+        self,
+        copy: WorkingCopy,
+        rows: Mapping[str, Row],
+        store: Store,
+        staging: Staging | None,
+        now: float,
+        policy: Policy,
+        umask: int | None = None,
     ) -> None:
-        assert copy.update is not None
         self._copy = copy
         self._rows = rows
         self._store = store
         self._staging = staging
         self._now = now
-        self._mode = copy.update.mode
-        self._umask = PROCESS_UMASK if copy.update.umask is None else copy.update.umask
+        self._policy = policy
+        self._umask = PROCESS_UMASK if umask is None else umask
         self._outcome = Outcome()
         # Maps a target path to its name in the staging folder and its new row.
         self._staged: dict[str, tuple[str, Row]] = {}
@@ -182,25 +211,28 @@ class Updater:
         Raises OSError, after which the caller must call `recover`.
         """
         outcome = self._outcome
-        outcome.conflicts |= plan.conflicts
+        outcome.issues |= plan.issues
         outcome.rows |= dict.fromkeys(plan.forgotten)
-        outcome.rows |= plan.settled
         puts = [step for step in plan.puts if self._stage(step)]
         # Postpone all removals while files are missing, because a removed file may be the old name of a
         # missing file.
         drops = plan.drops if len(puts) + self._unstorable_links == len(plan.puts) else []
         for step in (*drops, *puts):
-            if step.old is not None and step.old.content != FOLDER:
+            if step.old is not None and step.old.content != FOLDER and not step.is_conflict:
                 self._trashed[step.path] = self._trash_row(step, step.old)
         if self._trashed:
             make_trash(self._copy.folder)
         if self._staging is not None:
             self._staging.sync()
-        pending = dict.fromkeys((*(step.path for step in drops), *self._trashed), _TOMBSTONE)
+        pending = {step.path: _TOMBSTONE for step in (*drops, *puts) if step.old is not None}
         pending |= {path: row for path, (_, row) in self._staged.items()}
         if pending:
-            self._copy.is_mixed = self._copy.version is not None
             self._store.index.write_journal(self._copy, pending, self._trashed.values())
+        # A conflict copy must not take a name that the version uses, even if that file has not arrived yet.
+        taken = self._rows.keys() | {step.path for step in plan.puts}
+        set_aside = partial(
+            _set_aside, label=plan.conflict_label or conflict_label("", self._now), taken=taken
+        )
         with ExitStack() as stack:
             tree = stack.enter_context(Tree(self._copy.folder))
             trash = stack.enter_context(Tree(tree.root)).at(f"{TRASH}/.").folder if self._trashed else -1
@@ -212,13 +244,13 @@ class Updater:
             for step in drops:
                 self._run_step(step, self._drop, tree, trash)
             if self._is_new_folder(puts) and self._staging is not None:
-                self._put_new_folder(puts, tree, self._staging)
+                self._put_new_folder(puts, tree, self._staging, set_aside)
             else:
                 for step in puts:
-                    self._run_step(step, self._put, tree, trash)
-            if self._mode is Mode.KEEP:
-                for step in (*plan.keeps, *puts):
-                    self._run_step(step, _make_read_only, tree)
+                    self._run_step(step, self._put, tree, trash, set_aside)
+            # This comes last, to catch as many late writes through an open descriptor as possible.
+            for row in list(outcome.trashed):
+                self._check_trashed(row, tree, trash, set_aside)
             self._sync(tree)
             if self._trashed:
                 sync_open_folder(trash)
@@ -226,22 +258,25 @@ class Updater:
         return outcome
 
     def _run_step(self, step: Step, action: Callable[..., None], *arguments: object) -> None:
-        """Run one step, and record an error that affects only its path as a conflict."""
+        """Run one step, and record an error that affects only its path as an issue."""
         try:
             action(step, *arguments)
         except FileExistsError:
             self._outcome.is_outdated = True
-            self._outcome.conflicts[step.path] = "something else is in its place"
+            self._report(step, "something else is in its place")
         except FileNotFoundError:
             self._outcome.is_outdated = True
-            self._outcome.conflicts[step.path] = "it was deleted during the update"
+            self._report(step, "it was deleted during the update")
         except OSError as error:
             if error.errno not in _PER_PATH_ERRORS:
                 raise
             if error.errno in _BAD_NAME_ERRORS:
-                self._outcome.conflicts[step.path] = "this disk cannot store its name"
+                self._report(step, "this disk cannot store its name")
             else:
-                self._outcome.conflicts[step.path] = f"it cannot be written: {error.strerror}"
+                self._report(step, f"it cannot be written: {error.strerror}")
+
+    def _report(self, step: Step, message: str) -> None:
+        self._outcome.issues[step.path] = PathIssue("unwritable", message)
 
     # --- Preparation, before the journal is written ---
 
@@ -265,15 +300,12 @@ class Updater:
             except OSError as error:
                 if error.errno not in _PER_PATH_ERRORS:
                     raise
-                self._outcome.conflicts[step.path] = "this disk cannot store links"
+                self._report(step, "this disk cannot store links")
                 self._unstorable_links += 1
                 return False
         elif new.entry is not None and staging.has(new.content):
             name = self._claim_staged_file(new.content.hex(), name, staging)
-            mode = (0o777 if new.executable else 0o666) & ~self._umask & ~self._restricted_mode_bits(step)
-            with suppress(PermissionError):  # Some file systems do not support modes.
-                os.chmod(name, mode, dir_fd=staging.folder)
-            os.utime(name, ns=(new.entry.mtime_ns, new.entry.mtime_ns), dir_fd=staging.folder)
+            self._set_metadata(At(staging.folder, name), step.path, new.entry)
             staging.mark_unsynced(name)
         else:
             return False
@@ -281,17 +313,31 @@ class Updater:
         self._staged[step.path] = name, Row(new.content, signature, new.executable)
         return True
 
-    def _restricted_mode_bits(self, step: Step) -> int:
-        """Return the mode bits to clear, so that replacing a file shared from this device does not widen
-        access.
-        """
-        if step.old is None or not self._copy.is_source:
-            return 0
-        try:
-            mode = (self._copy.folder / step.path).lstat().st_mode
-        except OSError:
-            return 0
-        return (0 if mode & stat.S_IRGRP else stat.S_IRWXG) | (0 if mode & stat.S_IROTH else stat.S_IRWXO)
+    def _set_metadata(self, staged: At, path: str, entry: FileEntry) -> None:
+        """Set the mode, group and mtime of a staged file. It inherits the mode and group of the file that it replaces."""
+        mode, mtime_ns = (0o777 if entry.executable else 0o666) & ~self._umask, entry.mtime_ns
+        if old := _regular_file_status(self._copy.folder / path):
+            mode = old.st_mode & 0o777 | stat.S_IRUSR
+            if self._sets_executable_bit(path, executable=entry.executable):
+                mode = _with_executable_bit(mode, executable=entry.executable)
+            if not _change_group(staged, old.st_gid):
+                # The file now belongs to another group, whose members must not gain access.
+                mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+            # Python's bytecode cache, make and rsync would miss a change that keeps both the size and the time. An
+            # earlier time is avoided too, because it may be that of the version before.
+            is_newer = mtime_ns // _MTIME_STEP_NS > old.st_mtime_ns // _MTIME_STEP_NS
+            if old.st_size == entry.size_bytes and not is_newer:
+                mtime_ns = old.st_mtime_ns + _MTIME_STEP_NS
+        with suppress(PermissionError):  # Some file systems do not support modes.
+            os.chmod(staged.name, mode, dir_fd=staged.folder)
+        os.utime(staged.name, ns=(mtime_ns, mtime_ns), dir_fd=staged.folder)
+
+    def _sets_executable_bit(self, path: str, *, executable: bool) -> bool:
+        """Whether the version decides the bit of an existing file. A merge keeps the local bit unless the version changed it."""
+        if self._policy is Policy.MERGE:
+            row = self._rows.get(path)
+            return row is None or not is_file(row.content) or row.executable != executable
+        return self._policy is not Policy.ADD
 
     def _claim_staged_file(self, staged: str, duplicate: str, staging: Staging) -> str:
         """Return a staged file for one target path. Further paths with the same content each get a duplicate."""
@@ -307,8 +353,6 @@ class Updater:
         copy, row = self._copy, self._rows.get(step.path)
         is_change = step.reason is Reason.CHANGED
         reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
-        if self._mode is Mode.KEEP and not is_change and is_file(old.content) and old.signature.size_bytes:
-            reason = Reason.KEPT
         # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth
         # too.
         becomes_link = step.new is not None and link_target(step.new.content) is not None
@@ -317,11 +361,12 @@ class Updater:
                 step.path, keeps_depth=becomes_link or may_hold_links(copy.folder / step.path)
             ),
             group_key=str(copy.group),
-            name=copy.history_name if reason is Reason.KEPT else copy.name,
+            share_id=copy.share_id,
+            name=copy.name,
             folder=str(copy.folder),
             path=step.path,
             reason=reason,
-            version=copy.version.number if copy.version else 0,
+            version=copy.base.version if copy.base else 0,
             trashed_at=self._now,
             content=b"" if is_change else old.content,
             size_bytes=old.signature.size_bytes,
@@ -335,14 +380,14 @@ class Updater:
     def _keep(self, step: Step, tree: Tree, held: Callable[[bytes], bool]) -> None:
         assert step.new is not None and step.old is not None
         new, before = step.new, self._rows.get(step.path)
-        has_other_mode = before is None or before.executable != new.executable
-        resets_mode = self._mode in (Mode.REPLACE, Mode.MIRROR)
-        syncs_mode = self._mode is Mode.FOLLOW and has_other_mode
-        if new.entry is not None and (resets_mode or syncs_mode):
+        if new.entry is not None and self._sets_executable_bit(step.path, executable=new.executable):
             _set_executable(tree.at(step.path), executable=new.executable)
         listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN
-        signature = _NO_SIGNATURE if new.content == FOLDER else step.old.signature
-        row = Row(new.content, signature, new.executable, listing=listing)
+        row = (
+            FOLDER_ROW
+            if new.content == FOLDER
+            else Row(new.content, step.old.signature, new.executable, listing=listing)
+        )
         if before is None or replace(before, ctime_ns=0) != row:
             self._outcome.rows[step.path] = row
 
@@ -353,25 +398,29 @@ class Updater:
             with suppress(OSError):  # The folder stays if the user has added something to it.
                 os.rmdir(at.name, dir_fd=at.folder)
         elif _is_as_planned(at, row):
-            _move_to_trash(at, At(trash, row.stored))
-            self._record_trashed(row, trash)
+            rename_in_use(at, At(trash, row.stored))
+            self._outcome.trashed.append(row)
         self._outcome.rows[step.path] = None
 
-    def _put(self, step: Step, tree: Tree, trash: int) -> None:
+    def _put(self, step: Step, tree: Tree, trash: int, set_aside: _SetAside) -> None:
         at = tree.at(step.path, folder_mode=0o777 & ~self._umask)
         self._changed_folders.add(step.path.rpartition("/")[0])
+        if step.is_conflict:
+            self._outcome.conflict_copies.append(set_aside(at, at.folder, step.path))
+            # If the put fails now, a row without its file would look like a deletion by the user.
+            self._outcome.rows[step.path] = None
         old, staged = self._trashed.get(step.path), self._staged.get(step.path)
         if old is not None and not _is_as_planned(at, old):
             raise FileExistsError
         if staged is None:  # The new entry is a folder.
             if old is not None:
-                _move_to_trash(at, At(trash, old.stored))
-                self._record_trashed(old, trash)
+                rename_in_use(at, At(trash, old.stored))
+                self._outcome.trashed.append(old)
             with suppress(FileExistsError):
                 make_folder(at, 0o777 & ~self._umask)
             if not stat.S_ISDIR(at.status().st_mode):
                 raise FileExistsError
-            self._outcome.rows[step.path] = Row(FOLDER, _NO_SIGNATURE)
+            self._outcome.rows[step.path] = FOLDER_ROW
             return
         assert self._staging is not None
         staged_name, new_row = staged
@@ -380,7 +429,7 @@ class Updater:
             rename_new(new, at)
         else:
             self._swap(new, at, At(trash, old.stored))
-            self._record_trashed(old, trash)
+            self._outcome.trashed.append(old)
         # Some file systems assign a new inode on rename. Refresh only the inode, so that a write since the
         # rename still shows as a modification.
         inode = Signature.of(at.status()).inode
@@ -398,22 +447,29 @@ class Updater:
             if not is_swapped:
                 rename_new(in_trash, new)
         if not is_swapped:
-            _move_to_trash(at, in_trash)
+            rename_in_use(at, in_trash)
             try:
                 rename_new(new, at)
             except OSError:
                 rename_new(in_trash, at)
                 raise
 
-    def _record_trashed(self, row: TrashRow, trash: int) -> None:
-        """Record a trashed entry, checking it again because the user may have saved it just before the
-        rename.
+    def _check_trashed(self, row: TrashRow, tree: Tree, trash: int, set_aside: _SetAside) -> None:
+        """Handle a trashed entry that the user saved just before the rename.
+
+        A merge brings the entry back as a conflict copy. The other policies record it as a local change.
         """
-        now = Signature.of(At(trash, row.stored).status())
-        if (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns):
-            row = as_local_change(row, now)
-            self._store.index.put_trash([row])
-        self._outcome.trashed.append(row)
+        outcome, in_trash = self._outcome, At(trash, row.stored)
+        now = Signature.of(in_trash.status())
+        if not _was_modified(row, now):
+            return
+        outcome.trashed.remove(row)
+        if self._policy is Policy.MERGE and (path := _rescue(tree, row, in_trash, set_aside)):
+            outcome.conflict_copies.append(path)
+            self._changed_folders.add(path.rpartition("/")[0])
+        else:
+            outcome.trashed.append(as_local_change(row, now))
+            self._store.index.put_trash(outcome.trashed[-1:])
 
     def _is_new_folder(self, puts: list[Step]) -> bool:
         top = self._copy.top
@@ -424,12 +480,12 @@ class Updater:
             and not os.path.lexists(self._copy.path)
         )
 
-    def _put_new_folder(self, puts: list[Step], tree: Tree, staging: Staging) -> None:
+    def _put_new_folder(self, puts: list[Step], tree: Tree, staging: Staging, set_aside: _SetAside) -> None:
         """Assemble a new working copy inside the staging folder, and move it into place with one rename."""
         make_folder(At(staging.folder, NEW_TREE), 0o700)
         with Tree(staging.folder) as outer, Tree(outer.at(f"{NEW_TREE}/.").folder) as inner:
             for step in puts:
-                self._run_step(step, self._put, inner, -1)
+                self._run_step(step, self._put, inner, -1, set_aside)
             self._sync(inner)
             rename_new(inner.at(self._copy.top), tree.at(self._copy.top))
         self._changed_folders = {""}
@@ -442,11 +498,44 @@ class Updater:
                 sync_open_folder(fresh.at(f"{folder}/.".lstrip("/")).folder)
 
 
-def _move_to_trash(at: At, in_trash: At) -> None:
-    """Move an entry with a plain rename. The link-and-unlink fallback of `rename_new` could lose a concurrent
-    save.
+def _set_aside(source: At, folder: int, path: str, *, label: str, taken: Container[str] = ()) -> str:
+    """Rename `source` to the first free conflict copy name of `path`, and return that path. Raises OSError.
+
+    `folder` is the open parent directory of `path`.
     """
-    os.rename(at.name, in_trash.name, src_dir_fd=at.folder, dst_dir_fd=in_trash.folder)
+    for number in count(1):
+        candidate = conflict_copy_path(path, label, number)
+        if candidate not in taken:
+            with suppress(FileExistsError):
+                rename_in_use(source, At(folder, candidate.rpartition("/")[2]))
+                break
+    return candidate
+
+
+def _rescue(tree: Tree, row: TrashRow, in_trash: At, set_aside: _SetAside) -> str | None:
+    """Turn a trashed entry into a conflict copy, and return its path. Raises OSError.
+
+    If the update has removed the entry's directory, the directory is created again, or skipped if a file has taken its
+    name. Returns None if the entry has to stay in the trash, because the directory is not writable.
+    """
+    path = row.path
+    with Tree(tree.root) as fresh:
+        while True:
+            try:
+                return set_aside(in_trash, fresh.at(path, folder_mode=0o777 & ~PROCESS_UMASK).folder, path)
+            except OSError as error:
+                if error.errno not in _PER_PATH_ERRORS:
+                    raise
+                # A link must keep its depth, or it could point out of the share.
+                if path.count("/") < 2 or not stat.S_ISREG(in_trash.status().st_mode):
+                    return None
+            parent, _, name = path.rpartition("/")
+            path = f"{parent.rpartition('/')[0]}/{name}"
+
+
+def _was_modified(row: TrashRow, now: Signature) -> bool:
+    """Whether a trashed entry differs from its row. The inode is ignored, because a rename may change it."""
+    return (now.size_bytes, now.mtime_ns) != (row.size_bytes, row.mtime_ns)
 
 
 def _is_as_planned(at: At, row: TrashRow) -> bool:
@@ -454,28 +543,40 @@ def _is_as_planned(at: At, row: TrashRow) -> bool:
     return row.reason is Reason.CHANGED or Signature.of(at.status()) == row.signature
 
 
-def _make_read_only(step: Step, tree: Tree) -> None:
-    """Make a replica's file read-only, and set its executable bit as the version specifies."""
-    if step.new is not None and step.new.entry is not None:
-        at = tree.at(step.path)
-        with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
-            mode = (0o555 if step.new.executable else 0o444) & ~PROCESS_UMASK
-            if stat.S_IMODE(os.fstat(file).st_mode) != mode:
-                os.fchmod(file, mode)
+def _regular_file_status(path: Path) -> os.stat_result | None:
+    try:
+        status = path.lstat()
+    except OSError:
+        return None
+    return status if stat.S_ISREG(status.st_mode) else None
+
+
+def _change_group(at: At, group_id: int) -> bool:
+    """Give a file to a group. Return False if that is not possible, for example because the user is not a member."""
+    try:
+        if at.status().st_gid != group_id:
+            os.chown(at.name, -1, group_id, dir_fd=at.folder, follow_symlinks=False)
+    except OSError:
+        return False
+    return True
+
+
+def _with_executable_bit(mode: int, *, executable: bool) -> int:
+    """Return `mode` with the bit set for all users who may read, or cleared for all, unless the owner's bit is right."""
+    if executable == bool(mode & stat.S_IXUSR):
+        return mode
+    return mode | (mode & 0o444) >> 2 if executable else mode & ~0o111
 
 
 def _set_executable(at: At, *, executable: bool) -> None:
-    """Set or clear the bit for all users who may read the file."""
     with opened(at.name, folder=at.folder, flags=os.O_NOFOLLOW) as file, suppress(PermissionError):
         mode = stat.S_IMODE(os.fstat(file).st_mode)
-        if executable != bool(mode & stat.S_IXUSR):
-            if executable:
-                os.fchmod(file, mode | (mode & 0o444) >> 2)
-            else:
-                os.fchmod(file, mode & ~0o111)
+        new_mode = _with_executable_bit(mode, executable=executable)
+        if new_mode != mode:
+            os.fchmod(file, new_mode)
 
 
-def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
+def has_any_file(copy: WorkingCopy, store: Store, tree: Tree, top: str) -> bool:
     """Whether `top` contains any entry of the working copy with a matching stat signature."""
     for path, row in store.index.iter_rows(copy):
         with suppress(OSError):
@@ -484,16 +585,17 @@ def has_any_file(copy: Copy, store: Store, tree: Tree, top: str) -> bool:
     return False
 
 
-def recover(copy: Copy, store: Store) -> None:
+def recover(copy: WorkingCopy, store: Store) -> None:
     """Reconcile the journal of an interrupted update with the disk, and clear it. Raises OSError.
 
     Entries that reached their path keep their new rows, and paths that are now empty lose theirs. New files
-    that were in transit return to the staging folder.
+    that were in transit return to the staging folder. A file that was saved just before it went to the trash becomes
+    a conflict copy.
     """
     pending = store.index.rows(copy, pending=True)
     if not pending:
         return
-    staging = copy.update.staging if copy.update else ""
+    staging = copy.staging
     recovered: dict[str, Row | None] = {}
     trashed = [old for old in store.index.trash(str(copy.folder)) if old.path in pending]
     with Tree(copy.folder) as tree:
@@ -501,7 +603,7 @@ def recover(copy: Copy, store: Store) -> None:
             try:
                 if Signature.of(tree.at(path).status()) == row.signature:
                     recovered[path] = row
-                    recovered |= {folder: Row(FOLDER, _NO_SIGNATURE) for folder in _folders_above(path)}
+                    recovered |= dict.fromkeys(_folders_above(path), FOLDER_ROW)
             except OSError as error:
                 # A row without its file would look like a deletion by the user.
                 if error.errno in _NOT_FOUND_ERRORS:
@@ -510,8 +612,18 @@ def recover(copy: Copy, store: Store) -> None:
                 _roll_back(tree, f"{staging}/{NEW_TREE}/{path}", row, staging)
         for old in trashed:  # Just before the exchange in `_swap`, the new file is in the trash.
             _roll_back(tree, f"{TRASH}/{old.stored}", pending[old.path], staging)
+            _rescue_if_modified(tree, old)
     _discard_unused_trash(trashed, store)
     store.index.change(copy, recovered)
+
+
+def _rescue_if_modified(tree: Tree, row: TrashRow) -> None:
+    """Turn a trash entry into a conflict copy if it exists, and was changed after the update had inspected it."""
+    if row.reason is Reason.CHANGED or not os.path.lexists(location(row)):
+        return
+    in_trash = tree.at(f"{TRASH}/{row.stored}")
+    if _was_modified(row, Signature.of(in_trash.status())):
+        _rescue(tree, row, in_trash, partial(_set_aside, label=conflict_label("recovered", row.trashed_at)))
 
 
 def _discard_unused_trash(rows: Iterable[TrashRow], store: Store) -> None:
