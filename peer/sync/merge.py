@@ -1,0 +1,201 @@
+"""Builds the next version of a share from its head and the local changes. This module does no I/O.
+
+Publishing is a rebase: the changes that were made against a working copy's index rows are applied to the head. The
+rows are the merge base, and they advance per path. `peer.storage.plan` handles the opposite direction.
+
+All paths start with the name of the working copy, as in the index.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeAlias
+
+from peer.manifest import BUSY_PATHS_MAX, BusyPath, FileEntry, Kind, LinkEntry, Manifest
+from peer.paths import path_errors, with_folders
+from peer.storage.index import FOLDER, Row, Signature, Status, is_file, link_target
+from peer.storage.plan import FOLDER_ROW, Wanted, agrees
+from trimaran.formatting import format_count, format_size
+
+# The entries of a version by path, including every directory, as `wanted_of` returns them.
+Tree: TypeAlias = Mapping[str, Wanted]
+# New index rows by path. None deletes a row.
+RowUpdates: TypeAlias = dict[str, Row | None]
+
+# Smaller losses are ordinary editing, unless almost nothing is left. Shortening the only note in a folder must not
+# stop sync.
+MASS_DELETION_FILES_MIN: Final = 5
+MASS_DELETION_BYTES_MIN: Final = 64 << 10
+
+
+def apply_changes(
+    head: Tree, rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+) -> tuple[dict[str, Wanted], RowUpdates]:
+    """Return the tree of the next version, and the row updates to save once that version is published.
+
+    `changes` has the new row of each locally changed file, link or directory, or None for a deletion. A change is
+    accepted only if the path's row agrees with the head, because otherwise the change would undo something that this
+    device has not seen. It must also leave the tree valid. A change that is not accepted has no row update. All other
+    entries of the head pass through unchanged, including those that this device excludes.
+
+    The tree equals the head if the changes touch only modification times. An empty head builds a first version.
+    """
+    accepted = {
+        path: change
+        for path, change in changes.items()
+        # A directory may be in the head without having a row, if this device excludes all of its entries.
+        if agrees(rows.get(path), head.get(path)) or (_is_folder(change) and _is_folder(head.get(path)))
+    }
+    tree = dict(head)
+    updates = _remove_entries(tree, rows, accepted)
+    for path, change in sorted(accepted.items()):
+        if change is None or not _can_add(tree, path, change):
+            continue
+        for parent in with_folders([_parent(path)]):
+            tree.setdefault(parent, Wanted(FOLDER))
+            if not _is_folder(rows.get(parent)):
+                updates[parent] = FOLDER_ROW
+        if not agrees(change, tree.get(path)):
+            tree[path] = _entry_of(path, change)
+        updates[path] = change
+    return tree, updates
+
+
+def _remove_entries(
+    tree: dict[str, Wanted], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
+) -> RowUpdates:
+    """Remove the deleted entries and the replaced directories from `tree`. Return the updates for the deletions."""
+    removed = [
+        path
+        for path, change in changes.items()
+        if (change is None and _parent(path))
+        or (change and not _is_folder(change) and _is_folder(tree.get(path)))
+    ]
+    updates: RowUpdates = {}
+    if not removed:
+        return updates
+    entry_counts = Counter(map(_parent, tree))
+    row_counts = Counter(map(_parent, rows))
+    for path in sorted(removed, reverse=True):  # Children come before their parents.
+        if path in tree and not entry_counts[path]:
+            del tree[path]
+            entry_counts[_parent(path)] -= 1
+        # A directory that stays in the tree keeps its row while it has rows below it, so that it is deleted with them.
+        if changes[path] is None and path in rows and (path not in tree or not row_counts[path]):
+            updates[path] = None
+            row_counts[_parent(path)] -= 1
+    return updates
+
+
+def _can_add(tree: Tree, path: str, change: Row) -> bool:
+    """Whether the tree stays valid with `change` at `path`."""
+    if path in tree:
+        # A directory that is still in the tree has entries.
+        return _is_folder(change) or not _is_folder(tree[path])
+    if any(parent in tree and not _is_folder(tree[parent]) for parent in with_folders([_parent(path)])):
+        return False
+    relative = path.partition("/")[2]
+    return not relative or not any(path_errors([relative], ()))
+
+
+def _entry_of(path: str, row: Row) -> Wanted:
+    if not is_file(row.content):
+        return Wanted(row.content)
+    size_bytes, mtime_ns = row.signature.size_bytes, row.signature.mtime_ns
+    return Wanted(
+        row.content, FileEntry(path.partition("/")[2], size_bytes, row.content, row.executable, mtime_ns)
+    )
+
+
+def _is_folder(entry: Row | Wanted | None) -> bool:
+    return entry is not None and entry.content == FOLDER
+
+
+def _parent(path: str) -> str:
+    return path.rpartition("/")[0]
+
+
+def manifest_of(kind: Kind, tree: Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
+    """Build the manifest of a tree. Raises ManifestError if it exceeds a limit, or does not fit `kind`."""
+    files, links, empty_folders = [], [], []
+    parents = set(map(_parent, tree))
+    for path, item in tree.items():
+        relative = path.partition("/")[2]
+        if item.entry is not None:
+            files.append(item.entry)
+        elif (target := link_target(item.content)) is not None:
+            links.append(LinkEntry(relative, target))
+        elif relative and path not in parents:
+            empty_folders.append(relative)
+    return Manifest.of(kind, files, empty_folders, links, busy)
+
+
+def next_busy(
+    inherited: Iterable[BusyPath], own: Mapping[str, int], device: str, now_ms: int, timeout_ms: int
+) -> tuple[BusyPath, ...]:
+    """Return the busy paths of the next version, sorted as in a manifest.
+
+    `inherited` are those of the head. `own` replaces the entries of `device`: it maps each path inside the share that
+    is still being written to the Unix time in milliseconds since which it has been. Entries expire after `timeout_ms`,
+    so that neither a log file nor an offline device blocks hooks forever.
+    """
+    entries = [entry for entry in inherited if entry.device != device]
+    entries += [BusyPath(path, device, since_ms) for path, since_ms in own.items()]
+    # A time far in the future comes from a wrong clock, and would never expire.
+    current = [entry for entry in entries if abs(now_ms - entry.since_ms) < timeout_ms]
+    current.sort(key=lambda entry: (-entry.since_ms, entry))
+    return tuple(sorted(current[:BUSY_PATHS_MAX]))
+
+
+def rebase(rows: Mapping[str, Row], old: Tree | None, new: Tree) -> RowUpdates:
+    """Return the row updates that make `new` the merge base, without looking at the disk.
+
+    With `old`, only the paths at which the two trees differ are rebased. That confirms a publish whose response was
+    lost. Without it, every path is rebased, and a path of `new` that is not on disk then counts as a local deletion.
+    The caller must therefore leave out the paths that this device has never had.
+
+    An updated row matches no file's signature, so the next scan hashes the file.
+    """
+    if old is None:
+        paths = rows.keys() | new.keys()
+    else:
+        paths = {path for path in old.keys() | new.keys() if not agrees(old.get(path), new.get(path))}
+    return {
+        path: _unverified_row(new.get(path)) for path in paths if not agrees(rows.get(path), new.get(path))
+    }
+
+
+def _unverified_row(item: Wanted | None) -> Row | None:
+    if item is None:
+        return None
+    if item.content == FOLDER:
+        return FOLDER_ROW
+    return Row(item.content, Signature(item.size_bytes, 0, 0), item.executable, Status.CHANGED)
+
+
+def mass_deletion(before: Tree, after: Tree) -> str:
+    """Describe the loss if a new version has less than half of the files or bytes of its parent, or return "".
+
+    The totals are compared, so renaming files or rotating checkpoints loses nothing.
+    """
+    files_before, bytes_before = _totals(before)
+    files_after, bytes_after = _totals(after)
+    if _is_mostly_gone(files_before, files_after, MASS_DELETION_FILES_MIN):
+        return (
+            f"most of its files are gone: {files_after} of {format_count(files_before, 'file')} would remain"
+        )
+    if _is_mostly_gone(bytes_before, bytes_after, MASS_DELETION_BYTES_MIN):
+        return f"most of its content is gone: {format_size(bytes_after)} of {format_size(bytes_before)} would remain"
+    return ""
+
+
+def _totals(tree: Tree) -> tuple[int, int]:
+    """Return the number of files and links, and their size in bytes."""
+    sizes = [item.size_bytes for item in tree.values() if item.content != FOLDER]
+    return len(sizes), sum(sizes)
+
+
+def _is_mostly_gone(before: int, after: int, loss_min: int) -> bool:
+    is_almost_empty = 20 * after < before
+    return is_almost_empty or (2 * after < before and before - after >= loss_min)
