@@ -15,13 +15,17 @@ from state_machine.schema.operations import ApiResponse, Done
 
 class CopyCount(Struct, frozen=True, kw_only=True):
     """The devices that have all of a version: `all` of them, those that are `online`, and replicas that hold it (`kept`)
-    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
+    of those that should (`wanted`). It is `at_risk` unless two of them were online within a day.
+
+    `uncounted` is the number of online seeders of readers and access keys. The other fields exclude them.
+    """
 
     all: int
     online: int
     kept: int
     wanted: int
     at_risk: bool
+    uncounted: int = 0
 
 
 class GroupView(Struct, frozen=True, kw_only=True):
@@ -249,10 +253,10 @@ class RolloutResponse(ApiResponse, frozen=True, kw_only=True):
 
 
 class RemovedView(Struct, frozen=True, kw_only=True):
-    """A removed file, which replicas retain until `retained_until` unless it is `purged`.
+    """A removed file, which can be restored until `retained_until` unless it is `purged`.
 
-    The file can be restored only while a replica has it. `removal` is the revision at which the file was
-    removed.
+    `replicas` retain it until then, and other devices may have it too. `removal` is the revision at which
+    the file was removed.
     """
 
     name: str

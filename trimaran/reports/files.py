@@ -88,6 +88,7 @@ class CopyCount(Struct, frozen=True, kw_only=True):
     kept: int  # Copies on replicas.
     wanted: int  # The target number of replicas.
     at_risk: bool  # Whether fewer than two of the devices were online within the last day.
+    uncounted: int = 0  # Online seeders of readers and access keys, which the other fields exclude.
 
 
 class Holder(Device, frozen=True, kw_only=True):

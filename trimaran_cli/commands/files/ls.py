@@ -38,10 +38,11 @@ def ls(
 ) -> None:
     """List the shares of a group, or the files in a share.
 
-    COPIES includes offline devices. A share is at risk unless two devices that were online within a day have it.
+    COPIES includes offline devices, and lists those of readers and access keys apart, because they do not count.
+    A share is at risk unless two devices that were online within a day have it.
     While no tracker is reachable, the list comes from this device's cache.
 
-    A deleted share can be restored for 30 days, if a replica holds it. Members who are not admins see only the shares
+    A deleted share can be restored for 30 days, if a device still has it. Members who are not admins see only the shares
     that were deleted after they joined.
 
     For example:
@@ -130,7 +131,7 @@ def _list_deleted(client: Client, out: Output, group: str) -> None:
     ]
     columns = ("NAME", "ID", "SIZE", "VERSIONS", "DELETED BY", "RETAINED UNTIL", "REPLICAS")
     out.result_table(shares, columns, rows, empty=f"{group} has no deleted shares that you can see.")
-    if any(share.replicas for share in shares) and not out.json:
+    if shares and not out.json:
         out.note(f"An admin can restore one: {command_line('restore', f'{group}/NAME')}")
 
 
@@ -167,7 +168,8 @@ def format_copies(copies: CopyCount | None) -> str:
     if copies is None:
         return "-"
     online = f" ({copies.online} online)" if copies.online != copies.all else ""
-    return f"{copies.all}{online}{', at risk' if copies.at_risk else ''}"
+    uncounted = f" + {copies.uncounted} on readers or keys" if copies.uncounted else ""
+    return f"{copies.all}{online}{uncounted}{', at risk' if copies.at_risk else ''}"
 
 
 def format_device(device: Device) -> str:
