@@ -134,7 +134,6 @@ class Error(StrEnum):
     HISTORY_FULL = auto()
     TOO_MANY_KEY_VERSIONS = auto()
     REMOVED_FILE_NOT_FOUND = auto()
-    REMOVED_FILE_UNAVAILABLE = auto()
     REMOVED_FILE_NAME_TAKEN = auto()
     REMOVED_FILE_AMBIGUOUS = auto()
 
@@ -598,9 +597,7 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
         Code.CONFLICT,
         "no online peer has all of version {version} of {name}",
         "version",
-        lambda params: (
-            f"Start a peer that has it, or download it first if several peers have parts of it. {_see_versions(params)}"
-        ),
+        lambda params: f"Start a device that has the missing files. {_see_versions(params)}",
     ),
     Error.VERSION_IS_CURRENT: _Template(
         Code.CONFLICT, "version {version} is the current version of {name}", "version", _current_version_hint
@@ -624,17 +621,9 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.REMOVED_FILE_NOT_FOUND: _Template(
         Code.NOT_FOUND,
-        "the replicas of {group} have no removed file {name}",
+        "{group} has no removed file {name}",
         "name",
         lambda params: f"List the removed files: {command_line('ls', params.group, deleted=True)}",
-    ),
-    Error.REMOVED_FILE_UNAVAILABLE: _Template(
-        Code.CONFLICT,
-        "no replica of {group} still has the removed file {name}",
-        "name",
-        lambda params: (
-            f"A member who has a copy can share it again. If a former replica still has its folder, run there: {command_line('replica add', params.group)}"
-        ),
     ),
     Error.REMOVED_FILE_NAME_TAKEN: _Template(
         Code.CONFLICT,

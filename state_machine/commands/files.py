@@ -124,7 +124,7 @@ class RemoveFile(Command, Operation[Done], tag="file.remove"):
 
 @Route("POST", "/v1/groups/{group}/removed/{name}")
 class RestoreFile(Command, Operation[FileResponse], tag="file.restore"):
-    """Restore a removed file from the replicas.
+    """Restore a removed file with its history.
 
     `file_id` selects among removed files with the same name. The default is the most recently removed file.
     """

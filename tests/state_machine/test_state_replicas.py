@@ -263,7 +263,7 @@ def test_a_restored_file_keeps_its_history_and_reuses_no_version_number(fleet: F
 
     def remove_and_restore() -> list[tuple[int, str, int]]:
         fleet.ok(c.RestoreFile("g", "f", None, "adm", 9))
-        assert len(fleet.state.removed_files) == 0
+        assert all(row.is_purged for row in fleet.state.removed_files.rows("g").values())
         assert not {M0, M1} & {row.manifest_id for row in queries.revocations(fleet.state, "g")}
         return [(e.version, e.manifest_id, e.file_id) for e in queries.list_versions(fleet.state, "g", "f")]
 
@@ -273,8 +273,18 @@ def test_a_restored_file_keeps_its_history_and_reuses_no_version_number(fleet: F
     fleet.ok(c.RemoveFile("g", "f", "mem", 9, 99))
     fleet.ok(publish("f", M2, "two"))
     assert fleet.no(c.RestoreFile("g", "f", None, "adm", 9)).describe().code == Code.CONFLICT
-    fleet.ok(c.RemoveFile("g", "f", "two", 9, 99))  # No replica had the file, so it is not listed.
+    other_id = fleet.state.files.get("g", "f").first_revision
+    fleet.ok(c.RemoveFile("g", "f", "two", 9, 99))
+    fleet.ok(c.PurgeFile("g", "f", "adm", 9, file_id=other_id))
     assert [number for number, _, _ in remove_and_restore()] == [4, 5]
+
+
+def test_a_file_that_is_removed_right_after_its_restore_can_be_restored_again(fleet: Fleet) -> None:
+    """No replica has claimed or announced the file in between."""
+    fleet.keep("own")
+    for _ in range(2):
+        fleet.ok(c.RemoveFile("g", "f", "mem", 9, 99))
+        fleet.ok(c.RestoreFile("g", "f", None, "adm", 9))
 
 
 def test_a_purged_or_expired_file_cannot_be_restored(fleet: Fleet) -> None:
@@ -295,7 +305,7 @@ def test_a_replica_corrects_its_removed_files_but_cannot_discover_hidden_ones(fl
     fleet.ok(c.RemoveFile("g", "f", "mem", 9, 99))
     (key,) = fleet.state.removed_files.rows("g")
     fleet.ok(replace(fleet.change("own"), removed=((int(key), False), (0, True))))
-    assert fleet.no(c.RestoreFile("g", "f", None, "adm", 9)).describe().code == Code.CONFLICT
+    assert fleet.state.removed_files.get("g", key).holders == ()
 
     member = fleet.state.members.get("g", "two")
     # The member joined after the removal.

@@ -67,6 +67,6 @@ class RemovedFilesResponse(Page, frozen=True, kw_only=True):
 
 @Route("GET", "/v1/groups/{group}/removed", role="member", allows_keys=True)
 class ListRemoved(Operation[RemovedFilesResponse]):
-    """List the removed files that replicas still store."""
+    """List the removed files that can still be restored."""
 
     group: str

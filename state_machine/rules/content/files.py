@@ -1,7 +1,7 @@
 """The rule that removes a file, and helpers for all file rules: lookup, validation and ownership.
 
 Removing a file removes the swarms of all its versions. It also revokes the tokens for their manifests, unless
-another file in the group has the same content. If replicas store the file, it can be restored later.
+another file in the group has the same content. An admin can restore the file later.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ def revoke_unshared(
 
 
 def _list_as_removed(state: State, draft: Draft, command: RemoveFile) -> None:
-    """Record a removed file so that admins can restore it from the replicas.
+    """Record a removed file so that admins can restore it, and note which replicas store it.
 
     A replica also retains a file whose record was evicted from a full list.
     """
@@ -248,8 +248,7 @@ def remove_file(state: State, command: RemoveFile, draft: Draft) -> Any:
     require_manager(name, file, command.actor, actor)
     reserve_revocations(state, group, command.actor, actor, len(state.history(group, name)))
 
-    if state.claims_to(group, name):
-        _list_as_removed(state, draft, command)
+    _list_as_removed(state, draft, command)
     revoked = revoke_unshared(state, draft, command, state.drop_file(group, name))
     free_name(state, group, name, file.number)
     value = {

@@ -1,4 +1,4 @@
-"""Rules for soft-deleted files: an admin can restore a removed file from the replicas, or purge it.
+"""Rules for soft-deleted files: an admin can restore a removed file, or purge it.
 
 `remove_file` creates the record of a removed file, and `prune` drops the record after 30 days.
 """
@@ -64,12 +64,13 @@ def _find(state: State, group: str, name: str, file_id: int | None) -> list[tupl
 
 @rule
 def restore_file(state: State, command: RestoreFile, draft: Draft) -> Any:
-    """Restore a file with its id and history. Its versions are renumbered if the name was used in the meantime."""
+    """Restore a file with its id and history. Its versions are renumbered if the name was used in the meantime.
+
+    This does not require a replica, because any device may still have the content without announcing it.
+    """
     group, name = command.group, command.name
     actor = require_admin(state, group, command.actor)
     key, row = _find(state, group, name, command.file_id)[-1]
-    if not state.replicas_of_removed(group, row):
-        raise RuleError(Error.REMOVED_FILE_UNAVAILABLE, group=group, name=name)
     if state.files.get(group, name) is not None:
         raise RuleError(Error.REMOVED_FILE_NAME_TAKEN, group=group, name=name)
     files.check_file_count(state, group, command.actor, actor)
