@@ -368,7 +368,7 @@ class Run:
             reported.clear()
             for replica in site.replicas.values():
                 (report,) = await replica.peer.run("replica", "list")
-                for file in report["forgotten"]:
+                for file in report["orphaned"]:
                     for number in file["versions"]:
                         reported.setdefault((file["name"], number), []).append(replica)
             for version, number in orphaned.values():

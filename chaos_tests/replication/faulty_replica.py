@@ -7,29 +7,37 @@ from __future__ import annotations
 
 import sys
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import Final
 from unittest.mock import patch
 
 from cluster.api import types as t
-from peer.download.download import DownloadContext
-from peer.home.records import Copy
-from peer.replica import archive
-from peer.replica.holder import Holder
+from peer.manifest import Manifest
+from peer.replica.inventory import Inventory
+from peer.replica.objects import StoredShare
 from trimaran_cli.cli.main import main
 
-
-def _delete_history(context: DownloadContext, copy: Copy) -> None:
-    context.trash.delete(context.store.index.history_rows(copy))
+_complete_version = Inventory.complete_version
 
 
-async def _delete_unlisted(holder: Holder, copies: list[Copy], _: t.RemovedFilesResponse) -> None:
-    for copy in copies:
-        await holder.delete(copy)
+async def _delete_history(
+    inventory: Inventory, share: StoredShare, listed: t.FileView, manifest: Manifest
+) -> None:
+    await _complete_version(inventory, share, listed, manifest)
+    for file_hash in share.objects.keys() - {entry.file_hash for entry in manifest.files}:
+        Path(share.directory.object_path(file_hash)).unlink(missing_ok=True)
+
+
+async def _delete_unlisted(
+    inventory: Inventory, shares: list[StoredShare], _: t.RemovedFilesResponse
+) -> None:
+    for share in shares:
+        await inventory.delete(share)
 
 
 FAULTS: Final[dict[str, AbstractContextManager[object]]] = {
-    "deletes-history": patch.object(archive, "delete_duplicates", _delete_history),
-    "deletes-what-is-forgotten": patch.object(Holder, "set_aside", _delete_unlisted),
+    "deletes-history": patch.object(Inventory, "complete_version", _delete_history),
+    "deletes-what-is-forgotten": patch.object(Inventory, "reconcile_unlisted", _delete_unlisted),
 }
 
 if __name__ == "__main__":

@@ -361,8 +361,8 @@ class Year:
             name, file = assignment.name, replica.kept.get(assignment.name)
             if file is not None and assignment.first is not None:
                 file.released_at = None
-            held = _held(file, assignment)
-            decision = decide(assignment, held, lambda version: version.seeders > 0)
+            held = _held(file)
+            decision = decide(assignment, held)
             if decision is Leave.DELETE:
                 self._leave(replica, name)
             else:
@@ -371,9 +371,10 @@ class Year:
                 releases.append(name)
             if not isinstance(decision, Take) or name in replica.fetching:
                 continue
-            if decision.fetch is not None:
-                downloads[name] = self._versions[decision.fetch.manifest_id], decision.first
-            if decision.fetch or (assignment.first is None and held.whole):
+            available = [version for version in decision.missing if version.seeders > 0]
+            if available:
+                downloads[name] = self._versions[available[0].manifest_id], decision.first
+            if available or (assignment.first is None and held.whole):
                 claims[name] = decision.first
         granted = (
             self._change_assignments(replica, claims, releases) if claims or releases else defaultdict(list)
@@ -466,11 +467,10 @@ class Year:
         return stats
 
 
-def _held(file: StoredShare | None, assignment: t.AssignmentView) -> Held:
+def _held(file: StoredShare | None) -> Held:
     if file is None:
         return Held()
-    is_placed = assignment.versions[-1].manifest_id in file.whole
-    return Held(exists=True, whole=file.whole, is_placed=is_placed, is_released=file.released_at is not None)
+    return Held(exists=True, whole=file.whole, is_released=file.released_at is not None)
 
 
 def main() -> int:

@@ -1,5 +1,5 @@
-"""The replica: holds the files of a group with their history, so that the group can lose any device.
+"""Replicas: content stores that hold a group's shares with their history, so that any one device may fail.
 
-`rules.py` decides what to do about one file, `replica.py` asks the trackers and has versions downloaded, `holder.py` looks
-after what is held, and `archive.py` changes the disk.
+From the top down, `Replicas` has the commands, `Replica` reconciles one group with the trackers' assignments, and
+`ReplicaDownloads` fetches versions. `Inventory` decides what may be deleted, and `ObjectStore` changes the disk.
 """

@@ -1,23 +1,18 @@
-"""The replica of one group: asks the trackers which files need it, claims them, and has their versions downloaded.
+"""The replica of one group: a reconciliation loop between the trackers' assignments and the local inventory.
 
-It works in rounds. A round looks at the files of which it has heard something. From time to time a round looks at all
-files, because no event tells that another replica has become silent. `rules.py` decides about each file.
-
-One version of a file is fetched at a time. So that a slow one holds back no other, they take turns; see `_is_turn_over`.
+It works in rounds. An ordinary round looks only at the shares that events have named. A periodic full round looks at
+all shares, because no event says that another replica has become stale.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import heapq
 import logging
 import math
-from collections import Counter
-from collections.abc import Callable
-from functools import partial
+import time
+from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct
 
@@ -25,661 +20,438 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
-from peer.download.activity import Activity
-from peer.download.completion_wait import NewerVersionError
-from peer.download.download import DownloadContext
-from peer.download.manager import DownloadManager
-from peer.home.records import Copy, GroupKey, Mode
-from peer.replica import archive
-from peer.replica.holder import Holder, forgotten_versions, kept_of
-from peer.replica.rules import Held, Leave, Take, decide, lacking, may_interrupt
-from peer.storage.index import disk_bytes
-from state_machine import limits
-from trimaran.errors import TrimaranError
+from peer.download.context import DownloadContext
+from peer.home.records import GroupKey
+from peer.replica.directory import Owner, read_owner
+from peer.replica.downloads import Job, Problem, ReplicaDownloads
+from peer.replica.inventory import Inventory
+from peer.replica.rules import Held, Leave, Take, decide
+from peer.replica.scrub import Scrubber
+from peer.tracker.group_view import GroupView
+from state_machine.limits import CLAIMS_PER_REQUEST_MAX
 from trimaran.hints import command_line
-from trimaran.reports import LocalReplica, ReplicaFile, SkippedShare, State
+from trimaran.reports import LocalReplica, OrphanedShare, SkippedShare
 
 log = logging.getLogger("trimaran.peer.replica")
 
-# These three are multiples of `Timings.turn_seconds`.
-SLOW_TURNS: Final = 6  # Then a download is slow, and no longer counts toward `downloads_max`.
-CURRENT_VERSION_TURNS: Final = 0.5  # A version's first turn, while the current version waits.
-EARLIER_VERSION_TURNS: Final = 6  # The same while an earlier version waits.
-PER_MEMBER_MAX: Final = 32  # downloads of the files that one member shared, also stalled and slow ones
-GATHER_SECONDS: Final = 0.1  # after a change; further changes in this time are handled together
-PAUSE_FACTOR: Final = 20  # but the pause is at least so many times as long as the last such round
-REST_FACTOR: Final = 4  # the same when news ask for such a round
-RETRY_SECONDS: Final = 3.0  # after a round that failed
-PARTS_FACTOR: Final = 60  # a version that nobody has whole is tried so many times less often
-
-
-class _Reason(NamedTuple):
-    """Why the replica does not work, or does not store a share."""
-
-    code: str
-    text: str
-
-
-NO_ROOM: Final = _Reason("over-quota", "it would exceed the replica's quota")
-TOO_MANY: Final = _Reason(
-    "too-many-versions", "this device has reached its limit of versions; the group needs another replica"
+DEBOUNCE_SECONDS: Final = 0.1  # Events within this time are handled in one round.
+PERIODIC_PAUSE_FACTOR: Final = (
+    20  # The pause before a periodic full round, as a multiple of the last one's duration.
 )
-GROUP_REPLACED: Final = _Reason(
+REQUESTED_PAUSE_FACTOR: Final = (
+    4  # The same for a full round that an event requests. Any member can cause one.
+)
+RETRY_SECONDS: Final = 3.0  # The pause after a failed round.
+
+GROUP_REPLACED: Final = Problem(
     "group-replaced", "the group was deleted, and another group has its name. The files are kept"
 )
 
 
-class Keeping(Struct, kw_only=True):
-    """A kept group. Saved in the home: fields keep their names, and new ones need a default."""
+class ReplicaConfig(Struct, kw_only=True):
+    """What `replica add` configured. It is saved in the home by field name."""
 
     group: GroupKey
     folder: str
     quota_bytes: int
-    is_ended: bool = False  # by the user; the files and their records stay
+    is_removed: bool = (
+        False  # The user has removed the replica. It still serves its files, but changes nothing.
+    )
 
 
-class _Waiting(Struct, frozen=True):
-    """A file with a version to fetch. `claim` is None unless the replica has claimed the file."""
+class _Actions(Struct):
+    """What a replica does about one batch of assignments."""
 
-    file: t.FileView
-    claim: int | None
-
-
-class _Attempt(Struct):
-    copy: Copy
-    waiting: _Waiting
-    task: asyncio.Task[None]
-    activity: Activity
-    started_at: float
-    ends_at: float = math.inf  # of its turn, if another version waits
-    holds_back: str = ""  # for the report, if that is the current version
-
-
-_Key = tuple[int, str]  # a file id and a manifest id. Any member can list a manifest id under another file
-# Who shared the version that gives way, who shared the next one, and whether that one is current.
-_Change = tuple[str, str, bool]
-
-
-def _key(file: t.FileView) -> _Key:
-    return file.file_id, file.manifest_id
-
-
-def _change(attempt: _Attempt, file: t.FileView, assignment: t.AssignmentView) -> _Change:
-    return attempt.waiting.file.shared_by, file.shared_by, file is assignment.versions[-1]
-
-
-class _Obstacle(Struct, frozen=True):
-    """Why the download of a version failed, and when it is tried again."""
-
-    name: str
-    reason: _Reason
-    until: float
-
-
-class _Steps(Struct):
-    """What a replica will do about some files, all by name."""
-
-    claims: dict[str, int] = {}
+    claims: dict[str, int] = {}  # The first version number to claim, by name.
     releases: list[str] = []
-    downloads: dict[str, _Waiting] = {}
-    free_bytes: int | None = None  # after those downloads; None until it is needed
+    jobs: list[Job] = []
 
 
 class Replica:
-    """Works while `run` does. `on_listed` gets the group's files. For the event loop only."""
+    """Reconciles while `run` is running. For the event loop only."""
 
-    def __init__(
-        self,
-        context: DownloadContext,
-        downloads: DownloadManager,
-        keeping: Keeping,
-        on_listed: Callable[[str, t.FilesResponse], None],
-    ) -> None:
+    def __init__(self, context: DownloadContext, config: ReplicaConfig) -> None:
         self._context = context
-        self._timings = context.timings
-        self._downloads = downloads
-        self._on_listed = on_listed
-        self.keeping = keeping
-        self.holder = Holder(context, downloads, keeping.group, Path(keeping.folder))
-        self.lock = asyncio.Lock()  # held during a round
-        self._name = keeping.group.name
-        self._reason: _Reason | None = _Reason("starting", "waiting for the trackers")
+        self._group_name = config.group.name
+        self.config = config
+        self.inventory = Inventory(context, config.group, Path(config.folder), self.mark_dirty)
+        self.downloads = ReplicaDownloads(context, self.inventory, config.quota_bytes, self.mark_dirty)
+        self.scrubber = Scrubber(context, self.inventory, self.mark_dirty)
+        self.lock = asyncio.Lock()  # Held during a round.
+        self._problem: Problem | None = Problem("starting", "waiting for the trackers")
         self._woken = asyncio.Event()
-        self._changed: set[str] = set()  # names
-        self._offered: set[str] = set()  # manifests of which a peer has got all since the last round began
-        self._has_any_offer = False  # the same, but it is not known of which
-        self._awaited: dict[str, dict[_Key, str]] = {}  # names, by the manifests that no running peer has
-        self._queue: dict[str, _Waiting] = {}  # by name
-        self._attempts: dict[int, _Attempt] = {}  # by the id of the copy, because names change
-        # The changes of turn since a current version arrived, by the same id.
-        self._changes: dict[int, Counter[_Change]] = {}
-        self._obstacles: dict[_Key, _Obstacle] = {}
-        self._failed: set[_Key] = set()  # versions whose last download has failed
-        self._unplaceable: dict[_Key, float] = {}  # until when it is only kept as history
-        self._unfit: dict[str, _Reason] = {}  # by name: why the replica is too full for it
-        self._forgotten: set[str] = set()  # the manifests of files that the trackers have forgotten
-        self._safe: set[str] = (
-            set()
-        )  # those of them that are listed again, and held; see `leave_published_again`
-        self._noted_era = 0
-        self._is_full = False  # as the trackers know it
-        self._look_seconds = self._timings.rescan_seconds
-        self._look_at = self._rested_at = self._renew_at = 0.0
+        self._dirty: set[str] = set()  # The names of the shares for the next round.
+        # The missing versions that may lack a source, by manifest id and share id.
+        self._awaited: dict[str, dict[int, str]] = {}
+        self._new_sources: set[str] = set()  # Manifests that have gained a seeder since the last round began.
+        self._has_unknown_sources = False  # The same, but the event did not say which manifests.
+        self._orphaned_manifests: set[str] = set()  # The manifests of the orphaned shares.
+        self._republished_manifests: set[str] = set()  # Those of them that are listed again, and replicated.
+        self._checked_era = 0  # The era in which `Inventory.find_orphans` last ran.
+        self._is_full = False  # As last reported to the trackers.
+        self._full_round_seconds = context.timings.rescan_seconds
+        # These three are monotonic times.
+        self._full_round_at = 0.0
+        self._earliest_full_round_at = 0.0
+        self._renew_claims_at = 0.0
 
     @property
     def _client(self) -> TrackerClient:
         assert isinstance(self._context.client, TrackerClient), "a replica always belongs to a cluster"
         return self._context.client
 
-    # --- news -----------------------------------------------------------------------------------
+    # --- Events ---
 
-    def look_at(self, name: str) -> None:
-        self._changed.add(name)
+    def mark_dirty(self, name: str) -> None:
+        self._dirty.add(name)
         self._woken.set()
 
-    def look_at_all(self) -> None:
-        """Any member can cause this, so the replica rests in between."""
-        self._look_at = min(self._look_at, self._rested_at)
+    def request_full_round(self) -> None:
+        self._full_round_at = min(self._full_round_at, self._earliest_full_round_at)
         self._woken.set()
 
-    def peer_has(self, manifest_id: str) -> None:
-        self._offered.add(manifest_id)
+    def share_changed(self, view: GroupView, share_id: int) -> None:
+        if (head := view.shares.get(share_id)) is None:
+            self.request_full_round()  # Only a full round asks whether the share is deleted or orphaned.
+            return
+        share, history = self.inventory.shares.get(share_id), view.history(share_id)
+        if share is not None and history is not None and self.inventory.is_reconciling:
+            # This cannot wait for the round, because the original version may be withdrawn by then.
+            self.inventory.record_reverts(share, history, view.era, view.revision)
+        self.mark_dirty(head.name)
+
+    def peer_completed(self, manifest_id: str) -> None:
+        self._new_sources.add(manifest_id)
         self._woken.set()
 
     def swarms_changed(self) -> None:
-        """It may wait for thousands of versions, and then rests in between."""
-        if len(self._awaited) > limits.CLAIMS_PER_REQUEST_MAX:
-            self.look_at_all()
-        elif self._awaited or self.lock.locked():  # a round may be about to note what it waits for
-            self._has_any_offer = True
+        if len(self._awaited) > CLAIMS_PER_REQUEST_MAX:
+            self.request_full_round()
+        elif self._awaited or self.lock.locked():  # A running round may be about to add to `_awaited`.
+            self._has_unknown_sources = True
             self._woken.set()
 
-    # --- rounds ---------------------------------------------------------------------------------
+    # --- Rounds ---
 
     async def run(self) -> None:
-        reading = asyncio.create_task(self._keep_reading())
+        """Reconcile, check and scrub until cancelled."""
+        helpers = [
+            asyncio.create_task(self.scrubber.run_checks()),
+            asyncio.create_task(self.scrubber.run_scrubs()),
+        ]
         try:
             while True:
                 self._woken.clear()
-                seconds = await self.try_round()
-                with contextlib.suppress(TimeoutError):
+                seconds = await self.run_round()
+                with suppress(TimeoutError):
                     async with asyncio.timeout(seconds):
                         await self._woken.wait()
-                await asyncio.sleep(GATHER_SECONDS)
+                await asyncio.sleep(DEBOUNCE_SECONDS)
         finally:
-            await cancel_and_wait(reading, *(each.task for each in self._attempts.values()))
+            self.inventory.is_reconciling = False
+            await cancel_and_wait(*helpers)
+            await self.downloads.cancel(list(self.downloads.jobs.values()))
 
-    async def try_round(self, *, looks_at_all: bool = False) -> float:
-        """Return the seconds until the next round is due."""
+    async def run_round(self, *, is_full: bool = False) -> float:
+        """Run one round, and return the seconds until the next one is due. An error is only recorded for the report."""
         async with self.lock:
-            if looks_at_all:
-                self._look_at = 0.0
+            if is_full:
+                self._full_round_at = 0.0
             try:
-                self._reason = await self._round()
+                self._problem = self._access_problem() or await self.check_folder() or await self._reconcile()
             except TrackerError as error:
-                self._reason = _Reason(error.code, f"tracker error: {error.message}")
+                self._problem = Problem(error.code, f"tracker error: {error.message}")
             except OSError as error:
-                self._reason = _Reason("disk-trouble", f"disk error: {error.strerror}")
-            except Exception as error:  # a defect, which must not end the keeping in silence
-                log.exception("replicating %s failed", self._name)
-                self._reason = _Reason("unexpected", f"unexpected error: {error!r}")
-        if self._reason:
-            self._look_at = 0.0  # the round may have lost some news
-            self.holder.surplus_since.clear()
+                self._problem = Problem("disk-trouble", f"disk error: {error.strerror}")
+            except Exception as error:  # This is a bug, which must not silently end the replication.
+                log.exception("replicating %s failed", self._group_name)
+                self._problem = Problem("unexpected", f"unexpected error: {error!r}")
+            await self.downloads.cancel([job for job in self.downloads.jobs.values() if job.task is None])
+            self.inventory.is_reconciling = self._problem is None
+        if self._problem is not None:
+            self._full_round_at = 0.0  # The round may have lost events.
+            self.inventory.over_replicated_since.clear()
             return RETRY_SECONDS
-        seconds = self._look_at - asyncio.get_running_loop().time()
-        return min(seconds, self._timings.stall_seconds) if self._attempts or self._queue else seconds
+        seconds = self._full_round_at - time.monotonic()
+        return min(seconds, self._context.timings.stall_seconds) if self.downloads.jobs else seconds
 
-    async def check_folder(self) -> _Reason | None:
-        """Let the kept versions count only while the folder is this replica's. Return why it is not."""
-        context, group, folder = self._context, self.keeping.group, self.holder.folder
-        owner = await asyncio.to_thread(archive.owner_of, folder)
-        context.catalog.set_keeping(group, is_keeping=owner == (str(group), context.peer_id))
-        again = command_line("replica add", self._name, folder)
-        if owner is None:
-            return _Reason(
-                "directory-missing",
-                f"{folder} is gone, or its disk is not connected. If you moved it, give its new path: {again}",
-            )
-        if group not in context.catalog.keeping:
-            return _Reason("folder-in-use", f"another replica uses {folder}. To take it back: {again}")
-        return None
-
-    async def _round(self) -> _Reason | None:
-        """Return why this replica does not work, or None."""
-        context, loop = self._context, asyncio.get_running_loop()
-        if context.agent.credentials.is_former_group(*self.keeping.group):
+    def _access_problem(self) -> Problem | None:
+        context = self._context
+        if context.agent.credentials.is_former_group(*self.config.group):
             return GROUP_REPLACED
         if context.agent.credentials.session_error is not None:
-            return _Reason(
+            return Problem(
                 "session-ended",
-                f"the session has ended. The files are kept. If the trackers were restored from a backup without this user or device, run `{command_line('logout')}`, then `{command_line('join')}` with a new invite. Otherwise: {command_line('login', context.signed_in_as)}",
+                "the session has ended. The files are kept. If the trackers were restored from a backup without this "
+                f"user or device, run `{command_line('logout')}`, then `{command_line('join')}` with a new invite. "
+                f"Otherwise: {command_line('login', context.signed_in_as)}",
             )
-        if lost := context.catalog.lost_groups.get(self._name):
-            return _Reason("access-lost", f"{lost.partition(';')[0]}. The files are kept")
-        if reason := await self.check_folder():
-            return reason
-        names, offered, self._changed, self._offered = self._changed, self._offered, set(), set()
-        if self._has_any_offer:
-            offered, self._has_any_offer = set(self._awaited), False
-        for manifest_id in offered & self._awaited.keys():
-            for key, name in self._awaited.pop(manifest_id).items():
-                names.add(name)
-                self._obstacles.pop(key, None)
-        for attempt in self._attempts.values():
-            if attempt.ends_at <= loop.time():
-                attempt.ends_at = math.inf
-                names.add(attempt.copy.name)
-        if (started_at := loop.time()) >= self._look_at:
-            self._look_at = float("inf")  # news that come meanwhile lower it again
-            if reason := await self._look_at_all():
-                return reason
-            seconds = loop.time() - started_at
-            self._rested_at = loop.time() + REST_FACTOR * seconds
-            due_at = loop.time() + max(self._look_seconds, PAUSE_FACTOR * seconds)
-            self._look_at = max(self._rested_at, min(self._look_at, due_at))
-        elif names := names | self._next_in_queue():
-            await self._look(sorted(names))
-        await self._tell_trackers()
+        if lost_reason := context.agent.views.get(self.config.group).lost_reason:
+            return Problem("access-lost", f"{lost_reason.partition(';')[0]}. The files are kept")
         return None
 
-    async def _look_at_all(self) -> _Reason | None:
-        await self._context.agent.ensure_token(self._name)
-        if self._context.agent.credentials.is_former_group(*self.keeping.group):
-            return GROUP_REPLACED
-        replicas = (await self._client.list_replicas(self._name)).replicas
-        own = next((each for each in replicas if each.peer_id == self._context.peer_id), None)
-        if own is None or not own.accepted:
-            await self._note_forgotten()
-        if own is None:
-            again = command_line("replica add", self._name, self.holder.folder)
-            return _Reason(
-                "replica-removed",
-                f"this device is no longer a replica of the group. The files are kept. To add it again: {again}",
-            )
-        if not own.accepted:
-            accept = command_line("replica approve", self._name, f"{own.user}/{own.device}")
-            return _Reason("not-approved", f"waiting for an admin's approval: {accept}")
-        self._is_full = own.full
-        # In this order: a file that is restored in between must not be missing in both lists.
-        removed = await self._client.list_removed(self._name)
-        listed = await self._client.list_files(self._name)
-        self._on_listed(self._name, listed)
-        await self._context.changes.settled()
-        await asyncio.to_thread(self._context.trash.rows, self.holder.folder)  # finds what was deleted there
-        self.holder.refresh()
-        present = {each.file_id for each in listed.files}
-        if gone := [copy for key, copy in self.holder.copies.items() if key not in present]:
-            await self.holder.set_aside(gone, removed)
-        await self._tell_removed(removed)
-        self._forgotten = {
-            key for copy in gone if kept_of(copy).is_forgotten for key in kept_of(copy).versions
-        }
-        self._safe = set()
-        now = asyncio.get_running_loop().time()
-        self._obstacles = {key: each for key, each in self._obstacles.items() if each.until > now}
-        self._unplaceable = {key: until for key, until in self._unplaceable.items() if until > now}
-        self._failed = {key for key in self._failed if key[0] in present}
-        self._changes = {
-            key: each for key, each in self._changes.items() if key in self._context.catalog.copies
-        }
-        self._queue, self._awaited, self._unfit = {}, {}, {}
-        answer = await self._look(
-            [each.name for each in sorted(listed.files, key=lambda each: each.size_bytes)]
-        )
-        await self.holder.leave_published_again(self._safe, answer)
-        return None
-
-    async def _note_forgotten(self) -> None:
-        """Once for each restore of the trackers, because it may ask them about each file."""
-        removed = await self._client.list_removed(self._name)
-        if removed.era != self._noted_era:
-            await self.holder.note_forgotten(await self._client.list_files(self._name), removed)
-            self._noted_era = removed.era
-
-    async def _tell_removed(self, removed: t.RemovedFilesResponse) -> None:
-        """Correct what the trackers think this replica holds. It may have a new disk, or one that was away."""
-        held, peer_id = await self.holder.held(removed), self._context.peer_id
-        wrong = [
-            (file.removal, file.removal in held)
-            for file in removed.files
-            if (file.removal in held) != any(each.peer_id == peer_id for each in file.replicas)
-        ]
-        for start in range(0, len(wrong), limits.CLAIMS_PER_REQUEST_MAX):
-            batch = tuple(wrong[start : start + limits.CLAIMS_PER_REQUEST_MAX])
-            await self._client.change_claims(self._name, peer_id, removed=batch, is_full=self._is_full)
-
-    def _next_in_queue(self) -> set[str]:
-        may_start = self._may_start()
-        waiting = (each.file for each in self._queue.values() if may_start(each.file))
-        return {
-            each.name
-            for each in heapq.nsmallest(
-                self._context.settings.downloads_max, waiting, key=lambda each: each.size_bytes
-            )
-        }
-
-    def _may_start(
-        self, *starting: t.FileView, ending: _Attempt | None = None
-    ) -> Callable[[t.FileView], bool]:
-        """Each member has one download, however many the others have."""
-        attempts = [each for each in self._attempts.values() if each is not ending]
-        slow_at = asyncio.get_running_loop().time() - SLOW_TURNS * self._timings.turn_seconds
-        moving = len(starting) + sum(
-            each.started_at > slow_at and not each.activity.is_stalled for each in attempts
-        )
-        by_member = Counter(each.shared_by for each in (*starting, *(each.waiting.file for each in attempts)))
-        return lambda file: (
-            by_member[file.shared_by]
-            < (PER_MEMBER_MAX if moving < self._context.settings.downloads_max else 1)
-        )
-
-    async def _look(self, names: list[str]) -> t.AssignmentsResponse:
-        """Return the last answer. Asks also without names, because the answer says how often to look."""
-        while True:
-            asked = names[: limits.CLAIMS_PER_REQUEST_MAX]
-            answer = await self._client.list_assignments(self._name, self._context.peer_id, asked)
-            await self._context.authorizer.wait_while_held(self._name)  # Withdrawn versions end first.
-            await self._context.changes.settled()
-            self._look_seconds = min(self._timings.rescan_seconds, answer.patience_seconds / 2)
-            for name in asked[: answer.answered]:
-                self._queue.pop(name, None)
-                self._unfit.pop(name, None)
-            await self._do_duties(answer)
-            if not (names := names[answer.answered :]):
-                return answer
-
-    async def _do_duties(self, answer: t.AssignmentsResponse) -> None:
-        steps = _Steps()
-        for assignment in answer.assignments:
-            await self._plan(assignment, answer, steps)
-        granted = t.ClaimsResponse(claimed=[], released=[])
-        if steps.claims or steps.releases:
-            granted = await self._send_claims(steps.claims, steps.releases)
-        for assignment in answer.assignments:
-            name, current = assignment.name, assignment.versions[-1]
-            copy = self._copy_of(current)
-            if name in granted.released and copy is not None:
-                await self.holder.release(copy)
-            if name in granted.claimed:
-                self.look_at(name)
-            if (waiting := steps.downloads.get(name)) and (
-                name not in steps.claims or name in granted.claimed
-            ):
-                copy, activity = copy or await self.holder.add(current), Activity(self._timings.stall_seconds)
-                if (before := self._attempts.get(copy.id)) is not None:
-                    self._changes.setdefault(copy.id, Counter())[
-                        _change(before, waiting.file, assignment)
-                    ] += 1
-                    await self._end(before)
-                fetching = self._fetch(copy, waiting.file, waiting.file is current, answer, activity)
-                task, now = asyncio.create_task(fetching), asyncio.get_running_loop().time()
-                self._attempts[copy.id] = _Attempt(copy, waiting, task, activity, now)
-
-    async def _plan(self, assignment: t.AssignmentView, answer: t.AssignmentsResponse, steps: _Steps) -> None:
-        """Add what should be done about one file."""
-        name, copy = assignment.name, self._copy_of(assignment.versions[-1])
-        if copy is not None and copy.name != name and not copy.is_removed:
-            return  # the news of its new name are on their way
-        if (attempt := self._attempt_of(copy)) is not None and attempt.waiting.file.name != name:
-            await self._end(attempt)  # it would keep the old name in the folder, which another file may need
-        held = Held() if copy is None else await self.holder.compare(copy, assignment, answer)
-        self._safe |= self._forgotten & {
-            each.manifest_id
-            for each in assignment.versions
-            if each.manifest_id in held.whole or each.version in assignment.covered
-        }
-        may_fetch = partial(self._may_fetch, copy, assignment)
-        decision = decide(assignment, held, may_fetch)
-        for each in assignment.versions:
-            if not each.seeders:
-                self._awaited.setdefault(each.manifest_id, {})[_key(each)] = name
-        if copy is not None and decision is Leave.DELETE:
-            await self.holder.leave(copy, answer)
-        elif copy is not None:
-            self.holder.surplus_since.pop(copy.id, None)
-        if decision is Leave.RELEASE:
-            steps.releases.append(name)
-        if (attempt := self._attempt_of(copy)) is not None:
-            attempt.ends_at, attempt.holds_back = math.inf, ""
-        if not isinstance(decision, Take):
-            return
-        if decision.fetch is None:
-            if attempt is None and assignment.first is None and held.whole:
-                steps.claims[name] = decision.first
-            return
-        files = [
-            each
-            for each in lacking(assignment, held, decision.first)
-            if may_fetch(each) and (attempt is None or may_interrupt(each, attempt.waiting.file))
-        ]
-        if not files:
-            return
-        may_start = self._may_start(*(each.file for each in steps.downloads.values()), ending=attempt)
-        file = next(filter(may_start, files), files[0])
-        if attempt is not None and not self._is_turn_over(attempt, file, assignment):
-            return
-        if not may_start(file):
-            self._queue[name] = _Waiting(file, assignment.first)
-        elif reason := await self._why_unfit(file, steps, is_new=copy is None):
-            self._unfit[name] = reason
-        else:
-            steps.downloads[name] = _Waiting(file, decision.first)
-            # Repeating a claim keeps others from the version. After a failure, they should get their chance.
-            if decision.first != assignment.first or _key(file) not in self._failed:
-                steps.claims[name] = decision.first
-
-    def _is_turn_over(self, attempt: _Attempt, file: t.FileView, assignment: t.AssignmentView) -> bool:
-        """Whether an attempt gives way to another version now. If not, note when it does.
-
-        Each turn is twice as long as the last, or a file that changes all day would never arrive. They are counted for
-        each pair of members, or one could make the turns long with versions of their own.
-        """
-        is_current = file is assignment.versions[-1]
-        changes = self._changes.get(attempt.copy.id, Counter())[_change(attempt, file, assignment)]
-        turns = CURRENT_VERSION_TURNS if is_current else EARLIER_VERSION_TURNS
-        ends_at = attempt.started_at + turns * self._timings.turn_seconds * 2**changes
-        if ends_at <= asyncio.get_running_loop().time():
-            return True
-        attempt.ends_at = ends_at
-        if is_current:
-            attempt.holds_back = f"waiting for the download of version {attempt.waiting.file.version}"
-        return False
-
-    def _attempt_of(self, copy: Copy | None) -> _Attempt | None:
-        return None if copy is None else self._attempts.get(copy.id)
-
-    async def _end(self, attempt: _Attempt) -> None:
-        """The next attempt goes on with what this one has fetched."""
-        await cancel_and_wait(attempt.task)
-        self._attempts.pop(attempt.copy.id, None)  # a task that had not begun has not done it
-        if (download := self._downloads.unfinished.get(attempt.copy.id)) is not None and download.is_running:
-            await download.stop(State.WAITING)
-
-    async def _why_unfit(self, file: t.FileView, steps: _Steps, *, is_new: bool) -> _Reason | None:
-        """Of a file that is not new, most bytes may be here. Its download finds out whether the rest fits."""
-        context, keeping = self._context, self.keeping
-        begun = len(self._attempts) + len(steps.downloads)
-        is_offered = context.catalog.knows((keeping.group, file.manifest_id))
-        if (
-            not is_offered
-            and context.agent.announcer.offered_count + begun >= limits.SWARM_ENTRIES_PER_PEER_MAX
-        ):
-            return TOO_MANY
-        if not is_new:
+    async def check_folder(self) -> Problem | None:
+        """Open the directory if it belongs to this replica. Otherwise close it, and return why. Raises OSError."""
+        inventory, folder = self.inventory, self.inventory.folder
+        owner = await asyncio.to_thread(read_owner, folder)
+        if owner == Owner(str(self.config.group), self._context.peer_id):
+            if not inventory.is_open:
+                await inventory.open()
+                await inventory.announce(inventory.shares)
             return None
-        if steps.free_bytes is None:
-            free = await asyncio.to_thread(
-                archive.free_bytes, context, keeping.group, self.holder.folder, keeping.quota_bytes
+        await self.downloads.cancel(list(self.downloads.jobs.values()))
+        await inventory.close()
+        add_again = command_line("replica add", self._group_name, folder)
+        if owner is None:
+            return Problem(
+                "directory-missing",
+                f"{folder} is gone, or its disk is not connected. If you moved it, give its new path: {add_again}",
             )
-            moving = (each.waiting.file for each in self._attempts.values() if not each.activity.is_stalled)
-            steps.free_bytes = free - sum(each.size_bytes for each in moving)
-        if disk_bytes(file.size_bytes) > steps.free_bytes:
-            return NO_ROOM
-        steps.free_bytes -= disk_bytes(file.size_bytes)
+        return Problem("folder-in-use", f"another replica uses {folder}. To take it back: {add_again}")
+
+    async def _reconcile(self) -> Problem | None:
+        """Reconcile the dirty shares, or all shares if a full round is due. Return why that is impossible."""
+        names = self._take_dirty()
+        if (started_at := time.monotonic()) >= self._full_round_at:
+            self._full_round_at = math.inf  # An event during the round lowers this again.
+            if problem := await self._registration_problem():
+                return problem
+            await self._reconcile_all()
+            now = time.monotonic()
+            self._earliest_full_round_at = now + REQUESTED_PAUSE_FACTOR * (now - started_at)
+            due_at = now + max(self._full_round_seconds, PERIODIC_PAUSE_FACTOR * (now - started_at))
+            self._full_round_at = max(self._earliest_full_round_at, min(self._full_round_at, due_at))
+        elif names:
+            await self._reconcile_shares(sorted(names))
+        await self._send_status()
         return None
 
-    def _copy_of(self, file: t.FileView) -> Copy | None:
-        return self.holder.copies.get(file.file_id)
-
-    def _may_fetch(self, copy: Copy | None, assignment: t.AssignmentView, file: t.FileView) -> bool:
-        update, obstacle = copy and copy.update, self._obstacles.get(_key(file))
-        if obstacle is not None and obstacle.reason.code in ("over-quota", "no-space"):
-            self._unfit[assignment.name] = NO_ROOM
-        if obstacle is not None or (update and update.state is State.PAUSED):
-            return False
-        is_current = file is assignment.versions[-1]
-        if is_current and _key(file) in self._unplaceable and self._is_kept(file):
-            return False
-        # Several peers together may have a version that none has whole, as when two disks have damaged it.
-        known = kept_of(copy).versions.get(file.manifest_id) if copy is not None else None
-        return file.seeders > 0 or (
-            known is not None
-            and (known.was_whole or is_current)
-            and file.leechers > (0 if known.was_whole else 1)
+    def _take_dirty(self) -> set[str]:
+        """Return and reset the names of the shares that need attention."""
+        names, self._dirty = self._dirty, set()
+        manifest_ids = set(self._awaited) if self._has_unknown_sources else self._new_sources
+        self._new_sources, self._has_unknown_sources = set(), False
+        for manifest_id in manifest_ids:
+            for share_id, name in self._awaited.pop(manifest_id, {}).items():
+                self.downloads.retry_now(share_id, manifest_id)
+                names.add(name)
+        names.update(
+            job.version.name for job in self.downloads.jobs.values() if job.is_stalled and job.has_successor
         )
+        return names
 
-    def _is_kept(self, file: t.FileView) -> bool:
-        offers = self._context.catalog.offers(self.keeping.group, file.name)
-        return any(each.is_kept and each.manifest_id == file.manifest_id for each in offers)
+    async def _registration_problem(self) -> Problem | None:
+        """Return why the trackers do not count this device as a replica, or None if they do."""
+        context, group = self._context, self._group_name
+        await context.agent.ensure_token(group)
+        if context.agent.credentials.is_former_group(*self.config.group):
+            return GROUP_REPLACED
+        replicas = (await self._client.list_replicas(group)).replicas
+        own = next((replica for replica in replicas if replica.peer_id == context.peer_id), None)
+        if own is not None and own.accepted:
+            self._is_full = own.full
+            return None
+        removed = await self._client.list_removed(group)
+        if (
+            removed.era != self._checked_era
+        ):  # This runs once per restore, because it may ask about every share.
+            heads = (await self._client.list_files(group)).files
+            await self.inventory.find_orphans({head.file_id: head for head in heads}, removed)
+            self._checked_era = removed.era
+        if own is None:
+            add_again = command_line("replica add", group, self.inventory.folder)
+            return Problem(
+                "replica-removed",
+                f"this device is no longer a replica of the group. The files are kept. To add it again: {add_again}",
+            )
+        approve = command_line("replica approve", group, f"{own.user}/{own.device}")
+        return Problem("not-approved", f"waiting for an admin's approval: {approve}")
+
+    async def _reconcile_all(self) -> None:
+        inventory, downloads = self.inventory, self.downloads
+        # The order matters: a share that is restored between the two requests must not be missing from both lists.
+        removed = await self._client.list_removed(self._group_name)
+        heads = (await self._client.list_files(self._group_name)).files
+        listed_ids = {head.file_id for head in heads}
+        await downloads.cancel(
+            [job for job in downloads.jobs.values() if job.version.file_id not in listed_ids]
+        )
+        unlisted = [share for share in inventory.shares.values() if share.id not in listed_ids]
+        await inventory.reconcile_unlisted(unlisted, removed)
+        await self._report_removed(removed)
+        self._orphaned_manifests = {
+            version.manifest_id
+            for share in unlisted
+            if share.record.is_orphaned
+            for version in share.record.versions
+        }
+        self._republished_manifests, self._awaited = set(), {}
+        downloads.begin_full_round(listed_ids)
+        heads.sort(key=lambda head: head.size_bytes)
+        response = await self._reconcile_shares([head.name for head in heads])
+        await inventory.release_republished(self._republished_manifests, response)
+        await downloads.delete_unused_stagings()
+
+    async def _report_removed(self, removed: t.RemovedFilesResponse) -> None:
+        """Correct the trackers' record of which deleted shares are here. The disk may be new, or may have been away."""
+        peer_id, corrections = self._context.peer_id, []
+        for removal in removed.files:
+            share = self.inventory.shares.get(removal.file_id)
+            is_stored = share is not None and len(share.objects) > len(share.record.damaged)
+            if is_stored != any(replica.peer_id == peer_id for replica in removal.replicas):
+                corrections.append((removal.removal, is_stored))
+        for start in range(0, len(corrections), CLAIMS_PER_REQUEST_MAX):
+            batch = tuple(corrections[start : start + CLAIMS_PER_REQUEST_MAX])
+            await self._client.change_claims(self._group_name, peer_id, removed=batch, is_full=self._is_full)
+
+    async def _reconcile_shares(self, names: list[str]) -> t.AssignmentsResponse:
+        """Return the last response. A request is sent even without names, because its response sets the timeouts."""
+        while True:
+            batch = names[:CLAIMS_PER_REQUEST_MAX]
+            response = await self._client.list_assignments(self._group_name, self._context.peer_id, batch)
+            self._full_round_seconds = min(
+                self._context.timings.rescan_seconds, response.patience_seconds / 2
+            )
+            self.downloads.retry_seconds = self._full_round_seconds
+            for name in batch[: response.answered]:
+                self.downloads.too_large.pop(name, None)
+            actions = _Actions()
+            for assignment in response.assignments:
+                await self._plan(assignment, response, actions)
+            await self._execute(actions, response)
+            names = names[response.answered :]
+            if not names:
+                return response
+
+    async def _plan(
+        self, assignment: t.AssignmentView, response: t.AssignmentsResponse, actions: _Actions
+    ) -> None:
+        """Reconcile one share locally, and add what needs the trackers' consent to `actions`."""
+        inventory, downloads = self.inventory, self.downloads
+        name, head = assignment.name, assignment.versions[-1]
+        # Swarms are addressed by name, so a download also ends when its share is renamed.
+        listed = {(version.name, version.version_id) for version in assignment.versions}
+        jobs = downloads.jobs_of(head.file_id)
+        await downloads.cancel(
+            [job for job in jobs if (job.version.name, job.version.version_id) not in listed]
+        )
+        share = inventory.shares.get(head.file_id)
+        held = Held() if share is None else await inventory.reconcile(share, assignment, response)
+        for version in assignment.versions:
+            is_replicated = version.manifest_id in held.whole or version.version in assignment.covered
+            if (
+                is_replicated
+                and version.manifest_id in self._orphaned_manifests - self._republished_manifests
+            ):
+                self._republished_manifests.add(version.manifest_id)
+                if self._full_round_at != math.inf:
+                    self.request_full_round()
+            failure = downloads.failure_of(version)
+            if not version.seeders or (
+                failure is not None and failure.problem.code in ("no-peers", "unfinished")
+            ):
+                self._awaited.setdefault(version.manifest_id, {})[head.file_id] = name
+
+        decision = decide(assignment, held)
+        if decision is not Leave.DELETE:
+            inventory.over_replicated_since.pop(head.file_id, None)
+        if isinstance(decision, Take):
+            jobs = await downloads.plan(head, decision.first, decision.missing)
+            actions.jobs += jobs
+            # Renewing a claim keeps other replicas away. After a failure, they should get their chance.
+            has_new_job = any(downloads.failure_of(job.version) is None for job in jobs)
+            is_extended = bool(jobs) and decision.first != assignment.first
+            is_unclaimed = assignment.first is None and bool(held.whole)
+            if has_new_job or is_extended or is_unclaimed:
+                actions.claims[name] = decision.first
+        elif decision is Leave.RELEASE:
+            actions.releases.append(name)
+        elif decision is Leave.DELETE and share is not None:
+            await downloads.cancel(downloads.jobs_of(share.id))
+            await inventory.delete_when_due(share, response)
+
+    async def _execute(self, actions: _Actions, response: t.AssignmentsResponse) -> None:
+        """Send the claims and releases, and act on those that the trackers grant."""
+        granted = t.ClaimsResponse(claimed=[], released=[])
+        if actions.claims or actions.releases:
+            granted = await self._send_claims(actions.claims, actions.releases)
+        for job in actions.jobs:
+            if job.version.name in granted.claimed or job.version.name not in actions.claims:
+                self.downloads.start(job, response)
+            else:
+                await self.downloads.cancel([job])
+        for assignment in response.assignments:
+            share = self.inventory.shares.get(assignment.versions[-1].file_id)
+            if assignment.name in granted.released and share is not None:
+                await self.downloads.cancel(self.downloads.jobs_of(share.id))
+                await self.inventory.release(share)
+            if assignment.name in granted.claimed:
+                self.mark_dirty(assignment.name)
 
     async def _send_claims(self, claims: dict[str, int], releases: list[str]) -> t.ClaimsResponse:
-        """Each request also tells whether this replica is full."""
-        result = await self._client.change_claims(
-            self._name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
+        """Send claims and releases. Each request also says whether this replica is full."""
+        response = await self._client.change_claims(
+            self._group_name, self._context.peer_id, tuple(claims.items()), tuple(releases), self._is_full
         )
-        for name in result.deferred:
-            self.look_at(name)
-        return result
+        for name in response.deferred:
+            self.mark_dirty(name)
+        return response
 
-    async def _tell_trackers(self) -> None:
-        """Tell whether this replica is full; and that the claimed versions are on their way, but only while bytes arrive."""
-        if self._is_full != bool(self._unfit):
-            self._is_full = bool(self._unfit)
+    async def _send_status(self) -> None:
+        """Report whether this replica is full, and renew the claims of its downloads while any of them progresses."""
+        if self._is_full != bool(self.downloads.too_large):
+            self._is_full = not self._is_full
             await self._send_claims({}, [])
-        now, attempts = asyncio.get_running_loop().time(), self._attempts.values()
-        moving = [
-            each.waiting for each in attempts if each.activity.done_bytes and not each.activity.is_stalled
-        ]
-        if moving and now >= self._renew_at:
-            self._renew_at = now + self._look_seconds
-            claims = [(each.file.name, each.claim) for each in (*moving, *self._queue.values()) if each.claim]
-            for start in range(0, len(claims), limits.CLAIMS_PER_REQUEST_MAX):
-                await self._send_claims(dict(claims[start : start + limits.CLAIMS_PER_REQUEST_MAX]), [])
+        jobs = [job for job in self.downloads.jobs.values() if not job.is_stalled]
+        has_progress = any(job.download is not None and job.download.progress().done_bytes for job in jobs)
+        if has_progress and time.monotonic() >= self._renew_claims_at:
+            self._renew_claims_at = time.monotonic() + self._full_round_seconds
+            claims = [(job.version.name, job.first) for job in jobs]
+            for start in range(0, len(claims), CLAIMS_PER_REQUEST_MAX):
+                await self._send_claims(dict(claims[start : start + CLAIMS_PER_REQUEST_MAX]), [])
 
-    # --- downloads ------------------------------------------------------------------------------
-
-    async def _fetch(
-        self,
-        copy: Copy,
-        file: t.FileView,
-        is_current: bool,
-        answer: t.AssignmentsResponse,
-        activity: Activity,
-    ) -> None:
-        mode = Mode.KEEP if is_current and _key(file) not in self._unplaceable else Mode.HISTORY
-        try:
-            manifest = await self._downloads.fetch_manifest(
-                file, self._timings.stall_seconds, activity.note, saves=False
-            )
-            await self._downloads.manifest_quota.store(
-                copy, manifest, file.shared_by, self.keeping.quota_bytes
-            )
-            self.holder.note(copy, file, answer)
-            await self._context.catalog.save(copy)
-            await self._downloads.keep(copy, file, manifest, mode, self.keeping.quota_bytes, activity.note)
-            self._failed.discard(_key(file))
-            if is_current:
-                self._changes.pop(copy.id, None)
-            await self.holder.tidy(copy)
-            if file.manifest_id in self._forgotten:
-                self.look_at_all()
-            if mode is Mode.KEEP and (copy.conflicts or copy.state is not State.COMPLETE):
-                self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
-            elif not self._is_kept(file):
-                self._hold_back(file, "changed-locally", "it changed on disk right after the download")
-        except NewerVersionError:
-            self._hold_back(file, "superseded", "its publisher has a newer version")
-        except TrimaranError as error:
-            if error.code == "unsafe-path" and not kept_of(copy).has_unsafe_path:
-                kept_of(copy).has_unsafe_path = True
-            elif error.code in ("in-home", "target-unwritable", "file-too-large") and mode is Mode.KEEP:
-                self._unplaceable[_key(file)] = self._after(PARTS_FACTOR)
-            elif error.code in ("no-peers", "unfinished"):
-                self._hold_back(file, activity.reason_code, activity.reason)
-                self._awaited.setdefault(file.manifest_id, {})[_key(file)] = copy.name
-            else:
-                self._hold_back(file, error.code, error.message)
-        except (TrackerError, OSError) as error:
-            code = error.code if isinstance(error, TrackerError) else "disk-trouble"
-            self._hold_back(file, code, str(getattr(error, "strerror", None) or error))
-        except Exception as error:  # a defect, which must not be tried again at once
-            log.exception("replicating %s/%s failed", self._name, file.name)
-            self._hold_back(file, "unexpected", f"unexpected error: {error!r}")
-        finally:
-            del self._attempts[copy.id]
-            self.look_at(copy.name)
-
-    def _hold_back(self, file: t.FileView, code: str, text: str) -> None:
-        self._failed.add(_key(file))
-        until = self._after(1 if file.seeders else PARTS_FACTOR)
-        self._obstacles[_key(file)] = _Obstacle(file.name, _Reason(code, text), until)
-
-    def _after(self, looks: int) -> float:
-        return asyncio.get_running_loop().time() + looks * self._look_seconds
-
-    async def _keep_reading(self) -> None:
-        while True:
-            await asyncio.sleep(self._look_seconds)
-            for copy in self.holder.due():
-                if (
-                    self.keeping.group in self._context.catalog.keeping
-                    and copy.id in self._context.catalog.copies
-                ):
-                    try:
-                        await self.holder.read_again(copy, is_slow=True)
-                    except OSError as error:
-                        log.warning("cannot scrub %s: %s", copy.path, error.strerror)
-
-    # --- the report -----------------------------------------------------------------------------
+    # --- Status ---
 
     async def report(self) -> LocalReplica:
-        keeping, holder = self.keeping, self.holder
-        used_bytes = await asyncio.to_thread(archive.used_bytes, self._context, keeping.group, holder.folder)
-        copies = sorted(holder.copies.values(), key=lambda copy: copy.name)
+        inventory, downloads = self.inventory, self.downloads
+        used_bytes = await asyncio.to_thread(downloads.used_bytes)
+        records = sorted(
+            (share.record for share in inventory.shares.values()), key=lambda record: record.name
+        )
         current = [
-            each for each in copies if each.version and not each.is_removed and not kept_of(each).released_at
+            record
+            for record in records
+            if not (record.is_orphaned or record.removed_at or record.released_at)
+            and any(version.was_whole for version in record.versions)
         ]
-        skipped = {each.name: each.reason for each in self._obstacles.values()}
-        skipped |= {
-            each.copy.name: _Reason("queued", each.holds_back)
-            for each in self._attempts.values()
-            if each.holds_back
+        skipped = {
+            failure.name: failure.problem
+            for failures in downloads.failures.values()
+            for failure in failures.values()
+            if failure.retry_at > time.monotonic()
         }
-        skipped |= self._unfit
+        skipped |= downloads.too_large
+        pending = {job.version.name for job in downloads.jobs.values()}.union(*downloads.backlog.values())
         return LocalReplica(
-            group=self._name,
-            folder=keeping.folder,
-            quota_bytes=keeping.quota_bytes,
+            group=self._group_name,
+            folder=self.config.folder,
+            quota_bytes=self.config.quota_bytes,
             used_bytes=used_bytes,
             files=len(current),
-            coming=len({each.copy.name for each in self._attempts.values()} | self._queue.keys()),
-            is_full=bool(self._unfit),
+            pending=len(pending),
+            is_full=bool(downloads.too_large),
             skipped=[
-                SkippedShare(name=name, code=why.code, why=why.text) for name, why in sorted(skipped.items())
+                SkippedShare(name=name, code=problem.code, why=problem.message)
+                for name, problem in sorted(skipped.items())
             ],
-            elsewhere=[
-                ReplicaFile(name=each.name, path=each.path) for each in current if each.top != each.name
-            ],
-            forgotten=[
-                ReplicaFile(
-                    name=each.name,
-                    path=each.path,
-                    versions=[kept_of(each).versions[key].number for key in keys],
+            export_only=[record.name for record in current if not record.plain.is_complete],
+            orphaned=[
+                OrphanedShare(
+                    name=record.name, versions=[version.number for version in record.orphaned_versions()]
                 )
-                for each in copies
-                if (keys := forgotten_versions(each)) and each.id not in holder.published_again
+                for record in records
+                if record.orphaned_versions() and record.share_id not in inventory.republished
             ],
-            reason_code=self._reason.code if self._reason else "",
-            reason=self._reason.text if self._reason else "",
+            reason_code=self._problem.code if self._problem else "",
+            reason=self._problem.message if self._problem else "",
         )

@@ -1,267 +1,307 @@
-"""The replicas of this peer, one for each kept group, and the commands for them. The groups are saved in the state database."""
+"""All replicas on this device, at most one per group, and the commands that change them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections.abc import Collection, Container
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
-from peer.download.download import DownloadContext
-from peer.download.manager import DownloadManager
-from peer.errors import path_as_utf8
-from peer.home.records import Copy, GroupKey
+from peer.download.context import DownloadContext
+from peer.errors import path_as_utf8, translated_errors
+from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER
-from peer.replica import archive
-from peer.replica.holder import forgotten_versions, kept_of
-from peer.replica.replica import Keeping, Replica
-from peer.sharing.publisher import Publisher
+from peer.replica import directory
+from peer.replica.objects import StoredShare
+from peer.replica.replica import Replica, ReplicaConfig
+from peer.sharing.publish import publish_manifest
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.tracker.group_view import GroupView
 from trimaran.errors import ConflictError, IntegrityError, NotFoundError
 from trimaran.hints import command_line
-from trimaran.reports import LocalReplica, State
+from trimaran.reports import LocalReplica
 
-_SETTING: Final = "kept/"  # then the user's name
+log = logging.getLogger("trimaran.peer.replica")
 
-
-def _load(database: StateDatabase, user: str) -> list[Keeping]:
-    body = database.setting(_SETTING + user)
-    return msgspec.msgpack.decode(body, type=list[Keeping]) if body is not None else []
+_SETTING_PREFIX: Final = "replicas/"  # The user's name follows.
 
 
-def saved_keep_reports(database: StateDatabase, user: str) -> list[LocalReplica]:
-    """Return reports about the kept groups of a peer that does not run. Blocks."""
+def _load_configs(database: StateDatabase, user: str) -> list[ReplicaConfig]:
+    body = database.setting(_SETTING_PREFIX + user)
+    return msgspec.msgpack.decode(body, type=list[ReplicaConfig]) if body is not None else []
+
+
+def saved_replica_reports(database: StateDatabase, user: str) -> list[LocalReplica]:
+    """Return the status of the replicas of a daemon whose engine is not running. Blocks."""
     return [
         LocalReplica(
-            group=each.group.name,
-            folder=each.folder,
-            quota_bytes=each.quota_bytes,
+            group=config.group.name,
+            folder=config.folder,
+            quota_bytes=config.quota_bytes,
             reason="the daemon is not running",
         )
-        for each in _load(database, user)
-        if not each.is_ended
+        for config in _load_configs(database, user)
+        if not config.is_removed
     ]
 
 
 class Replicas:
-    """They work between `start` and `stop`. For the event loop only. Methods raise TrimaranError, and OSError."""
+    """The replicas serve after `load`, and reconcile between `start` and `stop`. For the event loop only.
 
-    def __init__(
-        self,
-        context: DownloadContext,
-        downloads: DownloadManager,
-        publisher: Publisher,
-        on_listed: Callable[[str, t.FilesResponse], None],
-    ) -> None:
+    Commands raise TrimaranError and OSError.
+    """
+
+    def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._downloads = downloads
-        self._publisher = publisher
-        self._on_listed = on_listed
-        self._saved: dict[GroupKey, Keeping] = {}
-        self.by_group: dict[str, Replica] = {}
-        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._all: dict[
+            GroupKey, Replica
+        ] = {}  # This includes removed replicas, which still serve their files.
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # By group name.
+        context.offers.is_replicated = self._is_replicated
+        context.agent.views.subscribe(self._view_changed)
 
-    async def restore(self) -> None:
-        """Load the kept groups, and find out which folders are there, before the peer announces what it keeps."""
+    @property
+    def by_group(self) -> dict[str, Replica]:
+        """The replicas that the user has not removed, by group name."""
+        return {group.name: replica for group, replica in self._all.items() if not replica.config.is_removed}
+
+    async def load(self) -> None:
+        """Open the directories that are mounted. This must precede the first announcement."""
         context = self._context
-        for each in await asyncio.to_thread(_load, context.database, context.records_owner):
-            self._saved[each.group] = each
-            if not each.is_ended:
-                self.by_group[each.group.name] = Replica(context, self._downloads, each, self._on_listed)
-        for replica in self.by_group.values():
-            await replica.check_folder()
-            replica.holder.refresh()
+        for config in await asyncio.to_thread(_load_configs, context.database, context.records_owner):
+            replica = self._all[config.group] = Replica(context, config)
+            try:
+                await replica.check_folder()
+            except OSError as error:  # The first round tries again, and reports the error.
+                log.warning("cannot open the replica in %s: %s", config.folder, error.strerror)
 
     def start(self) -> None:
-        for name in self.by_group.keys() - self._tasks.keys():
-            self._context.agent.join_group(name)
-            self._tasks[name] = self._context.run_in_background(self.by_group[name].run())
+        for name, replica in self.by_group.items():
+            if name not in self._tasks:
+                self._context.agent.join_group(name)
+                self._tasks[name] = self._context.run_in_background(replica.run())
 
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks.values())
 
-    def tell(self, group: str, news: Callable[[Replica], None]) -> None:
-        if (replica := self.by_group.get(group)) is not None:
-            news(replica)
+    def contains(self, path: Path) -> bool:
+        """Whether a resolved path is in the directory of a replica."""
+        return any(path.is_relative_to(replica.config.folder) for replica in self.by_group.values())
 
-    # --- commands -------------------------------------------------------------------------------
+    def needed_manifests(self) -> set[str]:
+        """Return the ids of the manifests that must stay in the home, from where they are served."""
+        shares = [share for replica in self._all.values() for share in replica.inventory.shares.values()]
+        return {version.manifest_id for share in shares for version in share.record.versions}
+
+    def _is_replicated(self, group: GroupKey, share_id: int, manifest_id: str) -> bool:
+        replica = self._all.get(group)
+        if replica is None or replica.config.is_removed:
+            return False
+        share = replica.inventory.shares.get(share_id)
+        return share is not None and manifest_id in share.whole_manifests()
+
+    # --- Events ---
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        if (replica := self._all.get(view.key)) is None:
+            return
+        if share_ids is None:
+            replica.request_full_round()
+        for share_id in share_ids or ():
+            replica.share_changed(view, share_id)
+
+    def peer_completed(self, group: str, manifest_id: str) -> None:
+        if (replica := self.by_group.get(group)) is not None:
+            replica.peer_completed(manifest_id)
+
+    def swarms_changed(self, group: str) -> None:
+        if (replica := self.by_group.get(group)) is not None:
+            replica.swarms_changed()
+
+    def assignments_changed(self, group: str) -> None:
+        if (replica := self.by_group.get(group)) is not None:
+            replica.request_full_round()
+
+    # --- Commands ---
 
     def folder_of(self, group: GroupKey) -> Path | None:
-        return Path(self._saved[group].folder) if group in self._saved else None
+        """Return the directory of a group's current or removed replica."""
+        return self._all[group].inventory.folder if group in self._all else None
 
-    async def check_folder(self, group: GroupKey, folder: Path) -> None:
-        """Raise TrimaranError unless a folder can become this peer's folder for a group."""
+    async def check_folder(self, group: GroupKey, folder: Path, replica_peer_ids: Container[str]) -> None:
+        """Raise TrimaranError unless `folder` can become this device's replica of a group.
+
+        The directory of another home is adopted only if its peer is not among `replica_peer_ids`, the group's replicas.
+        Otherwise the trackers would count one directory twice.
+        """
         reject_group_folder(group.name, folder)
         await asyncio.to_thread(reject_homes, self._context.home.folder, folder / METADATA_FOLDER)
         path_as_utf8(folder)
-        for each in self._saved.values():
-            other = Path(each.folder)
+        for replica in self._all.values():
+            other = replica.inventory.folder
             if other != folder and (folder.is_relative_to(other) or other.is_relative_to(folder)):
-                raise _unusable(folder, f"overlaps the replica folder {other}")
-        copies = self._context.catalog.copies.values()
-        if any(each.kept is None and folder.is_relative_to(each.path) for each in copies):
-            raise _unusable(folder, "is in a shared or downloaded folder")
-        owner = await asyncio.to_thread(archive.owner_of, folder)
-        if owner is not None and owner[0] != str(group):
-            raise _unusable(folder, "contains the files of another group")
-        if owner is not None and group not in self._saved:
+                raise unusable_folder(folder, f"overlaps the replica folder {other}")
+        owner = await asyncio.to_thread(directory.read_owner, folder)
+        if owner is None:
+            if not await asyncio.to_thread(directory.is_empty, folder):
+                raise unusable_folder(folder, "is not empty, and a replica needs its own folder")
+        elif owner.group_key != str(group):
+            raise unusable_folder(folder, "contains the files of another group")
+        elif owner.peer_id != self._context.peer_id and owner.peer_id in replica_peer_ids:
+            removal = command_line("replica remove", group.name, owner.peer_id)
             raise ConflictError(
                 f"{folder} is the replica folder of another home. Nothing was changed.",
                 code="folder-in-use",
-                hint="Choose a new folder. If that home is lost, share any missing file from the old folder.",
+                hint=f"If that home is lost, run `{removal}`, and then repeat the command.",
             )
-        if owner is None and not await asyncio.to_thread(archive.is_empty, folder):
-            raise _unusable(folder, "is not empty, and a replica needs its own folder")
-        before = self.folder_of(group)
-        if before and before != folder and (await asyncio.to_thread(archive.owner_of, before)) is not None:
+        previous = self.folder_of(group)
+        if previous and previous != folder and await asyncio.to_thread(directory.read_owner, previous):
             raise ConflictError(
-                f"The replica of {group.name} is in {before}. Nothing was changed.",
+                f"The replica of {group.name} is in {previous}. Nothing was changed.",
                 code="kept-elsewhere",
                 hint=f"Move that folder to {folder}, or delete it. Then repeat the command.",
             )
 
-    async def keep(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
-        """Keep a group in a folder that `check_folder` has accepted. The trackers know the replica already."""
-        before, catalog = self.folder_of(group), self._context.catalog
-        await self._end(group.name)
-        await asyncio.to_thread(archive.take_folder, folder, group, self._context.peer_id)
-        moved = [each for each in catalog.copies.values() if each.kept is not None and each.group == group]
-        if before is not None and before != folder:
-            try:
-                await asyncio.to_thread(self._context.store.index.move_folder, group, moved, before, folder)
-            finally:
-                for copy in moved:
-                    catalog.note_path(copy)
-        self._saved[group] = Keeping(group=group, folder=str(folder), quota_bytes=quota_bytes)
+    async def add(self, group: GroupKey, folder: Path, quota_bytes: int) -> LocalReplica:
+        """Start a replica in a directory that `check_folder` has accepted. The trackers know the replica already."""
+        context, previous = self._context, self._all.get(group)
+        await cancel_and_wait(self._tasks.pop(group.name, None))
+        if (namesake := self.by_group.get(group.name)) is not None and namesake is not previous:
+            namesake.config.is_removed = True  # It belongs to a deleted group of this name.
+        await asyncio.to_thread(directory.take_ownership, folder, group, context.peer_id)
+        if previous is not None and previous.inventory.folder != folder:
+            rows = await asyncio.to_thread(context.store.index.trash, previous.config.folder)
+            await asyncio.to_thread(
+                context.store.index.put_trash, [replace(row, folder=str(folder)) for row in rows]
+            )
+        replica = Replica(context, ReplicaConfig(group=group, folder=str(folder), quota_bytes=quota_bytes))
+        await replica.inventory.open()
+        self._all[group] = replica
         await self._save()
-        # The folder may be a new and empty one.
-        await asyncio.to_thread(self._context.trash.rows, folder)
-        for copy in moved:
-            if copy.version is not None:
-                await catalog.inspect(copy, reads=False)
-            await catalog.refresh(group, copy.name)
-        replica = Replica(self._context, self._downloads, self._saved[group], self._on_listed)
-        self.by_group[group.name] = replica
-        await self._publisher.flush_announcements()  # the trackers must know that this peer runs
-        await replica.try_round()
+        await replica.inventory.announce(
+            {*replica.inventory.shares, *(previous.inventory.shares if previous else ())}
+        )
+        context.agent.join_group(group.name)
+        await context.offers.flush()  # The trackers must know that this peer is online.
+        await replica.run_round()
         self.start()
         return await replica.report()
 
-    async def unkeep(self, name: str) -> bool:
-        """Return whether the group was kept. Its files stay."""
-        if was_kept := name in self.by_group:
-            await self._end(name)
-            await self._save()
-        return was_kept
-
-    async def _end(self, name: str) -> None:
-        await cancel_and_wait(self._tasks.pop(name, None))
-        if (replica := self.by_group.pop(name, None)) is None:
-            return
-        replica.keeping.is_ended = True
-        self._context.catalog.set_keeping(replica.keeping.group, is_keeping=False)
-        for copy in replica.holder.copies.values():
-            if (download := self._downloads.unfinished.get(copy.id)) is not None:
-                await download.stop(State.WAITING)
+    async def remove(self, group: str) -> None:
+        """Stop a replica. Its files stay on disk, and are served so that other replicas can take over."""
+        replica = self.by_group[group]
+        await cancel_and_wait(self._tasks.pop(group, None))
+        replica.config.is_removed = True
+        await self._save()
+        await replica.inventory.announce(replica.inventory.shares)
 
     async def _save(self) -> None:
-        body = msgspec.msgpack.encode(list(self._saved.values()))
-        await asyncio.to_thread(
-            self._context.database.put_setting, _SETTING + self._context.records_owner, body
-        )
+        body = msgspec.msgpack.encode([replica.config for replica in self._all.values()])
+        name = _SETTING_PREFIX + self._context.records_owner
+        await asyncio.to_thread(self._context.database.put_setting, name, body)
 
     async def reports(self) -> list[LocalReplica]:
         return [await replica.report() for _, replica in sorted(self.by_group.items())]
 
-    async def verify(self, group: str, name: str) -> None:
-        """Read all that is kept of a file. Raises IntegrityError if some of it is damaged."""
-        replica = self.by_group.get(group)
-        for copy in self._copies(group, name):
-            if replica is not None and not await replica.holder.read_again(copy, is_slow=False):
+    def _shares_named(self, group: str, name: str) -> list[StoredShare]:
+        """Return the shares with a name. Deleted and orphaned shares may have the name of a current one."""
+        if (replica := self.by_group.get(group)) is None:
+            return []
+        return [share for share in replica.inventory.shares.values() if share.record.name == name]
+
+    async def verify(self, group: str, name: str) -> bool:
+        """Scrub a share now, and return whether a replica has it. Raises IntegrityError if it is damaged."""
+        shares = self._shares_named(group, name)
+        for share in shares:
+            if not await self.by_group[group].scrubber.scrub(share, is_throttled=False):
                 raise IntegrityError(
                     f"The replica's copy of {group}/{name} is corrupt, in its current or an earlier version.",
                     code="integrity",
-                    hint=f"It is repaired from other peers automatically. To see the progress: {command_line('replica list')}",
+                    hint="It is repaired from other peers automatically. "
+                    f"To see the progress: {command_line('replica list')}",
                 )
+        return bool(shares)
 
-    def _copies(self, group: str, name: str) -> list[Copy]:
-        replica = self.by_group.get(group)
-        return [each for each in replica.holder.copies.values() if each.name == name] if replica else []
+    # --- Orphans ---
 
-    # --- what the trackers have forgotten -------------------------------------------------------
-
-    def forgotten(self, group: str, name: str) -> Copy:
-        for copy in self._copies(group, name):
-            if forgotten_versions(copy):
-                return copy
+    def _find_orphan(self, group: str, name: str) -> StoredShare:
+        for share in self._shares_named(group, name):
+            if share.record.orphaned_versions():
+                return share
         raise NotFoundError(
             f"This device has no orphaned versions of {group}/{name}.",
             code="not-found",
             hint=f"To list its replicas: {command_line('replica list')}",
         )
 
-    async def publish_forgotten(self, copy: Copy) -> t.FileView:
-        """Publish the forgotten versions of a file again, in their order, and return the last."""
-        context, kept, replica = self._context, kept_of(copy), self.by_group[copy.group.name]
-        shared = f"{copy.group.name}/{copy.name}"
+    async def publish_orphans(self, group: str, name: str) -> t.FileView:
+        """Publish the whole orphaned versions of a share again, oldest first, and return the last."""
+        context, share, shared = self._context, self._find_orphan(group, name), f"{group}/{name}"
+        replica = self.by_group[group]
+        inventory, published = replica.inventory, None
         async with replica.lock:
-            current, published = await self._publisher.file_in_group(copy.group.name, copy.name), None
-            if current is not None and current.file_id != copy.file_id:
+            with translated_errors():
+                head = await context.agent.views.refresh(inventory.group, name)
+            if head is not None and head.file_id != share.id:
                 raise ConflictError(
-                    f"Another file has the name {shared} now. Nothing was restored.",
+                    f"Another share has the name {shared} now. Nothing was restored.",
                     code="conflict",
-                    hint=f"Rename that file first: {command_line('mv', shared, 'NEW-NAME')}",
+                    hint=f"Rename that share first: {command_line('mv', shared, 'NEW-NAME')}",
                 )
-            if current is None and not kept.is_forgotten:
+            if head is None and not share.record.is_orphaned:
                 raise ConflictError(
                     f"The trackers list {shared} as deleted. Nothing was restored.",
                     code="conflict",
                     hint=f"First restore the versions that they know: {command_line('restore', shared)}",
                 )
-            for manifest_id in forgotten_versions(copy):
-                manifest = await asyncio.to_thread(context.store.manifest, manifest_id)
-                if manifest is None or not await asyncio.to_thread(
-                    archive.has_all_files, context, copy, manifest_id
-                ):
+            for version in share.record.orphaned_versions():
+                manifest = await asyncio.to_thread(inventory.objects.manifest, share, version.manifest_id)
+                if manifest is None or not version.is_whole:
                     continue
-                message = f"restored from a replica; it was version {kept.versions[manifest_id].number}"
-                published = current = await self._publisher.publish(
-                    copy, manifest, replaces=current, message=message
+                published = head = await publish_manifest(
+                    context,
+                    inventory.group,
+                    name,
+                    manifest,
+                    parent_id=head.version_id if head else 0,
+                    message=f"restored from a replica; it was version {version.number}",
                 )
-                copy.file_id = current.file_id
-                for version in kept.versions.values():
-                    version.is_forgotten |= kept.is_forgotten
-                kept.is_forgotten = False
-                await context.catalog.save(copy)
+                if head.file_id != share.id:
+                    share = await inventory.reassign(share, head.file_id)
         if published is None:
             raise IntegrityError(
                 f"This replica has only parts of the orphaned versions of {shared}. Nothing was restored.",
                 code="integrity",
-                hint=f"Copy what you need from {copy.path}, then run: {command_line('rm', shared, purge=True)}",
+                hint=f"Save what is left with `{command_line('replica export', inventory.folder, name)}`, "
+                f"then run: {command_line('rm', shared, purge=True, orphaned=True)}",
             )
-        await replica.try_round(looks_at_all=True)
-        await self._publisher.flush_announcements()
+        await replica.run_round(is_full=True)
+        await context.offers.flush()
         return published
 
-    async def delete_forgotten(self, copy: Copy) -> None:
-        replica = self.by_group[copy.group.name]
+    async def purge_orphans(self, group: str, name: str) -> None:
+        """Delete an orphaned share, or have the orphaned versions of a share treated as withdrawn."""
+        share = self._find_orphan(group, name)
+        replica = self.by_group[group]
         async with replica.lock:
-            if kept_of(copy).is_forgotten:
-                await replica.holder.delete(copy)
+            if share.record.is_orphaned:
+                await replica.inventory.delete(share)
                 return
-            # As if they had been withdrawn. One that is still in place ends when another has replaced it.
-            for manifest_id in forgotten_versions(copy):
-                kept_of(copy).versions[manifest_id].is_purged = True
-            await self._context.catalog.save(copy)
-        replica.look_at_all()
+            for version in share.record.orphaned_versions():
+                version.is_purged = True
+                share.record.withdrawn_authors.add(version.shared_by)
+            await replica.inventory.on_disk(share.save)
+        replica.request_full_round()
 
 
-def _unusable(folder: Path, why: str) -> ConflictError:
+def unusable_folder(folder: Path, why: str) -> ConflictError:
     return ConflictError(
         f"{folder} {why}. Nothing was changed.", code="folder-in-use", hint="Choose a new folder."
     )

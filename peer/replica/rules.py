@@ -1,87 +1,101 @@
-"""What a replica does about one file: claim it, fetch a version, release it, or delete it.
+"""The rules by which a replica claims, downloads, releases and deletes a share.
 
-`replica.py` applies these rules. They do no I/O, so that a simulation can run them for a year.
+They do no I/O, so that a simulation can run them for a year.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Container
 from enum import Enum, auto
 
 from msgspec import Struct
 
 from cluster.api import types as t
-from peer.home.records import ReplicaVersion
+
+
+class StoredVersion(Struct, kw_only=True):
+    """A version that a replica stores, or has begun to download."""
+
+    version_id: int
+    number: int
+    manifest_id: str
+    shared_by: str = ""
+    shared_at: str = ""  # RFC 3339.
+    message: str = ""
+    # The trackers listed the version in this era, at this revision of their state.
+    era: int
+    revision: int
+    is_whole: bool = False  # All its objects are present and intact.
+    was_whole: bool = False
+    is_orphaned: bool = False  # The trackers have lost it, as after a restore from a snapshot.
+    is_purged: bool = False  # It was orphaned, and the user has purged it.
+    # Whether the version was short-lived, so that it may leave the trash early. None until it has a successor.
+    is_intermediate: bool | None = None
+
+    def is_same(self, listed: t.FileView) -> bool:
+        """Whether `listed` is this version. The id alone may have been reused by another cluster."""
+        return (self.version_id, self.manifest_id) == (listed.version_id, listed.manifest_id)
 
 
 class Held(Struct, frozen=True, kw_only=True):
-    """What a replica has of a file."""
+    """What a replica has of a share."""
 
-    exists: bool = False  # it has begun to fetch the file
-    whole: Container[str] = ()  # ids of the manifests of which it has all files
-    was_whole: Container[str] = ()  # and of those that it has had whole; some may be damaged now
-    is_placed: bool = False  # the current version is there as plain files
+    exists: bool = False  # The replica has a record of the share.
+    whole: Container[str] = ()  # The ids of the manifests of which it has every file.
+    was_whole: Container[str] = ()  # The same, including versions that have been damaged since.
     is_released: bool = False
-    has_forgotten: bool = False  # versions that the trackers do not know
+    has_orphans: bool = False
 
 
 class Leave(Enum):
-    RELEASE = auto()  # ask the trackers to end the claim
-    DELETE = auto()  # they have: delete the file, after a wait
+    """The two steps by which a replica gives up an over-replicated share."""
+
+    RELEASE = auto()  # Ask the trackers to end the claim.
+    DELETE = auto()  # The claim has ended. Delete the share after a grace period.
 
 
 class Take(Struct, frozen=True):
-    """Hold the versions from the number `first` on. `fetch` is the next one to get, if any can be got now."""
+    """Store the versions from the number `first` on. `missing` are those still to download, newest first."""
 
     first: int
-    fetch: t.FileView | None
+    missing: list[t.FileView]
 
 
-def decide(
-    assignment: t.AssignmentView, held: Held, may_fetch: Callable[[t.FileView], bool]
-) -> Take | Leave | None:
-    """The current version is fetched first, and then the earlier ones, the newest first."""
-    # The trackers know only what this replica has announced, and nothing of the sound parts of a damaged version.
-    own = (
-        each
-        for each in assignment.versions
-        if each.manifest_id in held.whole or each.manifest_id in held.was_whole
-    )
-    is_needed = held.has_forgotten or not {each.version for each in own} <= set(assignment.covered)
+def decide(assignment: t.AssignmentView, held: Held) -> Take | Leave | None:
+    """Return what a replica should do about a share, or None if there is nothing to do."""
+    # The trackers know only what this replica has announced, and nothing about the intact parts of a damaged version.
+    own_numbers = {
+        version.version
+        for version in assignment.versions
+        if version.manifest_id in held.whole or version.manifest_id in held.was_whole
+    }
+    is_needed = held.has_orphans or not own_numbers <= set(assignment.covered)
     if assignment.under_replicated is None and assignment.over_replicated and not is_needed:
         if assignment.first is not None:
             return Leave.RELEASE
         return Leave.DELETE if held.exists else None
-    firsts = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
-    if assignment.first is None and not held.is_released:  # the trackers have forgotten its claim
-        firsts += [each.version for each in assignment.versions if each.manifest_id in held.whole]
-    if not firsts:
+    candidates = [number for number in (assignment.first, assignment.under_replicated) if number is not None]
+    if assignment.first is None and not held.is_released:
+        # The trackers have lost the claim, because they were restored or the share was deleted for a while.
+        candidates += [
+            version.version for version in assignment.versions if version.manifest_id in held.whole
+        ]
+    if not candidates:
         return None
-    return Take(min(firsts), next(filter(may_fetch, lacking(assignment, held, min(firsts))), None))
+    first = min(candidates)
+    missing = [
+        version
+        for version in reversed(assignment.versions)
+        if version.version >= first and version.manifest_id not in held.whole
+    ]
+    return Take(first, missing)
 
 
-def lacking(assignment: t.AssignmentView, held: Held, first: int) -> Iterator[t.FileView]:
-    """Return the versions that are still to be fetched, the newest first."""
-    current = assignment.versions[-1]
-    return (
-        each
-        for each in reversed(assignment.versions)
-        if each.version >= first
-        and (each.manifest_id not in held.whole or (each is current and not held.is_placed))
-    )
-
-
-def may_interrupt(file: t.FileView, running: t.FileView) -> bool:
-    """Whether a version takes turns with the one that is being fetched. A member's own earlier ones wait."""
-    is_other = file.manifest_id != running.manifest_id
-    return is_other and (file.version > running.version or file.shared_by != running.shared_by)
-
-
-def is_forgotten(version: ReplicaVersion, current: t.FileView, answer: t.AssignmentsResponse) -> bool:
-    """Whether the trackers do not list a version because they have lost their memory of it. Else it was withdrawn."""
+def is_orphaned(version: StoredVersion, head: t.FileView, response: t.AssignmentsResponse) -> bool:
+    """Whether an unlisted version may have been lost by the trackers. Otherwise it was withdrawn or pruned."""
     return not version.is_purged and (
-        version.is_forgotten
-        or version.era != answer.era
-        or version.revision > answer.revision
-        or version.number > current.version
+        version.is_orphaned
+        or version.era != response.era
+        or version.revision > response.revision
+        or version.number > head.version
     )

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import os
 import random
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from peer.replica.directory import SHARES
+from peer.replica.replica import Replica
+from peer.storage.trash import TRASH
 from testkit.files import read, write
 from testkit.peers.devices import GROUP, Device, Devices
 from testkit.waiting import eventually, until
@@ -150,34 +153,46 @@ class Crew:
     # --- controls inside the daemon -------------------------------------------------------------
 
     async def reconcile(self, *users: str) -> None:
-        """Run the periodic check of these replicas twice.
+        """Run the periodic checks of these replicas twice.
 
         Any action that is due has started by the time this returns.
         """
         for user in (*users, *users):
-            await self[user].internals.engine.replicas.by_group[GROUP].try_round(looks_at_all=True)
+            await self.internals(user).scrubber.check()
+            await self.internals(user).run_round(is_full=True)
 
     def advance_clock(self, user: str, seconds: float) -> None:
         """Let time pass for one replica, but not for the trackers."""
-        engine = self[user].internals.engine
-        since = engine.replicas.by_group[GROUP].holder.surplus_since
-        since |= {key: at - seconds for key, at in since.items()}
-        for copy in engine.catalog.copies.values():
-            if (kept := copy.kept) is not None:
-                kept.read_at -= seconds
-                kept.released_at = kept.released_at and kept.released_at - seconds
-                kept.removed_at = kept.removed_at and kept.removed_at - seconds
+        inventory = self.internals(user).inventory
+        since = inventory.over_replicated_since
+        since |= {share_id: at - seconds for share_id, at in since.items()}
+        for record in (share.record for share in inventory.shares.values()):
+            record.scrubbed_at -= seconds
+            record.released_at = record.released_at and record.released_at - seconds
+            record.removed_at = record.removed_at and record.removed_at - seconds
 
     def suspended(self, user: str) -> AbstractAsyncContextManager[None]:
         """Keep a replica from making decisions, while it stays online."""
-        return self[user].internals.engine.replicas.by_group[GROUP].lock
+        return self.internals(user).lock
+
+    def internals(self, user: str) -> Replica:
+        return self[user].internals.engine.replicas.by_group[GROUP]
 
 
 def stored_contents(replica: Path) -> list[bytes]:
-    """Return the contents of all files in a replica's directory, except its marker and unfinished downloads."""
-    tops = (entry for entry in replica.iterdir() if entry.suffix != ".part")
-    paths = (path for top in tops for path in (top, *top.rglob("*")))
-    return sorted(path.read_bytes() for path in paths if path.is_file() and path.name != "replica")
+    """Return the contents of a replica's objects, plain files and trash. Hard links to one file count once."""
+    patterns = (f"{SHARES}/*/objects/*", f"{TRASH}/**/*", "[!.]*", "[!.]*/**/*")
+    contents = {}
+    for path in (path for pattern in patterns for path in replica.glob(pattern)):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            contents[path.stat().st_ino] = path.read_bytes()
+    return sorted(contents.values())
+
+
+def object_with(replica: Path, content: bytes) -> Path:
+    """Return the path of the only object with this content."""
+    (found,) = (path for path in replica.glob(f"{SHARES}/*/objects/*") if path.read_bytes() == content)
+    return found
 
 
 def flip_bit(path: Path, offset: int = 0) -> None:

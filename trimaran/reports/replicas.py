@@ -8,12 +8,24 @@ from .common import Device
 from .sync import SkippedShare
 
 
-class ReplicaFile(Struct, frozen=True, kw_only=True):
-    """A share on a local replica, and the path at which it is stored."""
+class OrphanedShare(Struct, frozen=True, kw_only=True):
+    """A share on a local replica, and the numbers of its versions that the trackers no longer know."""
 
     name: str
-    path: str
-    versions: list[int] = []  # The orphaned versions, which the trackers no longer know.
+    versions: list[int]
+
+
+class ReplicaVersion(Struct, frozen=True, kw_only=True):
+    """A version in a replica's folder. `file_id` distinguishes shares with the same name."""
+
+    name: str
+    file_id: int
+    version: int
+    manifest_id: str
+    shared_by: str
+    shared_at: str  # RFC 3339.
+    message: str
+    is_whole: bool  # Whether all its files were present and intact at the last check.
 
 
 class LocalReplica(Struct, frozen=True, kw_only=True):
@@ -25,15 +37,14 @@ class LocalReplica(Struct, frozen=True, kw_only=True):
     used_bytes: int = 0
     files: int = 0
     # The number of shares that are still to be downloaded.
-    coming: int = 0
+    pending: int = 0
     is_full: bool = False
     skipped: list[SkippedShare] = []
-    elsewhere: list[
-        ReplicaFile
-    ] = []  # Shares stored under a hidden name, because their own is taken or unsafe.
+    # The shares whose plain files are incomplete: a name is taken or unsafe, or the disk has no hard links.
+    export_only: list[str] = []
     # Orphans: shares that the trackers no longer know, as after a restore from a snapshot. They stay until you
     # restore or purge them.
-    forgotten: list[ReplicaFile] = []
+    orphaned: list[OrphanedShare] = []
     reason: str = ""  # Why the replica is stopped. Empty while it works.
     # As in `SyncFolder`; also "not-approved", "replica-removed", "session-ended" or "folder-in-use".
     reason_code: str = ""

@@ -15,8 +15,9 @@ class Replicas(RpcNamespace):
     ) -> r.LocalReplica:
         """Store a replica of a group on this device, in a new or empty folder.
 
-        None keeps the previous value. The defaults are `~/Trimaran/GROUP-kept` and no quota, which is 0. The replica of
-        a member who is no admin counts only after `approve`.
+        The folder of another home's replica is adopted with its history, once that replica is removed from the group.
+        None keeps the previous value. The defaults are `~/Trimaran/GROUP-replica` and no quota, which is 0. The replica of
+        a member who is not an admin counts only after `approve`.
         """
 
     @rpc(web_ui=True)
@@ -30,6 +31,20 @@ class Replicas(RpcNamespace):
     @rpc(web_ui=True, routing=Routing.EACH_CLUSTER)
     def local(self) -> list[r.LocalReplica]:
         """List the replicas on this device."""
+
+    @rpc()
+    def versions(self, folder: AnyPath) -> list[r.ReplicaVersion]:
+        """List the versions in a replica's folder. This needs neither the replica's home nor a tracker."""
+
+    @rpc()
+    def export(
+        self, folder: AnyPath, name: str, output: AnyPath, *, file_id: int | None = None
+    ) -> r.ReplicaVersion:
+        """Copy NAME or NAME@N from a replica's folder to the new path `output`, without its home or a tracker.
+
+        `file_id` selects among shares with the same name. Raises `IntegrityError` if files are missing or corrupt,
+        after copying the others.
+        """
 
     @rpc(web_ui=True)
     def redundancy(self, group: str) -> r.RedundancyStatus:

@@ -1,4 +1,4 @@
-"""RPC handlers for replicas, the redundancy report, and restoring or purging deleted shares.
+"""RPC handlers for replicas, the redundancy report, and listing or purging deleted shares.
 
 A replica is a device that stores a group's files and their history. A group has redundancy if it tolerates the loss
 of any one device: two online replicas on different devices must hold every version, and the trackers must keep their
@@ -21,6 +21,8 @@ from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.errors import translated_errors
 from peer.home.records import GroupKey
+from peer.replica import export
+from peer.replica.replicas import unusable_folder
 from peer.rpc.admin import groups
 from peer.rpc.folders import require_folder
 from peer.rpc.host import Host, handles
@@ -42,7 +44,7 @@ from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.rpc.files import Files
 from trimaran.rpc.replicas import Replicas
-from trimaran.values import parse_shared_name
+from trimaran.values import parse_shared_name, split_version
 
 WAIT_SECONDS: Final = 0.25  # The initial polling interval of `share --wait`.
 WAIT_SECONDS_MAX: Final = 2.0
@@ -55,24 +57,27 @@ NODE_SECONDS_MAX: Final = 2.0
 
 
 @handles(Replicas.add)
-async def keep(
+async def add_replica(
     host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
 ) -> r.LocalReplica:
     engine = await host.engine()
     with translated_errors():
         await engine.agent.ensure_token(group)
     key = GroupKey(group, engine.agent.credentials.require_group_id(group))
-    folder = folder or engine.replicas.folder_of(key) or Path(f"~/Trimaran/{group}-kept").expanduser()
+    folder = folder or engine.replicas.folder_of(key) or Path(f"~/Trimaran/{group}-replica").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await asyncio.to_thread(require_folder, folder)
-    await engine.replicas.check_folder(key, folder)
+    replica_peer_ids = {replica.peer_id for replica in (await replicas(host, group)).replicas}
+    await engine.replicas.check_folder(key, folder, replica_peer_ids)
+    if any(folder.is_relative_to(copy.path) for copy in engine.sync.copies.by_id.values()):
+        raise unusable_folder(folder, "is in a shared or downloaded folder")
     # Fail before the group relies on the replica.
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
     await host.write(c.PutReplica(group, engine.peer_id))
     if quota_bytes is None:
         before = engine.replicas.by_group.get(group)
-        quota_bytes = before.keeping.quota_bytes if before is not None else 0
-    return await engine.replicas.keep(key, folder, quota_bytes)
+        quota_bytes = before.config.quota_bytes if before is not None else 0
+    return await engine.replicas.add(key, folder, quota_bytes)
 
 
 @handles(Replicas.remove)
@@ -90,12 +95,24 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
         )
     with suppress(NotFoundError, DeniedError):  # The trackers have already removed the replica.
         await host.write(c.RemoveReplica(group, engine.peer_id))
-    await engine.replicas.unkeep(group)
+    await engine.replicas.remove(group)
 
 
 @handles(Replicas.local)
-async def kept(host: Host) -> list[r.LocalReplica]:
+async def local_replicas(host: Host) -> list[r.LocalReplica]:
     return await (await host.session()).kept()
+
+
+@handles(Replicas.versions)
+async def stored_versions(host: Host, folder: Path) -> list[r.ReplicaVersion]:
+    return await asyncio.to_thread(export.list_versions, folder)
+
+
+@handles(Replicas.export)
+async def export_version(
+    host: Host, folder: Path, name: str, output: Path, file_id: int | None
+) -> r.ReplicaVersion:
+    return await asyncio.to_thread(export.export_version, folder, *split_version(name), file_id, output)
 
 
 # --- the replicas of a group ----------------------------------------------------------------------
@@ -402,7 +419,7 @@ async def wait_for_replicas(
             while True:
                 with suppress(UnavailableError):
                     answer = await host.read(t.ListCopies(group, name, version=shared.version))
-                    if _is_kept(shared, answer, engine.agent.announcer.machine):
+                    if _is_replicated(shared, answer, engine.agent.announcer.machine):
                         return msgspec.structs.replace(shared, replicas=answer.copies.kept)
                     waiting = await _progress(host, shared, answer)
                 on_progress(waiting)
@@ -434,7 +451,7 @@ def _published(queued: r.ShareResult, task: asyncio.Task[r.ShareResult | Excepti
     return outcome
 
 
-def _is_kept(shared: r.ShareResult, answer: t.CopiesResponse, machine: str) -> bool:
+def _is_replicated(shared: r.ShareResult, answer: t.CopiesResponse, machine: str) -> bool:
     """Return whether enough replicas hold the version. Raises `ConflictError` if waiting cannot help.
 
     `machine` is the machine id of this device.
@@ -502,24 +519,13 @@ async def removed(host: Host, group: str) -> list[t.RemovedView]:
     return [file for file in (await host.read(t.ListRemoved(group))).files if not file.purged]
 
 
-async def restore_deleted(
-    host: Host, group: str, name: str, file_id: int | None, orphaned: bool
-) -> t.FileView:
-    """Restore a deleted share. `orphaned` republishes one that only this device's replica still knows."""
-    if orphaned:
-        own = (await host.engine()).replicas
-        return await own.publish_forgotten(own.forgotten(group, name))
-    return (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
-
-
 @handles(Client.purge)
 async def purge(
     host: Host, shared: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
 ) -> r.Done:
     group, name = parse_shared_name(shared)
     if orphaned:
-        own = (await host.engine()).replicas
-        await own.delete_forgotten(own.forgotten(group, name))
+        await (await host.engine()).replicas.purge_orphans(group, name)
         return r.Done(revision=None)
     done = await host.write(c.PurgeFile(group, name, file_id=file_id))
     return r.Done(revision=done.revision)

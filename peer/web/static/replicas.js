@@ -56,7 +56,7 @@ function AddReplicaDialog({ group, onClose }) {
     <p>A replica stores the group's files and their history. Use a device that is usually online.
       ${!isAdmin(group) && " An admin must approve the replica."}</p>
     <div class="row keep-folder"><label class="grow">A new or empty folder<input autocomplete="off" value=${folder}
-        placeholder=${`~/Trimaran/${group.name}-kept`} onInput=${(event) => setFolder(event.target.value)}/></label>
+        placeholder=${`~/Trimaran/${group.name}-replica`} onInput=${(event) => setFolder(event.target.value)}/></label>
       <button type="button" onClick=${() => setChoosing(true)}>Choose…</button></div>${outcome}
     <div class="buttons"><button type="button" onClick=${() => onClose()}>Cancel</button>
       <button class="main" disabled=${busy}>Add replica</button></div></form><//>
@@ -64,7 +64,7 @@ function AddReplicaDialog({ group, onClose }) {
       isChoosing &&
       html`<${FilePicker} title="Choose a location for the replica"
       text="A new folder is created inside the one that you choose."
-      confirmLabel="Store in" onChosen=${({ path }) => setFolder(`${path}/${group.name}-kept`)} onClose=${() => setChoosing(false)}/>`
+      confirmLabel="Store in" onChosen=${({ path }) => setFolder(`${path}/${group.name}-replica`)} onClose=${() => setChoosing(false)}/>`
     }`;
 }
 

@@ -74,7 +74,7 @@ async def test_a_slow_version_blocks_no_earlier_one_of_another_member(crew: Crew
     await crew.start("eve")
     await crew["eve"].limit(upload=4096)
     await crew.share(write(crew.directory / "eve" / "plan", data=BIG), "eve", wait=False, force=True)
-    await crew["ben"].until_transfers(lambda rows: [row.version for row in rows] == [2])
+    await crew["ben"].until_transfers(lambda rows: 2 in [row.version for row in rows])
     await crew["ana"].limit(upload=0)
     await crew.until_replicated("plan", 1, 0)
 
@@ -115,6 +115,21 @@ async def test_a_slow_file_with_the_same_content_blocks_no_other(crew: Crew) -> 
         )
     await crew.reconcile("ben")
     await crew.until_replicated("thesis", 1)
+
+
+async def test_versions_with_common_content_are_not_downloaded_twice(crew: Crew) -> None:
+    await crew["ana"].call(lambda client: client.groups.config("boats", {"editors": "all"}))
+    for user in ("ana", "eve"):
+        await (await crew.start(user)).limit(upload=2 << 20)
+        await crew.share(
+            write(crew.directory / user / "plan", data=BIG, notes=user.encode()), user, wait=False, force=True
+        )
+    await crew.add_replica("ben")
+    await crew.until_replicated("plan", 1, 1)
+    uploaded_bytes = [
+        row.uploaded_bytes for user in ("ana", "eve") for row in await crew[user].transfers.list()
+    ]
+    assert sum(uploaded_bytes) < 1.5 * len(BIG)
 
 
 async def test_a_file_that_changes_faster_than_it_downloads_is_replicated(crew: Crew) -> None:

@@ -10,11 +10,9 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
-from peer.home.records import ReplicaVersion
-from peer.replica.holder import Holder
-from peer.replica.rules import Held, Leave, decide, is_forgotten
+from peer.replica.rules import Held, Leave, StoredVersion, decide, is_orphaned
 from testkit.files import write
-from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, flip_bit, stored_contents
+from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, object_with, stored_contents
 from testkit.waiting import until
 
 
@@ -32,7 +30,7 @@ def version(number: int) -> t.FileView:
         ({"first": 1}, {}, Leave.RELEASE),
         ({"over_replicated": False}, {}, None),
         ({"under_replicated": 1}, {}, None),
-        ({}, {"has_forgotten": True}, None),
+        ({}, {"has_orphans": True}, None),
         ({}, {"whole": {"m1", "m2"}}, None),  # This peer has not announced version 1 yet.
         ({}, {"was_whole": {"m1"}}, None),  # This peer has the intact parts of version 1.
     ],
@@ -48,21 +46,21 @@ def test_a_replica_releases_only_what_others_hold(
         over_replicated=True,
         covered=[2],
     )
-    released = Held(exists=True, whole={"m2"}, is_placed=True, is_released=True)
-    decision = decide(replace(over_replicated, **assignment), replace(released, **held), lambda _: True)
+    released = Held(exists=True, whole={"m2"}, is_released=True)
+    decision = decide(replace(over_replicated, **assignment), replace(released, **held))
     assert (decision if isinstance(decision, Leave) else None) is expected
 
 
-@pytest.mark.parametrize("change", [{"is_forgotten": True}, {"era": 1}, {"revision": 11}, {"number": 3}])
+@pytest.mark.parametrize("change", [{"is_orphaned": True}, {"era": 1}, {"revision": 11}, {"number": 3}])
 def test_an_unlisted_version_counts_as_withdrawn_only_if_the_trackers_must_know_it(
     change: dict[str, Any],
 ) -> None:
     answer = t.AssignmentsResponse(
         assignments=[], answered=0, era=0, patience_seconds=1, silence_seconds=1, revision=10
     )
-    withdrawn = ReplicaVersion(number=1, era=0, revision=10)
-    assert not is_forgotten(withdrawn, version(2), answer)
-    assert is_forgotten(replace(withdrawn, **change), version(2), answer)
+    withdrawn = StoredVersion(version_id=1, number=1, manifest_id="m1", era=0, revision=10)
+    assert not is_orphaned(withdrawn, version(2), answer)
+    assert is_orphaned(replace(withdrawn, **change), version(2), answer)
 
 
 async def test_a_released_file_is_retained_for_a_day_and_ten_minutes_of_uptime(crew: Crew) -> None:
@@ -148,7 +146,7 @@ async def test_the_30_days_of_a_removed_file_are_never_cut_short(
     assert await stays(), "the trackers have forgotten it"
 
 
-async def test_a_withdrawal_spares_other_versions_and_a_purge_spares_working_copies(crew: Crew) -> None:
+async def test_a_withdrawal_spares_other_versions_and_a_purge_spares_local_changes(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     model = crew.directory / "model"
     await crew.share(write(model, common=b"common", notes=b"1"))
@@ -163,17 +161,17 @@ async def test_a_withdrawal_spares_other_versions_and_a_purge_spares_working_cop
     await until(is_emptied)
     assert stored_contents(folder) == [b"2", b"3", b"common"]
 
-    await crew["ana"].rm("boats/model")
-    await crew.reconcile("ben")
-    (notes,) = folder.glob(".trimaran-kept-*/notes")
+    notes = folder / "model/notes"
     notes.chmod(0o644)
     notes.write_bytes(b"edited here")
+    await crew["ana"].unshare("boats/model", force=True)
+    await crew["ana"].rm("boats/model")
     await crew["ana"].purge("boats/model")
     await crew.reconcile("ben")
     assert stored_contents(folder) == [b"edited here"]
 
 
-async def test_a_withdrawn_version_that_is_still_in_place_stays_with_its_removed_file(crew: Crew) -> None:
+async def test_a_withdrawn_version_outlives_the_deletion_of_its_share(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share(model := write(crew.directory / "model", notes=b"1"))
     await crew["ben"].stop()
@@ -187,20 +185,31 @@ async def test_a_withdrawn_version_that_is_still_in_place_stays_with_its_removed
     assert stored_contents(folder) == [b"1"]
 
 
-async def test_a_duplicate_stays_if_the_other_is_corrupt(crew: Crew, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def nothing(*_: object) -> None: ...
+async def test_a_reverted_version_survives_the_withdrawal_of_its_original(crew: Crew) -> None:
+    await crew.add_replica("ben")
+    first, _ = await crew.share_two_versions()
+    await crew["ana"].unshare("boats/model")
+    await crew.devices.promote("ben")
+    async with crew.suspended("ben"):
+        await crew["ben"].restore("boats/model@1")
+        await crew["ben"].rm("boats/model@1")
+    await crew.reconcile("ben")
+    await crew.until_replicated("model", 1, 1)
+    assert await crew.fetch("model") == first
 
-    tidy = Holder.tidy
-    monkeypatch.setattr(Holder, "tidy", nothing)
+
+async def test_no_object_is_retired_while_another_manifest_is_unreadable(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
-    for content in (b"a", b"b", b"a"):
-        await crew.share(write(crew.directory / "model", notes=content))
-    await until(lambda: (folder / "model/notes").read_bytes() == b"a")
-    replica = crew["ben"].internals.engine.replicas.by_group["boats"]
-    async with replica.lock:  # This prevents the repair.
-        flip_bit(folder / "model/notes")
-        await tidy(replica.holder, *replica.holder.copies.values())
-        assert b"a" in stored_contents(folder)
+    await crew.share(model := write(crew.directory / "model", common=b"common", notes=b"1"))
+    second = await crew.share(write(model, notes=b"2"))
+    await crew["ben"].stop()
+    await crew["ana"].unshare("boats/model")
+    await crew["ana"].rm("boats/model@1")
+    for root in (folder, crew["ben"].home):
+        next(root.rglob(second.manifest_id)).write_bytes(b"corrupt")
+    await crew.start("ben")
+    await crew.reconcile("ben")
+    assert object_with(folder, b"common").exists()
 
 
 async def test_a_new_group_with_the_same_name_cannot_delete_the_files(crew: Crew) -> None:

@@ -25,7 +25,7 @@ async def test_the_replica_of_an_empty_group_learns_how_often_it_must_check(tmp_
         ana = await devices.add("ana")
         await ana.replicas.add("boats", tmp_path / "replica")
         patience_seconds = devices.trackers[0].service.copy_counter("boats").claim_timeout_ms / 1000
-        assert await ana.internals.engine.replicas.by_group["boats"].try_round() < patience_seconds
+        assert await ana.internals.engine.replicas.by_group["boats"].run_round() < patience_seconds
 
 
 async def test_a_replica_whose_session_has_ended_says_how_to_log_in(crew: Crew) -> None:

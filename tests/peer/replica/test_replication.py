@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.replica import replica
-from peer.storage.trash import TRASH
+from peer.replica import downloads
+from peer.replica.directory import SHARES
 from state_machine import limits
 from testkit.files import corrupt, read, write
 from testkit.peers.devices import fails, fast
-from testkit.peers.replicas import BIG, DAY_MS, DAY_SECONDS, Crew, flip_bit, stored_contents
+from testkit.peers.replicas import BIG, DAY_MS, DAY_SECONDS, Crew, flip_bit, object_with, stored_contents
 from testkit.waiting import eventually, until
 from trimaran.errors import Exit, TrimaranError
 
@@ -72,12 +72,13 @@ async def test_a_working_copy_on_a_replica_device_does_not_count_as_a_replica(cr
     folder = await crew.add_replica("ana")
     await crew.add_replica("ben")
     first, second = await crew.share_two_versions()
-    assert (folder / "model/more").stat().st_nlink == 1
+    assert not (folder / "model/more").samefile(crew.directory / "model/more")
     await crew["ana"].unshare("boats/model")
     shutil.rmtree(crew.directory / "model")
     await crew["ben"].stop()
     assert (await crew.fetch("model@1"), await crew.fetch("model")) == (first, second)
     await fails("kept", crew["ana"].share(folder / "model", replace=True))
+    await fails("kept", crew["ana"].share(folder / "model/more"))
     await fails("kept", crew["ana"].get("boats/model", folder, replace=True))
     assert await crew["ana"].trash.empty() == []
 
@@ -90,7 +91,7 @@ async def test_a_day_offline_triggers_re_replication_and_the_extra_copy_is_relea
     await crew["ben"].stop()
     crew.backdate_shutdown("ben", DAY_MS * 14 // 24)
     await crew.reconcile("dan")
-    assert (stored_contents(spare), (await crew.report("dan")).coming) == ([], 0)
+    assert (stored_contents(spare), (await crew.report("dan")).pending) == ([], 0)
 
     crew.backdate_shutdown("ben", DAY_MS // 2)
     assert await crew.replica_counts("model") == [1, 1]
@@ -162,7 +163,7 @@ async def test_losing_access_deletes_nothing_on_a_replica(crew: Crew, end: str) 
 async def test_a_monthly_scrub_finds_bit_rot_and_repairs_it_from_two_corrupt_copies(
     crew: Crew, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica, "PARTS_FACTOR", 1)
+    monkeypatch.setattr(downloads, "NO_SEEDER_RETRY_FACTOR", 1)
     for user in ("ben", "cho"):
         await crew.start(user, timings=fast(rescan_seconds=0.2))
     folders = [await crew.add_replica("ben"), await crew.add_replica("cho")]
@@ -171,7 +172,7 @@ async def test_a_monthly_scrub_finds_bit_rot_and_repairs_it_from_two_corrupt_cop
     sound = stored_contents(folders[0])
     for folder, offset in zip(folders, (0, len(BIG) - 1), strict=True):
         flip_bit(folder / "model/weights", offset)
-        flip_bit(next((folder / TRASH).glob("*-weights")), offset)
+        flip_bit(object_with(folder, BIG), offset)
     for user in ("ben", "cho"):
         crew.advance_clock(user, 30 * DAY_SECONDS + 1)
 
@@ -208,7 +209,7 @@ async def test_verify_reads_the_history_too(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share_two_versions()
     await crew["ben"].verify("boats/model")
-    corrupt(next((folder / TRASH).glob("*-notes")))
+    corrupt(object_with(folder, b"first"))
     with pytest.raises(TrimaranError) as damaged:
         await crew["ben"].verify("boats/model")
     assert damaged.value.exit_code == Exit.INTEGRITY
@@ -244,7 +245,7 @@ async def test_an_admin_restores_a_removed_file_with_its_history(crew: Crew, mea
         assert read(folder / "other") == {"notes": b"other"}
 
 
-async def test_a_removed_file_can_be_restored_only_while_a_replica_has_it(crew: Crew) -> None:
+async def test_the_trackers_know_which_replicas_have_a_removed_file(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share(write(crew.directory / "model", notes=b"1"))
     await crew["ana"].rm("boats/model")
@@ -255,9 +256,7 @@ async def test_a_removed_file_can_be_restored_only_while_a_replica_has_it(crew: 
         return [replica.user for replica in file.replicas]
 
     await crew["ben"].replicas.remove("boats")
-    with pytest.raises(TrimaranError) as rejected:
-        await crew["ana"].restore("boats/model")
-    assert (rejected.value.exit_code, await holders()) == (Exit.CONFLICT, [])
+    assert await holders() == []
     await crew.add_replica("ben")
     await crew.reconcile("ben")
     assert await holders() == ["ben"]
@@ -297,7 +296,7 @@ async def test_a_replica_does_not_serve_a_removed_file_by_its_hash(crew: Crew) -
     await until(lambda: not (crew.replica("ben") / "model").exists())
     manifest = engine.store.manifest(shared.manifest_id)
     assert manifest is not None
-    group = engine.replicas.by_group["boats"].keeping.group
+    group = engine.replicas.by_group["boats"].config.group
     assert engine.store.places(group, [manifest.files[0].file_hash]) == {}
 
 
@@ -307,7 +306,6 @@ async def test_a_removed_file_is_deleted_when_purged_or_after_30_days_by_both_cl
         await crew.share(write(crew.directory / name, notes=name.encode()))
         await crew["ana"].rm(f"boats/{name}")
     await crew["ana"].purge("boats/purged")
-    await until(lambda: not (folder / "old").exists() and not list(folder.glob("*/notes"))[1:])
     await crew.reconcile("ben")
     assert stored_contents(folder) == [b"old"]
 
@@ -327,7 +325,7 @@ async def test_a_withdrawn_version_becomes_ordinary_trash_and_a_revert_uses_no_s
     folder = await crew.add_replica("ben")
     first, second = await crew.share_two_versions()
     await crew["ana"].restore("boats/model@1")
-    await until(lambda: (folder / "model/notes").exists() and len(list((folder / TRASH).iterdir())) == 2)
+    await until(lambda: (folder / "model/notes").exists() and not (folder / "model/more").exists())
     assert stored_contents(folder) == sorted({*first.values(), *second.values()})
     assert await crew["ben"].trash.list() == []
     await crew["ana"].rm("boats/model@2")
@@ -357,9 +355,9 @@ async def test_orphaned_versions_are_retained_and_can_be_republished(crew: Crew)
     await until(lambda: (folder / "model/notes").read_bytes() == b"1")
     crew.advance_clock("ben", 100 * DAY_SECONDS)
     await crew.reconcile("ben")
-    forgotten = [(share.name, share.versions) for share in (await crew.report("ben")).forgotten]
-    assert forgotten == [("later", [1]), ("model", [2, 3])]
-    assert set(stored_contents(folder)) == {b"1", b"2", b"3", b"later"}  # A file may briefly exist twice.
+    orphaned = [(share.name, share.versions) for share in (await crew.report("ben")).orphaned]
+    assert orphaned == [("later", [1]), ("model", [2, 3])]
+    assert set(stored_contents(folder)) == {b"1", b"2", b"3", b"later"}
 
     await crew.devices.promote("ben")
     last = await crew["ben"].restore("boats/model", orphaned=True)
@@ -368,7 +366,7 @@ async def test_orphaned_versions_are_retained_and_can_be_republished(crew: Crew)
     assert await crew.fetch(f"model@{last.version - 1}") == {"notes": b"2"}
     assert await crew.fetch("later") == {"notes": b"later"}
     await until(lambda: (folder / "later/notes").exists())
-    assert (await crew.report("ben")).forgotten == []
+    assert (await crew.report("ben")).orphaned == []
 
 
 async def forget_what_follows_version_1(crew: Crew, *replicas: str) -> None:
@@ -389,11 +387,11 @@ async def forget_what_follows_version_1(crew: Crew, *replicas: str) -> None:
         await crew.start(user)
     await crew.reconcile(*replicas)
     for user in replicas:
-        assert await forgotten(crew, user) == [("later", [1]), ("model", [2])]
+        assert await orphans(crew, user) == [("later", [1]), ("model", [2])]
 
 
-async def forgotten(crew: Crew, user: str) -> list[tuple[str, list[int]]]:
-    return [(share.name, share.versions) for share in (await crew.report(user)).forgotten]
+async def orphans(crew: Crew, user: str) -> list[tuple[str, list[int]]]:
+    return [(share.name, share.versions) for share in (await crew.report(user)).orphaned]
 
 
 async def test_a_version_republished_by_one_replica_is_not_orphaned_at_another(crew: Crew) -> None:
@@ -406,11 +404,13 @@ async def test_a_version_republished_by_one_replica_is_not_orphaned_at_another(c
 
     async def is_settled() -> bool:
         await crew.reconcile("cho")
-        return not await forgotten(crew, "cho")
+        return not await orphans(crew, "cho")
 
     await until(is_settled)
     await crew.reconcile("cho")
-    (old_copy,) = folder.glob(".trimaran-kept-*")
+    (old_id,) = crew.internals("cho").inventory.republished
+    old_copy = folder / SHARES / str(old_id)
+    assert old_copy.exists()
     crew.advance_clock("cho", 2 * DAY_SECONDS)
     await crew.reconcile("cho")
     assert (old_copy.exists(), read(folder / "later")) == (False, {"notes": b"later"})
@@ -473,7 +473,7 @@ async def test_a_replica_directory_of_an_older_build_is_rejected_and_untouched(c
     assert {path: path.is_file() and path.read_bytes() for path in old.rglob("*")} == before
 
 
-async def test_unsafe_paths_are_stored_under_hidden_names_and_renames_are_followed(
+async def test_unsafe_paths_are_stored_but_not_shown_and_renames_are_followed(
     crew: Crew,
 ) -> None:
     folder = await crew.add_replica("ben")
@@ -487,11 +487,14 @@ async def test_unsafe_paths_are_stored_under_hidden_names_and_renames_are_follow
         await crew["ana"].mv(f"boats/{old}", new)
     await crew.start("ben")
     await crew.reconcile("ben")
-    assert {path.name for path in folder.iterdir() if not path.name.startswith(".trimaran")} == {"a", "b"}
+    assert {path.name for path in folder.iterdir()} == {".trimaran", "a", "b", "project"}
     assert (read(folder / "a"), read(folder / "b")) == ({"notes": b"b"}, {"notes": b"a"})
-    elsewhere = {share.name: Path(share.path) for share in (await crew.report("ben")).elsewhere}
-    assert (elsewhere["project"] / ".vscode/tasks.json").read_bytes() == b"run"
-    assert read(elsewhere[".git"]) == {"pre": b"run"}
+    assert list((folder / "project").iterdir()) == []
+    assert (await crew.report("ben")).export_only == [".git", "project"]
+    assert (await crew.fetch("project"), await crew.replica_counts(".git")) == (
+        {".vscode/tasks.json": b"run"},
+        [1],
+    )
 
 
 async def test_the_last_copies_of_a_device_are_named(crew: Crew) -> None:
@@ -540,9 +543,8 @@ async def test_a_replica_that_has_just_started_deletes_nothing(crew: Crew) -> No
     folder = await crew.released_by_ben()
     await crew["ben"].stop()
     await crew.start("ben")
-    for copy in crew["ben"].internals.engine.catalog.copies.values():
-        assert copy.kept is not None
-        copy.kept.released_at = 1.0
+    for share in crew.internals("ben").inventory.shares.values():
+        share.record.released_at = 1.0
     await crew.reconcile("ben")
     assert stored_contents(folder)
 
@@ -561,7 +563,7 @@ async def test_an_old_record_of_a_removal_does_not_cover_later_versions(crew: Cr
     crew.trackers.restore(snapshot)
     await crew["ana"].purge("boats/model")
     await crew.reconcile("ben")
-    assert [share.versions for share in (await crew.report("ben")).forgotten] == [[2]]
+    assert [share.versions for share in (await crew.report("ben")).orphaned] == [[2]]
     assert b"2" in stored_contents(folder)
     await crew["ben"].purge("boats/model", orphaned=True)
     await crew.reconcile("ben")
@@ -573,13 +575,14 @@ async def test_a_replica_without_space_for_a_new_version_gives_up_its_assignment
     model = write(crew.directory / "model", notes=b"1")
     await crew.share(model)
     await crew.share(write(model, weights=BIG), wait=False)
-    own = crew["ben"].internals.engine.replicas.by_group["boats"]
+    own = crew.internals("ben").downloads
     claims = crew.trackers[0].machine.state.claims
-    await until(lambda: own._obstacles)
+    await until(lambda: any(own.failures.values()))
     before = [dict(rows) for _, rows in claims.items()]
-    own._obstacles.clear()  # This is the state a minute later.
+    for share_id, failures in own.failures.items():
+        own.retry_now(share_id, *failures)  # This is the state a minute later.
     await crew.reconcile("ben")
-    await until(lambda: own._obstacles)
+    await until(lambda: not own.jobs)
     assert [dict(rows) for _, rows in claims.items()] == before
     await crew.reconcile("ben")
     assert (await crew.report("ben")).is_full
@@ -603,12 +606,11 @@ async def test_all_versions_count_again_when_the_disk_is_back(crew: Crew) -> Non
     await crew.share(model)
     await crew.share(write(model, notes=b"2"))
     await crew["ana"].unshare("boats/model")
-    watch = crew["ben"].internals.engine.source_watch
     away = folder.rename(crew.directory / "away")
-    await watch.look()
+    await crew.reconcile("ben")
     await crew.until_replicated("model", 0, 0)
     away.rename(folder)
-    await watch.look()
+    await crew.reconcile("ben")
     await crew.until_replicated("model", 1, 1)
 
 
@@ -616,21 +618,12 @@ async def test_all_versions_count_again_when_the_disk_is_back(crew: Crew) -> Non
 async def test_a_modified_history_file_counts_only_if_it_is_intact(crew: Crew, content: bytes) -> None:
     folder = await crew.add_replica("ben")
     await crew.share_two_versions()
-    (path,) = (folder / TRASH).glob("*-notes")
+    await crew["ana"].unshare("boats/model")
+    path = object_with(folder, b"first")
     path.chmod(0o644)
     path.write_bytes(content)
     await crew.reconcile("ben")
-    await until(lambda: not content or not path.exists())
     await crew.until_replicated("model", int(bool(content)), 1)
-
-
-async def test_sharing_from_inside_a_replica_does_not_move_the_file(crew: Crew) -> None:
-    folder = await crew.add_replica("ben")
-    _, second = await crew.share_two_versions()
-    await crew.share(folder / "model/more", "ben", wait=False)
-    await crew.until_replicated("more", 1)
-    await crew.reconcile("ben")
-    assert read(folder / "model") == second
 
 
 async def test_a_home_does_not_take_the_directory_of_another_replica(crew: Crew) -> None:

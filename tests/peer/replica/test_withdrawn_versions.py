@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from peer.manifest import Manifest
+from peer.storage.store import existing
 from peer.storage.trash import TRASH
 from state_machine import limits
 from state_machine.commands import PublishVersion
@@ -82,7 +83,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
     if role == "replica":
         await crew.add_replica("ben")
     else:
-        await ben.sync.add("boats", directory)
+        await ben.sync.add("boats", directory, mode="receive-only")
     for content in (b"secret", b"clean"):
         await crew.share(write(crew.directory / "model", common=b"common", cfg=content), wait=False)
         await arrives(directory / "model/cfg", content)
@@ -106,5 +107,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
         )
         assert (directory / "model/cfg").read_bytes() == b"clean"
         engine, secret = ben.internals.engine, manifest.find("cfg")
-        group = next(engine.catalog.all_offers()).group
-        assert secret is not None and not engine.store.index.places(group, [secret.file_hash])
+        view = engine.agent.views.named("boats")
+        assert view is not None and secret is not None
+        places = engine.store.places(view.key, [secret.file_hash]).get(secret.file_hash, [])
+        assert not existing(places)

@@ -159,7 +159,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(anas, "Store in disk").click()
     await button(anas, "Add replica").click()
     await redundancy.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
-    assert (home_folder / "disk" / "boats-kept").is_dir()
+    assert (home_folder / "disk" / "boats-replica").is_dir()
 
     bens = await people_of(browser, await ben.ui())
     await button(bens, "Invite").click()

@@ -53,7 +53,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert "logged in as ben" in joined.stdout and "replica add crew" not in joined.stderr
     # Cho's device is a fresh server. One invite and one confirmation are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
-    assert "logged in as ana" in said and "crew-kept: " in said and "approval" not in said
+    assert "logged in as ana" in said and "crew-replica: " in said and "approval" not in said
     assert "You can switch this device off." in ana.run("share", str(film), "--wait").stdout
     wait_until(lambda: redundancy(ana) == "crew: tolerates the loss of one device", 60, "three trackers")
 

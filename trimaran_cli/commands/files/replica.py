@@ -13,7 +13,7 @@ from trimaran.formatting import format_count, format_names, format_size, format_
 from trimaran.hints import command_line
 from trimaran.home import has_tracker
 from trimaran.reports import JoinResult, LocalReplica, Replica
-from trimaran.values import parse_size
+from trimaran.values import parse_size, split_version
 from trimaran_cli.client import CommandClient, show_each_cluster
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name, check_not_empty
 from trimaran_cli.commands.common.impact import dry_run
@@ -31,7 +31,7 @@ app = App(name="replica", help="Store a group's files on several devices, for re
 def add(
     group: GroupName,
     folder: Annotated[
-        str, Parameter(name="DIR", help="A new or empty folder. Defaults to ~/Trimaran/GROUP-kept.")
+        str, Parameter(name="DIR", help="A new or empty folder. Defaults to ~/Trimaran/GROUP-replica.")
     ] = "",
     /,
     *,
@@ -45,7 +45,7 @@ def add(
     peers. Nothing is erased if you are removed from the group or the group is deleted.
 
     The replica of a member who is not an admin counts after `replica approve`. Run this command again to change the
-    quota, or after moving DIR.
+    quota, after moving DIR, or to adopt the DIR of a lost device.
 
     For example:
 
@@ -142,6 +142,55 @@ def approve(
     Output.of(common).result(done, f"Approved the replica of {group} on {device}.")
 
 
+@app.command
+def export(
+    folder: Annotated[str, Parameter(name="DIR", help="The folder of a replica.")],
+    name: Annotated[
+        str | None,
+        Parameter(name="NAME", help="A share, or with @N one of its versions. Without it, list them."),
+    ] = None,
+    /,
+    *,
+    output: Annotated[
+        str | None,
+        Parameter(name=["--output", "-o"], metavar="PATH", help="The new file or folder. Defaults to NAME."),
+    ] = None,
+    file_id: Annotated[int | None, Parameter(metavar="ID", help="Which share of this name.")] = None,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Recover a version from a replica's folder.
+
+    This needs neither the replica's home nor a tracker. Every file is verified.
+
+    For example:
+
+        trimaran replica export /mnt/backup/crew
+        trimaran replica export /mnt/backup/crew model@3 -o model
+    """
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        if name is not None:
+            output = output or split_version(name)[0]
+            version = client.replicas.export(folder, name, output, file_id=file_id)
+            out.result(version, f"Exported version {version.version} of {version.name} to {output}.")
+            return
+        versions = client.replicas.versions(folder)
+    rows = [
+        (
+            version.name,
+            version.file_id,
+            version.version,
+            version.shared_by,
+            format_time(version.shared_at),
+            "yes" if version.is_whole else "no",
+            version.message,
+        )
+        for version in versions
+    ]
+    columns = ("NAME", "ID", "VERSION", "SHARED BY", "WHEN", "COMPLETE", "MESSAGE")
+    out.result_table(versions, columns, rows, empty=f"The replica in {folder} is empty.")
+
+
 def _state(replica: Replica) -> str:
     if not replica.accepted:
         return "awaiting approval"
@@ -161,16 +210,19 @@ def _print_local(out: Output, reports: list[LocalReplica]) -> None:
             replica_summary(report),
             *(f"  {line}" for line in replica_problems(report)),
             *(f"  skipped: {share.name}: {share.why}" for share in report.skipped[:SHOWN_MAX]),
-            *(f"  {share.name} is in {share.path}" for share in report.elsewhere[:SHOWN_MAX]),
+            *(
+                f"  incomplete as plain files: {name}. To copy it out: {command_line('replica export', report.folder, name)}"
+                for name in report.export_only[:SHOWN_MAX]
+            ),
         )
-        if max(len(report.skipped), len(report.elsewhere), len(report.forgotten)) > SHOWN_MAX:
+        if max(len(report.skipped), len(report.export_only), len(report.orphaned)) > SHOWN_MAX:
             out.lines("  and more; --json lists all")
 
 
 def replica_summary(report: LocalReplica) -> str:
     """Return one line with the location, contents and size of a replica on this device."""
     quota = f" of {format_size(report.quota_bytes)}" if report.quota_bytes else ""
-    pending = f", {report.coming} pending" if report.coming else ""
+    pending = f", {report.pending} pending" if report.pending else ""
     shares = format_count(report.files, "share")
     return f"{report.group} in {report.folder}: {shares}{pending}, {format_size(report.used_bytes)}{quota}"
 
@@ -183,7 +235,7 @@ def replica_problems(report: LocalReplica) -> list[str]:
         lines.append(
             f"{group}: full. Free disk space, or raise the quota: {command_line('replica add', group, quota='SIZE')}"
         )
-    for orphan in report.forgotten[:SHOWN_MAX]:
+    for orphan in report.orphaned[:SHOWN_MAX]:
         shared = f"{group}/{orphan.name}"
         lines.append(
             f"{shared}: the trackers have lost version {format_names(list(map(str, orphan.versions)))}. "

@@ -1,0 +1,161 @@
+"""The on-disk format of a replica. The directory describes itself, and needs neither the home nor the trackers.
+
+    DIR/NAME                                   the newest stored version, as read-only hard links to its objects
+    DIR/.trimaran/replica                      the group, and the peer that uses the directory
+    DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
+    DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version
+    DIR/.trimaran/shares/ID/objects/HASH       the content of each file, named by its file hash
+    DIR/.trimaran/trash/                       content that has left the history, and local changes
+
+Each share has its own objects, so deleting one share can never damage another. A version is recorded before any of its
+objects arrive, so every object belongs to a recorded version. All functions block, and raise OSError.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from cluster.api.durable_files import sync_folder, write_durably
+from peer.home.records import GroupKey
+from peer.manifest import Manifest, ManifestError, ManifestMismatchError
+from peer.paths import METADATA_FOLDER
+from peer.replica.rules import StoredVersion
+from peer.storage.trash import make_trash
+
+log = logging.getLogger("trimaran.peer.replica")
+
+SHARES: Final = f"{METADATA_FOLDER}/shares"
+_OWNER: Final = f"{METADATA_FOLDER}/replica"
+
+
+class Owner(NamedTuple):
+    """The content of the marker file, which keeps two replicas from using one directory."""
+
+    group_key: str
+    peer_id: str
+
+
+class PlainFiles(Struct, kw_only=True):
+    """The state of a share's plain files."""
+
+    name: str = ""  # The entry of the replica's directory that belongs to this share, or "".
+    manifest_id: str = ""  # The version that the entry shows, or "" if it needs an update.
+    is_complete: bool = False  # False if a path was left out.
+    size_bytes: int = 0  # The disk space of its directories and symbolic links.
+
+
+class ShareRecord(Struct, kw_only=True):
+    """The index of one share. Times are Unix times by this device's clock."""
+
+    share_id: int
+    name: str
+    versions: list[
+        StoredVersion
+    ] = []  # Oldest first. The list is replaced, never modified, because threads read it.
+    plain: PlainFiles = msgspec.field(default_factory=PlainFiles)
+    object_count: int = 0  # Reveals at startup that objects were deleted meanwhile.
+    damaged: set[bytes] = set()  # The objects that failed verification. Their intact chunks are still served.
+    unevictable: set[bytes] = set()  # Objects that must stay in the trash for its whole retention period.
+    withdrawn_revision: int = 0  # The last withdrawal of a version that has been applied here.
+    withdrawn_authors: set[str] = set()  # The authors of the withdrawn versions that were stored here.
+    scrubbed_at: float = 0.0  # When the last scrub finished.
+    scrub_position: bytes = b""  # The last object that the current scrub has verified.
+    released_at: float | None = None  # When the trackers granted the release of the share.
+    removed_at: float | None = None  # When the replica learned that the share was deleted.
+    removed_era: int = 0
+    is_orphaned: bool = False  # The trackers list the share neither as current nor as deleted.
+
+    def orphaned_versions(self) -> list[StoredVersion]:
+        """Return the versions that the trackers have lost, oldest first."""
+        return [
+            version
+            for version in self.versions
+            if self.is_orphaned or (version.is_orphaned and not version.is_purged)
+        ]
+
+
+class ShareDirectory:
+    """The files of one share in a replica's directory."""
+
+    def __init__(self, replica_folder: Path, share_id: int) -> None:
+        self.path = replica_folder / SHARES / str(share_id)
+        self.index_file = self.path / "index.json"
+        self.objects = self.path / "objects"
+        self._manifests = self.path / "manifests"
+
+    def object_path(self, file_hash: bytes) -> str:
+        return f"{self.objects}/{file_hash.hex()}"
+
+    def manifest_file(self, manifest_id: str) -> Path:
+        return self._manifests / manifest_id
+
+    def create(self) -> None:
+        """Create the directories if they are missing. Fails if the replica's disk is not mounted."""
+        if not self.objects.is_dir():
+            self.path.mkdir(exist_ok=True)
+            self.objects.mkdir()
+            sync_folder(self.path.parent)
+
+    def save_record(self, record: ShareRecord) -> None:
+        self.create()
+        write_durably(self.index_file, msgspec.json.encode(record))
+
+    def save_manifest(self, manifest: Manifest) -> None:
+        self.create()
+        write_durably(self.manifest_file(manifest.id), manifest.encode())
+
+    def load_manifest(self, manifest_id: str) -> Manifest | None:
+        """Return a manifest, or None if it is missing or corrupt."""
+        try:
+            return Manifest.decode(self.manifest_file(manifest_id).read_bytes(), manifest_id)
+        except (OSError, ManifestError, ManifestMismatchError):
+            return None
+
+
+def read_owner(folder: Path) -> Owner | None:
+    """Return the owner of a replica's directory, or None if `folder` is not one or its disk is not mounted."""
+    try:
+        group_key, _, peer_id = (folder / _OWNER).read_text(errors="replace").strip().rpartition(" ")
+        return Owner(group_key, peer_id) if (folder / SHARES).is_dir() else None
+    except OSError:
+        return None
+
+
+def is_empty(folder: Path) -> bool:
+    return not folder.exists() or all(entry.name == "lost+found" for entry in folder.iterdir())
+
+
+def take_ownership(folder: Path, group: GroupKey, peer_id: str) -> None:
+    """Create a replica's directory, or adopt an existing one. Raises TrimaranError if another user owns it."""
+    folder.mkdir(parents=True, exist_ok=True)
+    make_trash(folder)
+    previous_owner = read_owner(folder)
+    if previous_owner is not None and previous_owner.peer_id != peer_id:
+        # The directory may come from another cluster that used the same ids. Its versions are therefore orphans,
+        # which are never deleted automatically, until these trackers list them.
+        for record in read_records(folder):
+            for version in record.versions:
+                version.is_orphaned = True
+            ShareDirectory(folder, record.share_id).save_record(record)
+    (folder / SHARES).mkdir(exist_ok=True)
+    write_durably(folder / _OWNER, f"{group} {peer_id}\n".encode())
+
+
+def read_records(folder: Path) -> list[ShareRecord]:
+    """Return the records of all shares. A share whose index is missing or corrupt is skipped, and keeps its files."""
+    records = []
+    for index_file in (folder / SHARES).glob("*/index.json"):
+        try:
+            record = msgspec.json.decode(index_file.read_bytes(), type=ShareRecord)
+            record.share_id = int(
+                index_file.parent.name
+            )  # A share gets a new id by a rename of its directory.
+            records.append(record)
+        except (OSError, ValueError) as error:
+            log.warning("cannot read %s: %s", index_file, error)
+    return sorted(records, key=lambda record: record.share_id)

@@ -1,0 +1,334 @@
+"""Downloads versions into a replica, within its quota. The peer's download queue decides in which order they run.
+
+The versions of a share have most of their files in common, so downloading all of them at once would fetch those files
+many times. A share therefore has *lanes*, each with one download at a time and its own staging directory. Every author
+has one lane for the current version and one for earlier versions, so that nobody can delay the versions of others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Set
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait
+from cluster.client.errors import TrackerError
+from peer.chunks import hash_of
+from peer.download.context import DownloadContext
+from peer.download.download import Download
+from peer.download.room import free_disk_bytes
+from peer.paths import staging_name
+from peer.replica import plain_files
+from peer.replica.inventory import Inventory
+from peer.replica.objects import StoredShare
+from peer.storage.atomic import remove_tree
+from peer.storage.index import TrashRow, disk_bytes
+from state_machine import limits
+from trimaran.errors import NoSpaceError, TrimaranError
+
+log = logging.getLogger("trimaran.peer.replica")
+
+JOBS_PER_AUTHOR_MAX: Final = 32  # This bounds the tasks and the claims, also of stalled and queued downloads.
+NO_SEEDER_RETRY_FACTOR: Final = 60  # A version that no peer has whole is retried this many times less often.
+# A download waits for another one that fetches the same files, for as long as those files would take at this rate.
+OVERLAP_BYTES_PER_SECOND: Final = 100_000
+
+
+class Problem(NamedTuple):
+    """Why the replica does not work, or does not store a share."""
+
+    code: str
+    message: str
+
+
+OVER_QUOTA: Final = Problem("over-quota", "it would exceed the replica's quota")
+TOO_MANY_VERSIONS: Final = Problem(
+    "too-many-versions", "this device has reached its limit of versions; the group needs another replica"
+)
+_OVERLAPPING: Final = Problem("queued", "waiting for the download of another version")
+
+
+class Job(Struct, kw_only=True, eq=False):
+    """The download of one version."""
+
+    version: t.FileView
+    head: t.FileView
+    first: int  # The first version number that the replica's claim covers.
+    staging_path: Path  # This also identifies the lane.
+    reserved_bytes: int  # The disk space that the job is expected to take.
+    task: asyncio.Task[None] | None = None
+    download: Download | None = None  # None until the queue admits it.
+    fetching: dict[bytes, int] = {}  # The size of each file that it fetches, by hash.
+    fetching_since: float = 0.0  # Monotonic time.
+    has_successor: bool = False  # A newer version waits for the lane.
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.download is not None and self.download.is_stalled
+
+
+class Failure(NamedTuple):
+    """Why the last download of a version failed."""
+
+    name: str
+    problem: Problem
+    retry_at: float  # Monotonic time.
+
+
+class ReplicaDownloads:
+    """For the event loop only. `on_change(name)` asks the replica to reconcile a share."""
+
+    def __init__(
+        self,
+        context: DownloadContext,
+        inventory: Inventory,
+        quota_bytes: int,
+        on_change: Callable[[str], None],
+    ) -> None:
+        self._context = context
+        self._inventory = inventory
+        self._quota_bytes = quota_bytes  # 0 is unlimited.
+        self._on_change = on_change
+        self.retry_seconds = context.timings.rescan_seconds
+        self.jobs: dict[Path, Job] = {}  # By staging path. A job is here from `plan` on.
+        # By share id and manifest id, because any member can list a manifest id under another share.
+        self.failures: dict[int, dict[str, Failure]] = {}
+        self.backlog: defaultdict[str, set[str]] = defaultdict(
+            set
+        )  # By author: the shares that wait for a job.
+        self.too_large: dict[str, Problem] = {}  # By name: the shares for which the replica is too full.
+        self._resumable: set[Path] = set()  # The staging directories of versions that are still wanted.
+        self._quota_lock = asyncio.Lock()
+
+    def jobs_of(self, share_id: int) -> list[Job]:
+        return [job for job in self.jobs.values() if job.version.file_id == share_id]
+
+    # --- Planning ---
+
+    async def plan(self, head: t.FileView, first: int, missing: list[t.FileView]) -> list[Job]:
+        """Reserve the free lanes of a share for its `missing` versions, newest first. `start` or `cancel` the jobs."""
+        planned = []
+        for version in missing:
+            lane = f"{version.shared_by}/{version is head}".encode()
+            staging_path = self._inventory.folder / staging_name(f"{head.file_id:016x}{hash_of(lane).hex()}")
+            self._resumable.add(staging_path)
+            if not self._is_due(version):
+                continue
+            if (running := self.jobs.get(staging_path)) is not None:
+                running.has_successor |= version.version_id > running.version.version_id
+                if not (running.is_stalled and version.version_id > running.version.version_id):
+                    continue
+                await self.cancel([running])
+            authors = Counter(job.version.shared_by for job in self.jobs.values())
+            if authors[version.shared_by] >= JOBS_PER_AUTHOR_MAX:
+                self.backlog[version.shared_by].add(version.name)
+                continue
+            # Most files of a known share may be here already. Its job finds out whether the rest fits.
+            is_new = head.file_id not in self._inventory.shares and not self.jobs_of(head.file_id)
+            needed_bytes = disk_bytes(version.size_bytes) if is_new else 0
+            if (problem := await self._why_too_large(version, needed_bytes)) is not None:
+                self.too_large[version.name] = problem
+                continue
+            job = Job(
+                version=version,
+                head=head,
+                first=first,
+                staging_path=staging_path,
+                reserved_bytes=needed_bytes,
+            )
+            self.jobs[staging_path] = job
+            planned.append(job)
+        return planned
+
+    def failure_of(self, version: t.FileView) -> Failure | None:
+        return self.failures.get(version.file_id, {}).get(version.manifest_id)
+
+    def _is_due(self, version: t.FileView) -> bool:
+        """Whether a version may be available, is not being downloaded, and has not failed recently."""
+        if (failure := self.failure_of(version)) is not None and failure.retry_at > time.monotonic():
+            if failure.problem.code in ("over-quota", "no-space"):
+                self.too_large[version.name] = OVER_QUOTA
+            return False
+        # Several peers together may have a version that none of them has whole.
+        has_peers = version.seeders + version.leechers > 0
+        return has_peers and all(
+            job.version.manifest_id != version.manifest_id for job in self.jobs_of(version.file_id)
+        )
+
+    async def _why_too_large(self, version: t.FileView, needed_bytes: int) -> Problem | None:
+        context = self._context
+        is_offered = context.offers.knows((self._inventory.group, version.manifest_id))
+        swarm_count = context.agent.announcer.offered_count + len(self.jobs)
+        if not is_offered and swarm_count >= limits.SWARM_ENTRIES_PER_PEER_MAX:
+            return TOO_MANY_VERSIONS
+        if needed_bytes:
+            free_bytes = min(await asyncio.to_thread(self._free_bytes)) + await asyncio.to_thread(
+                self._evictable_bytes
+            )
+            if needed_bytes + self._reserved_bytes() > free_bytes:
+                return OVER_QUOTA
+        return None
+
+    def retry_now(self, share_id: int, manifest_id: str) -> None:
+        """End the backoff of a version, because it may have a new source."""
+        if (failure := self.failures.get(share_id, {}).get(manifest_id)) is not None:
+            self.failures[share_id][manifest_id] = failure._replace(retry_at=0.0)
+
+    def begin_full_round(self, share_ids: Set[int]) -> None:
+        """Forget the results of earlier planning. `share_ids` are the shares that the group lists."""
+        self.failures = {
+            share_id: failed for share_id, failed in self.failures.items() if share_id in share_ids
+        }
+        self.backlog.clear()
+        self.too_large, self._resumable = {}, set()
+
+    async def delete_unused_stagings(self) -> None:
+        """Delete the staging directories that no version wants. Call this after planning all shares."""
+        found = await asyncio.to_thread(lambda: set(self._inventory.folder.glob(staging_name("?" * 24))))
+        for path in found - self._resumable - self.jobs.keys():
+            await asyncio.to_thread(remove_tree, path)
+
+    # --- Quota ---
+
+    def used_bytes(self) -> int:
+        """Return the disk space of all shares and of the trash. Blocks."""
+        shares = list(self._inventory.shares.values())
+        share_bytes = sum(share.object_bytes + share.record.plain.size_bytes for share in shares)
+        return share_bytes + sum(disk_bytes(row.size_bytes) for row in self._trash_rows())
+
+    def _trash_rows(self) -> list[TrashRow]:
+        return self._context.trash.rows(self._inventory.folder)
+
+    def _free_bytes(self) -> tuple[int, int]:
+        """Return the free space on the disk, and within the quota. Blocks."""
+        disk_free = free_disk_bytes(shutil.disk_usage(self._inventory.folder), keeps_reserve=True)
+        return disk_free, self._quota_bytes - self.used_bytes() if self._quota_bytes else sys.maxsize
+
+    def _evictable_bytes(self) -> int:
+        """Return the size of the trash entries that may be deleted early. Blocks."""
+        return sum(
+            disk_bytes(row.size_bytes) for row in self._context.trash.evictable_rows(self._trash_rows())
+        )
+
+    def _reserved_bytes(self) -> int:
+        return sum(job.reserved_bytes for job in self.jobs.values() if not job.is_stalled)
+
+    async def _reserve(self, job: Job, needed_bytes: int) -> None:
+        """Reserve space for a job, and evict trash if that makes it fit. Raises NoSpaceError if it exceeds the quota."""
+
+        def make_space(total_bytes: int) -> bool:
+            disk_free, quota_free = self._free_bytes()
+            shortage = total_bytes - min(disk_free, quota_free)
+            if 0 < shortage <= self._evictable_bytes():
+                self._context.trash.evict_old_versions(self._inventory.group, self._trash_rows(), shortage)
+                _, quota_free = self._free_bytes()
+            # The download checks the disk itself, because it knows how much it has allocated already.
+            return total_bytes <= quota_free
+
+        async with self._quota_lock:
+            job.reserved_bytes = 0
+            if needed_bytes and not await asyncio.to_thread(
+                make_space, needed_bytes + self._reserved_bytes()
+            ):
+                raise NoSpaceError(OVER_QUOTA.message, code=OVER_QUOTA.code)
+            job.reserved_bytes = needed_bytes
+
+    # --- Running ---
+
+    def start(self, job: Job, response: t.AssignmentsResponse) -> None:
+        job.task = asyncio.create_task(self._run(job, response))
+
+    async def cancel(self, jobs: list[Job]) -> None:
+        """Stop jobs. What they have fetched stays in their staging directories."""
+        await cancel_and_wait(*(job.task for job in jobs))
+        for job in jobs:
+            self._remove(job)
+
+    def _remove(self, job: Job) -> None:
+        if self.jobs.get(job.staging_path) is job:
+            del self.jobs[job.staging_path]
+            if waiting := self.backlog.get(job.version.shared_by):
+                self._on_change(waiting.pop())
+
+    async def _run(self, job: Job, response: t.AssignmentsResponse) -> None:
+        version = job.version
+        try:
+            problem = await self._download(job, response)
+        except (TrimaranError, TrackerError) as error:
+            problem = Problem(error.code, error.message)
+        except OSError as error:
+            problem = Problem("disk-trouble", error.strerror or str(error))
+        except Exception as error:  # This is a bug, and the version must not be retried in a tight loop.
+            log.exception("replicating %s/%s failed", version.group, version.name)
+            problem = Problem("unexpected", f"unexpected error: {error!r}")
+        failures = self.failures.setdefault(version.file_id, {})
+        if problem is not _OVERLAPPING:
+            for manifest_id in [key for key, failure in failures.items() if failure.problem is _OVERLAPPING]:
+                del failures[manifest_id]
+        if problem is None:
+            failures.pop(version.manifest_id, None)
+        else:
+            delay_seconds = self.retry_seconds * (1 if version.seeders else NO_SEEDER_RETRY_FACTOR)
+            failures[version.manifest_id] = Failure(version.name, problem, time.monotonic() + delay_seconds)
+        self._remove(job)
+        share = self._inventory.shares.get(version.file_id)
+        self._on_change(share.record.name if share else version.name)
+
+    async def _download(self, job: Job, response: t.AssignmentsResponse) -> Problem | None:
+        """Download the missing objects of a version. Return why it was postponed, or None if it is whole."""
+        inventory, version = self._inventory, job.version
+        async with self._context.downloads.open(
+            inventory.group,
+            version,
+            job.staging_path,
+            account="replica",
+            quota_bytes=self._quota_bytes,
+            has_failed=self.failure_of(version) is not None,
+        ) as job.download:
+            manifest = await job.download.fetch_manifest()
+            share = await inventory.add_version(version, manifest, job.head, response)
+            missing = await asyncio.to_thread(share.missing_files, manifest)
+            sizes = {file_hash: manifest.files[number].size_bytes for file_hash, number in missing.items()}
+            if self._overlaps(job, sizes):
+                return _OVERLAPPING
+            job.fetching, job.fetching_since = sizes, time.monotonic()
+            growth_bytes = (
+                await asyncio.to_thread(plain_files.overhead_bytes, manifest) - share.record.plain.size_bytes
+            )
+            await self._reserve(job, sum(map(disk_bytes, sizes.values())) + max(0, growth_bytes))
+            while missing:
+                await job.download.fetch_files(list(missing.values()))
+                await inventory.on_disk(self._move_staged, job, share, missing)
+                missing = await asyncio.to_thread(share.missing_files, manifest)
+        job.reserved_bytes = 0
+        await asyncio.to_thread(remove_tree, job.staging_path)
+        await inventory.complete_version(share, version, manifest)
+        return None
+
+    def _overlaps(self, job: Job, sizes: dict[bytes, int]) -> bool:
+        """Whether a job should wait, because another job of its share is fetching some of the same files."""
+        for other in self.jobs_of(job.version.file_id):
+            common_bytes = sum(sizes[file_hash] for file_hash in sizes.keys() & other.fetching.keys())
+            patience_seconds = common_bytes / OVERLAP_BYTES_PER_SECOND
+            if not other.is_stalled and time.monotonic() - other.fetching_since < patience_seconds:
+                return True
+        return False
+
+    def _move_staged(self, job: Job, share: StoredShare, file_hashes: Iterable[bytes]) -> None:
+        """Turn the completely staged files into objects. Blocks."""
+        assert job.download is not None and job.download.staging is not None
+        staging = job.download.staging
+        staging.sync()
+        staged = {
+            file_hash: staging.path / file_hash.hex() for file_hash in file_hashes if staging.has(file_hash)
+        }
+        self._inventory.objects.add(share, staged)

@@ -1,0 +1,117 @@
+"""Recovers versions from a replica's directory alone, without its home and without the trackers. All functions block."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+from peer.chunks import cut
+from peer.manifest import FileEntry, Manifest
+from peer.replica.directory import ShareDirectory, ShareRecord, read_owner, read_records
+from peer.replica.rules import StoredVersion
+from peer.storage.atomic import PROCESS_UMASK, At, Tree
+from trimaran.errors import ConflictError, IntegrityError, NotFoundError
+from trimaran.formatting import format_count, format_names
+from trimaran.hints import command_line
+from trimaran.reports import ReplicaVersion
+
+
+def list_versions(folder: Path) -> list[ReplicaVersion]:
+    """Return the versions in a replica's directory, oldest first within each share. Raises NotFoundError."""
+    if read_owner(folder) is None:
+        raise NotFoundError(
+            f"{folder} is not the folder of a replica.",
+            code="not-found",
+            hint="Name the folder that was given to `replica add`.",
+        )
+    return [_report(record, version) for record in read_records(folder) for version in record.versions]
+
+
+def _report(record: ShareRecord, version: StoredVersion) -> ReplicaVersion:
+    return ReplicaVersion(
+        name=record.name,
+        file_id=record.share_id,
+        version=version.number,
+        manifest_id=version.manifest_id,
+        shared_by=version.shared_by,
+        shared_at=version.shared_at,
+        message=version.message,
+        is_whole=version.is_whole,
+    )
+
+
+def export_version(
+    folder: Path, name: str, number: int | None, file_id: int | None, output: Path
+) -> ReplicaVersion:
+    """Copy a version to the new path `output`, and verify every file. Raises TrimaranError and OSError.
+
+    The defaults are the newest share with this name, and its newest whole version. If files are missing or corrupt,
+    everything else is still copied before IntegrityError is raised.
+    """
+    matches = [
+        version
+        for version in list_versions(folder)
+        if version.name == name and file_id in (None, version.file_id) and number in (None, version.version)
+    ]
+    if not matches:
+        raise NotFoundError(
+            f"The replica in {folder} has no such version of {name}.",
+            code="not-found",
+            hint=f"To list its versions: {command_line('replica export', folder)}",
+        )
+    version = max(reversed(matches), key=lambda match: (match.file_id, match.is_whole))
+    directory = ShareDirectory(folder, version.file_id)
+    if (manifest := directory.load_manifest(version.manifest_id)) is None:
+        raise IntegrityError(
+            f"The manifest of version {version.version} is missing or corrupt. Nothing was written.",
+            code="integrity",
+            hint=f"Export another version, or look for the content in {directory.objects}.",
+        )
+    if os.path.lexists(output):
+        raise ConflictError(
+            f"{output} exists. Nothing was written.", code="target-exists", hint="Choose a new path."
+        )
+    output.parent.mkdir(parents=True, exist_ok=True)
+    if damaged := _write_version(directory, manifest, output):
+        raise IntegrityError(
+            f"{format_count(len(damaged), 'file')} in {output} could not be recovered: {format_names(damaged)}.",
+            code="integrity",
+            hint="The other files are intact. Try another version or another replica for the rest.",
+        )
+    return version
+
+
+def _write_version(directory: ShareDirectory, manifest: Manifest, output: Path) -> list[str]:
+    """Write all entries without following symbolic links. Return the paths of the missing and corrupt files."""
+    folder_mode, damaged = 0o777 & ~PROCESS_UMASK, []
+    if manifest.kind == "folder":
+        output.mkdir()
+    with Tree(output.parent) as tree:
+        for entry in manifest.files:
+            path = f"{output.name}/{entry.path}".rstrip("/")
+            if not _copy_file(directory, entry, tree.at(path, folder_mode=folder_mode)):
+                damaged.append(path)
+        for empty_folder in manifest.empty_folders:
+            tree.at(f"{output.name}/{empty_folder}/.", folder_mode=folder_mode)
+        for link in manifest.links:
+            target = tree.at(f"{output.name}/{link.path}", folder_mode=folder_mode)
+            os.symlink(link.target, target.name, dir_fd=target.folder)
+    return damaged
+
+
+def _copy_file(directory: ShareDirectory, entry: FileEntry, target: At) -> bool:
+    """Copy an object to a new file, and return whether the copy has the expected hash."""
+    source_path = Path(directory.object_path(entry.file_hash))
+    if not source_path.is_file():
+        return False
+    mode = 0o777 if entry.executable else 0o666
+    descriptor = os.open(target.name, os.O_RDWR | os.O_CREAT | os.O_EXCL, mode, dir_fd=target.folder)
+    with open(descriptor, "r+b") as copy, source_path.open("rb") as source:
+        shutil.copyfileobj(source, copy)
+        size_bytes = copy.tell()
+        copy.seek(0)
+        is_intact = cut(copy, size_bytes).file_hash == entry.file_hash
+        if entry.mtime_ns:
+            os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
+    return is_intact

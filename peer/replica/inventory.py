@@ -1,0 +1,424 @@
+"""The inventory of one replica: which versions it stores, which of them it serves, and when they may be deleted.
+
+Data is deleted only on the trackers' explicit word: they have granted a release, an admin has purged a share, or a
+deleted share's 30 days are over by both their clock and this device's. It is not enough that the trackers do not know
+something, because they may have been restored from an old snapshot. Such data is *orphaned*: it stays, and is reported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
+from peer.paths import fold
+from peer.replica import plain_files
+from peer.replica.directory import PlainFiles, ShareRecord
+from peer.replica.objects import ObjectStore, StoredShare
+from peer.replica.rules import Held, StoredVersion, is_orphaned
+from peer.sharing.context import SharingContext
+from peer.storage.index import ContentLocation, Status
+from state_machine.limits import REMOVED_KEPT_MS
+
+T = TypeVar("T")
+
+
+class Inventory:
+    """For the event loop only, except for the methods of `ObjectSource`. Methods that change the disk raise OSError.
+
+    `on_change(name)` asks the replica to reconcile a share.
+    """
+
+    def __init__(
+        self, context: SharingContext, group: GroupKey, folder: Path, on_change: Callable[[str], None]
+    ) -> None:
+        self._context = context
+        self._on_change = on_change
+        self.group = group
+        self.folder = folder
+        self.objects = ObjectStore(folder, group, context.store, context.trash)
+        self.shares: dict[int, StoredShare] = {}  # By share id. Empty unless `is_open`.
+        self.is_open = False  # The directory is mounted, and belongs to this replica.
+        self.is_reconciling = False  # The last round succeeded, so withdrawals are applied promptly.
+        self.suspects: set[str] = set()  # The paths of objects that failed a read.
+        self.has_suspects = asyncio.Event()
+        # By share id: since when (monotonic) the trackers have confirmed without a break that others hold the share.
+        self.over_replicated_since: dict[int, float] = {}
+        self.republished: set[int] = (
+            set()
+        )  # Orphaned shares whose versions are all listed under another share id.
+        self._plain_names: dict[
+            str, StoredShare
+        ] = {}  # The owner of each entry of the directory, by folded name.
+        self._disk_lock = asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+
+    async def on_disk(self, work: Callable[..., T], *arguments: object) -> T:
+        """Run a function that changes the directory in a thread, one at a time. It finishes even if cancelled."""
+        async with self._disk_lock:
+            return await finish_even_if_cancelled(asyncio.to_thread(work, *arguments))
+
+    async def open(self) -> None:
+        """Load the directory, and begin to serve it. The caller announces its shares."""
+        shares = await self.on_disk(self.objects.load)
+        self.shares = {share.id: share for share in shares}
+        self._plain_names = {
+            fold(share.record.plain.name): share for share in shares if share.record.plain.name
+        }
+        self.is_open = True
+        self._context.store.replicas[self.group] = self
+
+    async def close(self) -> None:
+        """Stop serving the directory."""
+        shares, self.shares, self.is_open = self.shares, {}, False
+        await self.announce(shares)
+
+    async def announce(self, share_ids: Iterable[int]) -> None:
+        """Tell the trackers and other peers that the stored content of these shares has changed."""
+        for share_id in list(share_ids):
+            await self._context.offers.refresh(self.group, share_id, is_thorough=True)
+
+    # --- Serving (ObjectSource) ---
+
+    def locate(
+        self, file_hashes: Iterable[bytes], *, for_reading: bool
+    ) -> Iterator[tuple[bytes, ContentLocation]]:
+        heads = self._context.agent.views.get(self.group).shares
+        for file_hash in file_hashes:
+            for share in self.objects.holders.get(file_hash, ()):
+                head = heads.get(share.id)
+                if head is None or self.shares.get(share.id) is not share:
+                    continue
+                # Until a withdrawal is applied, any object of the share may be withdrawn content. That normally takes
+                # a moment, during which the versions still count as held.
+                is_settled = head.withdrawn_revision <= share.record.withdrawn_revision
+                if is_settled or (self.is_reconciling and not for_reading):
+                    status = Status.CHANGED if file_hash in share.record.damaged else Status.HELD
+                    yield file_hash, ContentLocation(None, share.directory.object_path(file_hash), status)
+
+    def file_hashes(self) -> Iterable[bytes]:
+        return list(self.objects.holders)
+
+    def suspect(self, path: str) -> None:
+        if path.startswith(f"{self.folder}/"):
+            self.suspects.add(path)
+            self._loop.call_soon_threadsafe(self.has_suspects.set)
+
+    # --- Adding versions ---
+
+    async def add_version(
+        self, listed: t.FileView, manifest: Manifest, head: t.FileView, response: t.AssignmentsResponse
+    ) -> StoredShare:
+        """Record a version and its manifest, which must precede its objects. Return its share."""
+        if (share := self.shares.get(listed.file_id)) is None:
+            record = ShareRecord(
+                share_id=listed.file_id,
+                name=listed.name,
+                withdrawn_revision=head.withdrawn_revision,
+                scrubbed_at=time.time(),
+            )
+            share = self.shares[listed.file_id] = StoredShare(self.folder, record)
+        await self.on_disk(share.directory.save_manifest, manifest)
+        _record_version(share.record, listed, response.era, response.revision)
+        await self.on_disk(share.save)
+        # Any member can publish the manifest of a withdrawn version, but only its author has the content anyway.
+        if share.record.withdrawn_authors <= {listed.shared_by}:
+            await self.on_disk(self.objects.recover_from_trash, share, manifest)
+        return share
+
+    async def complete_version(self, share: StoredShare, listed: t.FileView, manifest: Manifest) -> None:
+        """Show and announce a version whose objects have arrived."""
+        newer = (version for version in share.record.versions if version.version_id > listed.version_id)
+        if not any(version.was_whole and not version.is_orphaned for version in newer):
+            # The plain files come first, so that they exist when `share --wait` returns.
+            await self._show(share, manifest)
+        await self.on_disk(self.objects.measure, share, manifest.id)
+        await self.on_disk(share.save)
+        await self._context.offers.hold(self.group, listed, manifest)
+
+    def record_reverts(
+        self, share: StoredShare, history: Sequence[t.FileView], era: int, revision: int
+    ) -> None:
+        """Record the listed versions that repeat the manifest of a stored version that is listed too, or orphaned.
+
+        A withdrawn version gives no such right, because any member can publish its manifest again.
+        """
+        record = share.record
+        listed_ids = {listed.version_id for listed in history}
+        originals = {
+            version.manifest_id: version
+            for version in record.versions
+            if version.version_id in listed_ids or (version.is_orphaned and not version.is_purged)
+        }
+        for listed in history:
+            if (original := originals.get(listed.manifest_id)) is not None:
+                version = _record_version(record, listed, era, revision)
+                if version is not original:
+                    version.is_whole, version.was_whole = original.is_whole, original.was_whole
+                    version.is_intermediate = False
+
+    # --- Shares that the group lists ---
+
+    async def reconcile(
+        self, share: StoredShare, assignment: t.AssignmentView, response: t.AssignmentsResponse
+    ) -> Held:
+        """Bring a share into line with the history that the trackers list, and return what the replica has of it."""
+        record, head = share.record, assignment.versions[-1]
+        saved = msgspec.json.encode(record)
+        record.name, record.is_orphaned, record.removed_at = assignment.name, False, None
+        if assignment.first is not None:  # Restored trackers may have lost the release.
+            record.released_at = None
+        listed_keys = {(listed.version_id, listed.manifest_id) for listed in assignment.versions}
+
+        def is_listed(version: StoredVersion) -> bool:
+            return (version.version_id, version.manifest_id) in listed_keys
+
+        for version in record.versions:
+            version.is_orphaned = not is_listed(version) and is_orphaned(version, head, response)
+        self.record_reverts(share, assignment.versions, response.era, response.revision)
+        for version in filter(is_listed, record.versions):
+            if version.is_intermediate is None and version.number != head.version:
+                version.is_intermediate = version.number in assignment.intermediate
+        # An orphan that was published again is redundant. It ends too, but all its objects stay.
+        listed_manifests = {listed.manifest_id for listed in assignment.versions}
+        ended = [
+            version
+            for version in record.versions
+            if not is_listed(version) and (not version.is_orphaned or version.manifest_id in listed_manifests)
+        ]
+        has_withdrawal = head.withdrawn_revision > record.withdrawn_revision
+        if has_withdrawal:
+            record.withdrawn_authors.update(version.shared_by for version in ended)
+        if ended:
+            await self._end_versions(share, ended)
+        record.withdrawn_revision = head.withdrawn_revision
+        if msgspec.json.encode(record) != saved:
+            await self.on_disk(share.save)
+        await self._update_plain_files(share)
+        await self._offer(share, assignment.versions)
+        if ended or has_withdrawal:
+            await self.announce([share.id])
+        versions = [version for version in record.versions if is_listed(version)]
+        return Held(
+            exists=True,
+            whole={version.manifest_id for version in versions if version.is_whole},
+            was_whole={version.manifest_id for version in versions if version.was_whole},
+            is_released=record.released_at is not None,
+            has_orphans=bool(record.orphaned_versions()),
+        )
+
+    async def _end_versions(self, share: StoredShare, ended: Sequence[StoredVersion]) -> None:
+        record = share.record
+        await self.on_disk(self.objects.retire, share, ended, max(self._clocks()))
+        record.versions = [version for version in record.versions if version not in ended]
+
+        def delete_manifests() -> None:
+            share.save()
+            needed = {version.manifest_id for version in record.versions}
+            for manifest_id in {version.manifest_id for version in ended} - needed:
+                share.directory.manifest_file(manifest_id).unlink(missing_ok=True)
+
+        await self.on_disk(delete_manifests)
+
+    async def _offer(self, share: StoredShare, history: Sequence[t.FileView]) -> None:
+        """Offer the stored versions that the home does not know, as after a revert or the adoption of a directory."""
+        context = self._context
+        offered_ids = {held.version_id for held in context.offers.held(self.group, share.id)}
+        for listed in history:
+            if listed.version_id in offered_ids:
+                continue
+            if not any(version.is_same(listed) for version in share.record.versions):
+                continue
+            manifest = await asyncio.to_thread(self.objects.manifest, share, listed.manifest_id)
+            if manifest is not None:
+                await asyncio.to_thread(context.home.touch_manifest, manifest)
+                await context.offers.hold(self.group, listed, manifest)
+
+    # --- Plain files ---
+
+    async def _update_plain_files(self, share: StoredShare) -> None:
+        """Show the newest listed version that has arrived. A damaged version stays as it is until it is repaired."""
+        record = share.record
+        if record.released_at is not None or record.plain.name not in ("", record.name):
+            await self._hide(share)
+        arrived = [version for version in record.versions if version.was_whole and not version.is_orphaned]
+        if arrived and arrived[-1].is_whole and arrived[-1].manifest_id != record.plain.manifest_id:
+            manifest = await asyncio.to_thread(self.objects.manifest, share, arrived[-1].manifest_id)
+            if manifest is not None:
+                await self._show(share, manifest)
+
+    async def _show(self, share: StoredShare, manifest: Manifest) -> None:
+        record = share.record
+        if record.released_at is not None or not plain_files.is_safe_name(record.name):
+            return
+        if not record.plain.name:
+            is_foreign = await asyncio.to_thread(os.path.lexists, self.folder / record.name)
+            if is_foreign or self._plain_names.setdefault(fold(record.name), share) is not share:
+                return
+            # The name is saved first. After a crash, an entry without an owner would be taken for the user's.
+            record.plain.name = record.name
+            await self.on_disk(share.save)
+
+        def show() -> None:
+            if not share.missing_files(manifest):
+                record.plain.manifest_id = ""
+                record.plain = plain_files.show(self.objects, share, manifest, max(self._clocks()))
+                share.save()
+
+        await self.on_disk(show)
+
+    async def _hide(self, share: StoredShare) -> None:
+        """Remove the plain files of a share, which frees its name."""
+        if not (name := share.record.plain.name):
+            return
+
+        def hide() -> None:
+            share.record.plain.manifest_id = ""
+            plain_files.remove_outdated(self.objects, share, {}, max(self._clocks()))
+            share.record.plain = PlainFiles()
+            share.save()
+
+        await self.on_disk(hide)
+        self._plain_names.pop(fold(name), None)
+        self._on_change(name)  # Another share may have that name now.
+
+    # --- Shares that leave ---
+
+    async def release(self, share: StoredShare) -> None:
+        """Record that the trackers have granted the release of a share."""
+        if share.record.released_at is None:
+            share.record.released_at = time.time()
+            await self.on_disk(share.save)
+            await self._hide(share)
+
+    async def delete_when_due(self, share: StoredShare, response: t.AssignmentsResponse) -> None:
+        """Delete a share a day after its release. The trackers have just confirmed that enough others hold it.
+
+        They must also have confirmed it for a while without a break, because trackers that have just started consider
+        every peer online until its lease expires.
+        """
+        await self.release(share)
+        confirmed_seconds = time.monotonic() - self.over_replicated_since.setdefault(
+            share.id, time.monotonic()
+        )
+        released_seconds = time.time() - (share.record.released_at or 0)
+        if released_seconds >= response.silence_seconds and confirmed_seconds >= response.patience_seconds:
+            await self.delete(share)
+
+    async def reconcile_unlisted(
+        self, shares: Iterable[StoredShare], removed: t.RemovedFilesResponse
+    ) -> None:
+        """Retain or delete the shares that the group does not list, because they are deleted or orphaned."""
+        removals = {removal.file_id: removal for removal in removed.files}
+        clocks = self._clocks()
+        for share in shares:
+            record, removal = share.record, removals.get(share.id)
+            saved = msgspec.json.encode(record)
+            if removal is not None:
+                record.removed_at, record.removed_era = record.removed_at or max(clocks), removed.era
+                # Restored trackers may remember an earlier deletion, after which the share got more versions.
+                for version in record.versions:
+                    version.is_orphaned |= version.number > removal.version
+            elif record.removed_era != removed.era:
+                record.removed_at = None
+            record.is_orphaned = removal is None
+            is_expired = (
+                record.removed_at is not None
+                and min(clocks) - record.removed_at > REMOVED_KEPT_MS / 1000
+                and (removal is None or removal.expired)
+            )
+            is_purged = removal is not None and removal.purged
+            has_orphans = any(version.is_orphaned and not version.is_purged for version in record.versions)
+            if ((is_expired or is_purged) and not has_orphans) or not record.versions:
+                await self.delete(share)
+                continue
+            if msgspec.json.encode(record) != saved:
+                await self.on_disk(share.save)
+            await self._hide(share)
+
+    async def release_republished(self, replicated: Set[str], response: t.AssignmentsResponse) -> None:
+        """Treat an orphaned share as over-replicated if all its versions were published again under another share id.
+
+        `replicated` are the ids of listed manifests that this replica, or enough others, store whole.
+        """
+        self.republished = set()
+        for share in [share for share in self.shares.values() if share.record.is_orphaned]:
+            if all(version.manifest_id in replicated for version in share.record.versions):
+                self.republished.add(share.id)
+                await self.delete_when_due(share, response)
+            elif share.record.released_at is not None:
+                share.record.released_at = None
+                self.over_replicated_since.pop(share.id, None)
+                await self.on_disk(share.save)
+
+    async def find_orphans(self, heads: Mapping[int, t.FileView], removed: t.RemovedFilesResponse) -> None:
+        """Mark what restored trackers have lost, while they do not know this replica. This deletes nothing."""
+        removals = {removal.file_id: removal for removal in removed.files}
+        for share in list(self.shares.values()):
+            earlier = [version for version in share.record.versions if version.era != removed.era]
+            if not earlier:
+                continue
+            if share.id in removals:
+                for version in earlier:
+                    version.is_orphaned |= version.number > removals[share.id].version
+            elif share.id in heads:
+                response = await self._context.client.list_versions(self.group.name, heads[share.id].name)
+                listed_manifests = {listed.manifest_id for listed in response.versions}
+                for version in earlier:
+                    version.is_orphaned |= version.manifest_id not in listed_manifests
+            else:
+                share.record.is_orphaned = True
+            await self.on_disk(share.save)
+
+    async def reassign(self, share: StoredShare, share_id: int) -> StoredShare:
+        """Move an orphaned share to the id under which it was published again, and return it."""
+        for version in share.record.versions:
+            version.is_orphaned = True
+        share.record.is_orphaned, share.record.released_at = False, None
+        await self.on_disk(share.save)
+        moved = await self.on_disk(self.objects.reassign, share, share_id)
+        del self.shares[share.id]
+        self.shares[share_id] = moved
+        return moved
+
+    async def delete(self, share: StoredShare) -> None:
+        """Permanently delete a share with its history."""
+        await self._hide(share)
+        del self.shares[share.id]
+        self.over_replicated_since.pop(share.id, None)
+        await self.announce([share.id])
+        await self.on_disk(self.objects.delete, share)
+
+    def _clocks(self) -> tuple[float, float]:
+        """Return the Unix time of this device and of the trackers. Either clock may be wrong."""
+        return time.time(), self._context.agent.clock.trackers_seconds() or time.time()
+
+
+def _record_version(record: ShareRecord, listed: t.FileView, era: int, revision: int) -> StoredVersion:
+    """Add a listed version to a record, or update its number and era. The caller saves the record."""
+    version = next((stored for stored in record.versions if stored.is_same(listed)), None)
+    if version is None:
+        version = StoredVersion(
+            version_id=listed.version_id,
+            number=listed.version,
+            manifest_id=listed.manifest_id,
+            shared_by=listed.shared_by,
+            shared_at=listed.shared_at,
+            message=listed.message,
+            era=era,
+            revision=revision,
+        )
+        record.versions = sorted([*record.versions, version], key=lambda stored: stored.version_id)
+    elif (version.number, version.era) != (listed.version, era) or version.revision > revision:
+        version.number, version.era, version.revision = listed.version, era, revision
+    version.is_orphaned = version.is_purged = False
+    return version

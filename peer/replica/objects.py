@@ -1,0 +1,312 @@
+"""The content-addressed objects of one replica, with an in-memory index of them.
+
+The index is rebuilt from the directory at startup, and takes about 400 bytes of memory per object.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import asdict, replace
+
+from cluster.api.durable_files import drop_cache, sync_folder
+from peer.chunks import SMALL_BYTES_MAX, cut, hash_of
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
+from peer.paths import PathError, check_name
+from peer.replica.directory import ShareDirectory, ShareRecord, read_records
+from peer.replica.rules import StoredVersion
+from peer.storage.atomic import PROCESS_UMASK, remove_tree
+from peer.storage.index import Listing, Reason, Signature, TrashRow, disk_bytes
+from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.trash import TRASH, Trash, location, make_trash, stored_name
+
+READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
+_OBJECT_NAME: Final = re.compile("[0-9a-f]{64}")
+
+
+class Trashed(NamedTuple):
+    """A file to move to the trash."""
+
+    source: str  # Its absolute path.
+    path: str  # The path that `trash list` shows, relative to the replica's directory.
+    reason: Reason = Reason.CHANGED
+    content: bytes = b""  # Its file hash, unless it is a local change.
+    version: int = 0
+
+
+class StoredShare:
+    """One share of a replica: its record, and the signature that each object had when it was last found intact."""
+
+    def __init__(self, replica_folder: Path, record: ShareRecord) -> None:
+        self.id = record.share_id
+        self.record = record
+        self.directory = ShareDirectory(replica_folder, record.share_id)
+        self.objects: dict[bytes, Signature] = {}
+        self.object_bytes = 0  # The disk space of `objects`.
+
+    def has(self, file_hash: bytes, size_bytes: int) -> bool:
+        """Whether an object is present, and not known to be damaged."""
+        signature = self.objects.get(file_hash)
+        if signature is None or file_hash in self.record.damaged:
+            return False
+        return signature.size_bytes == size_bytes
+
+    def missing_files(self, manifest: Manifest) -> dict[bytes, int]:
+        """Return the files of a manifest that have no intact object, as file numbers by hash."""
+        return {
+            entry.file_hash: number
+            for number, entry in enumerate(manifest.files)
+            if not self.has(entry.file_hash, entry.size_bytes)
+        }
+
+    def whole_manifests(self) -> set[str]:
+        return {version.manifest_id for version in self.record.versions if version.is_whole}
+
+    def scan(self) -> dict[bytes, Signature]:
+        """Return the signatures of the objects that are on disk now. Blocks. Raises OSError."""
+        self.directory.create()
+        signatures = {}
+        with os.scandir(self.directory.objects) as entries:
+            for entry in entries:
+                if _OBJECT_NAME.fullmatch(entry.name):
+                    signatures[bytes.fromhex(entry.name)] = Signature.of(entry.stat(follow_symlinks=False))
+        return signatures
+
+    def save(self) -> None:
+        """Write the record durably. Blocks. Raises OSError."""
+        self.record.object_count = len(self.objects)
+        self.directory.save_record(self.record)
+
+
+class ObjectStore:
+    """Adds, verifies and removes objects. All methods block, and raise OSError.
+
+    Any thread may read `holders`, and call `manifest` and `is_intact`. The caller must serialize the other methods.
+    """
+
+    def __init__(self, folder: Path, group: GroupKey, store: Store, trash: Trash) -> None:
+        self.folder = folder
+        self._group = group
+        self._store = store
+        self._trash = trash
+        self.holders: dict[
+            bytes, tuple[StoredShare, ...]
+        ] = {}  # The shares that have an object, by its hash.
+
+    def load(self) -> list[StoredShare]:
+        """Read the records of all shares, and index their objects."""
+        self.holders = {}
+        return [self._open_share(record) for record in read_records(self.folder)]
+
+    def _open_share(self, record: ShareRecord) -> StoredShare:
+        """Index the objects of a share."""
+        share = StoredShare(self.folder, record)
+        signatures, saved_ns = share.scan(), share.directory.index_file.stat().st_mtime_ns
+        large = {file_hash for file_hash, found in signatures.items() if found.size_bytes > SMALL_BYTES_MAX}
+        # A large object cannot be served without its chunk list, which a new home lacks. A scrub recomputes the list.
+        if without_list := large - self._store.index.listed(self._group, large):
+            record.damaged |= without_list
+            record.scrubbed_at, record.scrub_position = 0.0, b""
+        for file_hash, signature in signatures.items():
+            if signature.mtime_ns > saved_ns or file_hash in record.damaged:
+                # The object may have been modified while the daemon was stopped. This forces a verification.
+                signature = replace(signature, mtime_ns=0)
+            self.put(share, file_hash, signature)
+        if record.object_count != len(signatures) or without_list:
+            self.measure(share)
+        return share
+
+    def reassign(self, share: StoredShare, share_id: int) -> StoredShare:
+        """Atomically give a share another id, and return it."""
+        record = replace(
+            share.record, share_id=share_id, withdrawn_revision=0, damaged=set(share.record.damaged)
+        )
+        moved = StoredShare(self.folder, record)
+        share.directory.path.rename(moved.directory.path)
+        sync_folder(moved.directory.path.parent)
+        for file_hash, signature in list(share.objects.items()):
+            self.put(moved, file_hash, signature)
+            self.drop(share, file_hash)
+        return moved
+
+    def put(self, share: StoredShare, file_hash: bytes, signature: Signature) -> None:
+        """Add an object to the index, or update its signature."""
+        if (previous := share.objects.get(file_hash)) is None:
+            self.holders[file_hash] = (*self.holders.get(file_hash, ()), share)
+        else:
+            share.object_bytes -= disk_bytes(previous.size_bytes)
+        share.objects[file_hash] = signature
+        share.object_bytes += disk_bytes(signature.size_bytes)
+
+    def drop(self, share: StoredShare, file_hash: bytes) -> None:
+        """Remove an object from the index."""
+        share.object_bytes -= disk_bytes(share.objects.pop(file_hash).size_bytes)
+        share.record.damaged.discard(file_hash)
+        if others := tuple(holder for holder in self.holders[file_hash] if holder is not share):
+            self.holders[file_hash] = others
+        else:
+            del self.holders[file_hash]
+
+    def manifest(self, share: StoredShare, manifest_id: str) -> Manifest | None:
+        """Return a manifest from the home's cache or from the replica, or None if neither has it intact."""
+        return self._store.manifest(manifest_id) or share.directory.load_manifest(manifest_id)
+
+    def measure(self, share: StoredShare, manifest_id: str = "") -> None:
+        """Update `is_whole` of the versions with this manifest, or of all versions."""
+        for version in share.record.versions:
+            if manifest_id in ("", version.manifest_id):
+                manifest = self.manifest(share, version.manifest_id)
+                version.is_whole = manifest is not None and not share.missing_files(manifest)
+                version.was_whole |= version.is_whole
+
+    # --- Adding objects ---
+
+    def add(self, share: StoredShare, sources: Mapping[bytes, Path]) -> None:
+        """Move verified and durable files into a share's objects, replacing damaged ones."""
+        for file_hash, source in sources.items():
+            with suppress(PermissionError):  # Some file systems do not support modes.
+                source.chmod(READ_ONLY)
+            signature = Signature.of(source.lstat())
+            source.rename(share.directory.object_path(file_hash))
+            self.put(share, file_hash, signature)
+            share.record.damaged.discard(file_hash)
+        sync_folder(share.directory.objects)
+
+    def recover_from_trash(self, share: StoredShare, manifest: Manifest) -> None:
+        """Take the missing files of a version back from the trash, where earlier versions of the share left them."""
+        missing = share.missing_files(manifest)
+        rows = {}
+        for row in self._store.index.trash(str(self.folder)):
+            if row.share_id == share.id and row.content in missing:
+                with suppress(FileNotFoundError):
+                    if self.is_intact(str(location(row)), row.content):
+                        rows[row.content] = row
+        if rows:
+            self.add(share, {file_hash: location(row) for file_hash, row in rows.items()})
+            self._store.index.delete_trash(rows.values())
+
+    # --- Verification ---
+
+    def is_intact(
+        self, path: str, file_hash: bytes, on_read: Callable[[int], object] = lambda count: None
+    ) -> bool:
+        """Read a file from the disk, and return whether it has this hash. Saves its chunk list if the home lacks it."""
+        try:
+            with opened(path, flags=os.O_NOFOLLOW) as descriptor:
+                drop_cache(descriptor)  # Otherwise this would verify the page cache, and not the disk.
+                size_bytes = os.fstat(descriptor).st_size
+                if size_bytes == 0:
+                    return file_hash == hash_of(b"")
+                if size_bytes <= SMALL_BYTES_MAX or self._store.index.listed(self._group, [file_hash]):
+                    return self._store.has_content(self._group, descriptor, file_hash, size_bytes, on_read)
+                with open(descriptor, "rb", closefd=False) as file:
+                    chunks = cut(file, size_bytes, on_read)
+        except OSError as error:
+            if error.errno in NO_RESOURCES:
+                raise
+            return False
+        if chunks.file_hash == file_hash:
+            self._store.index.put_lists(self._group, [chunks])
+        return chunks.file_hash == file_hash
+
+    def repair_manifests(self, share: StoredShare) -> None:
+        """Verify the replica's manifests, and replace a corrupt one with the copy in the home."""
+        for manifest_id in {version.manifest_id for version in share.record.versions}:
+            if share.directory.load_manifest(manifest_id) is None:
+                if (manifest := self._store.manifest(manifest_id)) is not None:
+                    share.directory.save_manifest(manifest)
+                self.measure(share, manifest_id)
+
+    # --- Removing objects ---
+
+    def retire(self, share: StoredShare, ended: Sequence[StoredVersion], now: float) -> None:
+        """Move the objects that only the `ended` versions have to the trash, where they expire after 30 days.
+
+        An object may be evicted earlier only if every version that had it was intermediate. Versions can end in any
+        order, so `ShareRecord.unevictable` remembers the objects for which no remaining version shows the contrary.
+        """
+        record, unevictable = share.record, set(share.record.unevictable)
+        leaving: dict[bytes, tuple[str, int]] = {}  # A path and a version number for each hash.
+        for version in ended:
+            if (manifest := self.manifest(share, version.manifest_id)) is not None:
+                leaving |= {entry.file_hash: (entry.path, version.number) for entry in manifest.files}
+                if not version.is_intermediate:
+                    unevictable.update(entry.file_hash for entry in manifest.files)
+        remaining = [version for version in record.versions if version not in ended]
+        for version in reversed(remaining):
+            if not leaving:
+                break
+            if (manifest := self.manifest(share, version.manifest_id)) is None:
+                # Any object might belong to this version, so all of them stay.
+                raise OSError(errno.EIO, "a manifest is missing or corrupt", version.manifest_id)
+            for entry in manifest.files:
+                leaving.pop(entry.file_hash, None)
+                if version.is_intermediate is False:
+                    unevictable.discard(entry.file_hash)
+        files = []
+        for file_hash in leaving.keys() & share.objects.keys():
+            path, number = leaving[file_hash]
+            reason = Reason.DROPPED if file_hash in unevictable else Reason.REPLACED
+            shown_path = f"{_display_name(record)}/{path}".rstrip("/")
+            files.append(
+                Trashed(share.directory.object_path(file_hash), shown_path, reason, file_hash, number)
+            )
+        self.move_to_trash(share, files, now)
+        for file in files:
+            self.drop(share, file.content)
+        record.unevictable = unevictable - leaving.keys()
+
+    def move_to_trash(self, share: StoredShare, files: Iterable[Trashed], now: float) -> None:
+        """Move files to the trash of the replica's directory. They are not served from there."""
+        rows = {}
+        for file in files:
+            with suppress(FileNotFoundError):
+                rows[file.source] = TrashRow(
+                    stored=stored_name(file.path),
+                    group_key=str(self._group),
+                    share_id=share.id,
+                    name=share.record.name,
+                    folder=str(self.folder),
+                    path=file.path,
+                    reason=file.reason,
+                    version=file.version,
+                    trashed_at=now,
+                    content=file.content,
+                    listing=Listing.OWN,
+                    **asdict(Signature.of(os.lstat(file.source))),
+                )
+        if not rows:
+            return
+        make_trash(self.folder)
+        self._trash.busy[str(self.folder)] += 1
+        try:
+            # The rows come first, so that a crash leaves no entry that never expires.
+            self._store.index.put_trash(rows.values())
+            for source, row in rows.items():
+                Path(source).rename(location(row))
+            sync_folder(self.folder / TRASH)
+        finally:
+            self._trash.busy[str(self.folder)] -= 1
+
+    def delete(self, share: StoredShare) -> None:
+        """Permanently delete a share. The record goes last, so that an interrupted deletion is repeated."""
+        for file_hash in list(share.objects):
+            self.drop(share, file_hash)
+        remove_tree(share.directory.objects)
+        remove_tree(share.directory.path)
+
+
+def _display_name(record: ShareRecord) -> str:
+    """Return the share's name, or its id if the name is not a valid file name."""
+    try:
+        check_name(record.name)
+    except PathError:
+        return str(record.share_id)
+    return record.name

@@ -1,0 +1,123 @@
+"""Shows one version of a share as plain, read-only files in the replica's directory.
+
+The files are hard links to the objects, so they take no space and can be rebuilt at any time. A file system without
+hard links, such as exFAT, therefore has no plain files. Unsafe paths are left out. All functions block.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from peer.home.records import Selection
+from peer.manifest import Manifest
+from peer.paths import PathError, check_name
+from peer.replica.directory import PlainFiles
+from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
+from peer.storage.atomic import PROCESS_UMASK, Tree
+from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
+from peer.storage.plan import Selector, Wanted, covering_path, wanted_of
+from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
+
+
+def is_safe_name(name: str) -> bool:
+    """Whether a share's name may become an entry of the replica's directory."""
+    try:
+        check_name(name)
+    except PathError:
+        return False
+    return first_unsafe_path(name) is None
+
+
+def overhead_bytes(manifest: Manifest) -> int:
+    """Estimate the disk space that the directories and symbolic links of a version take as plain files."""
+    tree = wanted_of(manifest, "share", Selector(Selection()))
+    return BLOCK_BYTES * (len(tree) - len(manifest.files))
+
+
+def show(objects: ObjectStore, share: StoredShare, manifest: Manifest, now: float) -> PlainFiles:
+    """Make the entry `share.record.plain.name` equal to a whole version, and return its new state. Raises OSError."""
+    name = share.record.plain.name
+    unsafe = {f"{name}/{path}" for path in iter_unsafe_paths("", manifest.paths())}
+    tree = wanted_of(manifest, name, Selector(Selection()))
+    wanted = {path: entry for path, entry in tree.items() if covering_path(path, unsafe) is None}
+    up_to_date = remove_outdated(objects, share, wanted, now)
+    # All paths with the same content share one inode, and therefore one mode.
+    executables = {entry.file_hash for entry in manifest.files if entry.executable}
+    is_complete = not unsafe
+    with Tree(objects.folder) as root:
+        for path, entry in sorted(wanted.items()):
+            mode = 0o555 & ~PROCESS_UMASK if entry.content in executables else READ_ONLY
+            try:
+                if path not in up_to_date:
+                    _create(root, share, path, entry.content)
+                if is_file(entry.content) and up_to_date.get(path) != mode:
+                    os.chmod(share.directory.object_path(entry.content), mode)  # noqa: PTH101
+            except OSError:  # For example, the file system has no hard links, or rejects this name.
+                is_complete = False
+    size_bytes = BLOCK_BYTES * (len(tree) - len(manifest.files))
+    return PlainFiles(name=name, manifest_id=manifest.id, is_complete=is_complete, size_bytes=size_bytes)
+
+
+def remove_outdated(
+    objects: ObjectStore, share: StoredShare, wanted: Mapping[str, Wanted], now: float
+) -> dict[str, int]:
+    """Remove the plain files of a share that are not `wanted`. Local changes go to the trash. Raises OSError.
+
+    Return the permission bits of the entries that are up to date, by path. An outdated file stays if another file is
+    wanted at its path, so that it can be replaced atomically.
+    """
+    verified = {signature.inode: signature for signature in share.objects.values()}
+    up_to_date, local_changes, directories = {}, [], []
+    for path, status in _walk(objects.folder, share.record.plain.name):
+        content = wanted[path].content if path in wanted else b""
+        full_path, signature = objects.folder / path, Signature.of(status)
+        if stat.S_ISDIR(status.st_mode):
+            is_current = content == FOLDER
+        elif stat.S_ISLNK(status.st_mode):
+            is_current = os.readlink(full_path) == link_target(content)  # noqa: PTH115 - Path would normalize it
+        else:
+            is_current = content in share.objects and share.objects[content].inode == signature.inode
+
+        if is_current:
+            up_to_date[path] = stat.S_IMODE(status.st_mode)
+        elif stat.S_ISDIR(status.st_mode):
+            directories.append(full_path)
+        elif stat.S_ISLNK(status.st_mode):
+            full_path.unlink()
+        elif status.st_nlink == 1 or verified.get(signature.inode, signature) != signature:
+            # The file has no other name, or it is an object that was edited in place.
+            local_changes.append(Trashed(str(full_path), os.fsencode(path).decode(errors="replace")))
+        elif not is_file(content):
+            full_path.unlink()
+    objects.move_to_trash(share, local_changes, now)
+    for directory in directories:
+        directory.rmdir()
+    return up_to_date
+
+
+def _walk(folder: Path, path: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the entries at and below `path` with their `lstat` results. A directory follows its contents."""
+    with suppress(FileNotFoundError):
+        status = os.lstat(f"{folder}/{path}")
+        if stat.S_ISDIR(status.st_mode):
+            for name in os.listdir(f"{folder}/{path}"):  # noqa: PTH208 - faster
+                yield from _walk(folder, f"{path}/{name}")
+        yield path, status
+
+
+def _create(root: Tree, share: StoredShare, path: str, content: bytes) -> None:
+    """Create a directory or a symbolic link, or create or replace a hard link to an object. Raises OSError."""
+    entry = root.at(path)
+    if content == FOLDER:
+        os.mkdir(entry.name, dir_fd=entry.folder)
+    elif (target := link_target(content)) is not None:
+        os.symlink(target, entry.name, dir_fd=entry.folder)
+    else:
+        temporary = share.directory.path / "link.new"
+        temporary.unlink(missing_ok=True)
+        temporary.hardlink_to(share.directory.object_path(content))
+        os.rename(temporary, entry.name, dst_dir_fd=entry.folder)

@@ -1,0 +1,192 @@
+"""Finds damaged objects. They stop counting at once, and the replica then repairs them from other peers.
+
+A quick check verifies the objects whose size, modification time or inode has changed, and those that failed a read.
+A monthly scrub verifies all of them, which also finds bit rot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.replica.inventory import Inventory
+from peer.replica.objects import StoredShare
+from peer.sharing.context import SharingContext
+from peer.storage.index import Signature
+
+log = logging.getLogger("trimaran.peer.replica")
+
+SCRUB_INTERVAL_SECONDS: Final = 30 * 86_400.0
+SCRUB_PAUSE_FACTOR: Final = 4  # The monthly scrub pauses this many times as long as it reads.
+CHECK_PAUSE_FACTOR: Final = 50  # The same for the quick check.
+BATCH_SECONDS: Final = 60.0  # Verification saves its results and its position about this often.
+
+# For each verified object: its signature before the read or None if it is gone, and whether it is intact.
+_Results = dict[bytes, tuple[Signature | None, bool]]
+
+
+class _StoppedError(Exception):
+    """The verification was cancelled."""
+
+
+class Scrubber:
+    """For the event loop only. `on_change(name)` asks the replica to reconcile a share."""
+
+    def __init__(
+        self, context: SharingContext, inventory: Inventory, on_change: Callable[[str], None]
+    ) -> None:
+        self._context = context
+        self._inventory = inventory
+        self._on_change = on_change
+
+    async def run_checks(self) -> None:
+        """Run the quick check periodically, and after a failed read, until cancelled."""
+        inventory = self._inventory
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._context.timings.rescan_seconds / 2):
+                    await inventory.has_suspects.wait()
+            inventory.has_suspects.clear()
+            scan_seconds = await self.check()
+            await asyncio.sleep(CHECK_PAUSE_FACTOR * scan_seconds)
+
+    async def check(self) -> float:
+        """Verify the objects that look different or failed a read. Return the CPU time of the search, in seconds."""
+        inventory, scan_seconds = self._inventory, 0.0
+        suspects, inventory.suspects = inventory.suspects, set()
+
+        def find_changed(share: StoredShare) -> set[bytes]:
+            nonlocal scan_seconds
+            if inventory.shares.get(share.id) is not share:
+                return set()
+            started_at, found = time.thread_time(), share.scan()
+            changed = share.objects.keys() - found.keys()
+            for file_hash, signature in found.items():
+                # A damaged object keeps its old signature, and is not read again for every check.
+                is_modified = (
+                    share.objects.get(file_hash) != signature and file_hash not in share.record.damaged
+                )
+                if is_modified or (suspects and share.directory.object_path(file_hash) in suspects):
+                    changed.add(file_hash)
+            scan_seconds += time.thread_time() - started_at
+            return changed
+
+        for share in list(inventory.shares.values()):
+            try:
+                remaining = iter(await inventory.on_disk(find_changed, share))
+                while await self._verify_batch(share, remaining, is_throttled=False):
+                    pass
+            except OSError as error:
+                log.warning("cannot check %s: %s", share.directory.path, error.strerror)
+        return scan_seconds
+
+    async def run_scrubs(self) -> None:
+        """Scrub each share once a month, until cancelled."""
+        while True:
+            for share in sorted(self._inventory.shares.values(), key=lambda share: share.record.scrubbed_at):
+                if abs(time.time() - share.record.scrubbed_at) > SCRUB_INTERVAL_SECONDS:
+                    try:
+                        # A share that was never scrubbed here does not count yet, so it is read at full speed.
+                        await self.scrub(share, is_throttled=share.record.scrubbed_at > 0)
+                    except OSError as error:
+                        log.warning("cannot scrub %s: %s", share.directory.path, error.strerror)
+            await asyncio.sleep(self._context.timings.rescan_seconds)
+
+    async def scrub(self, share: StoredShare, *, is_throttled: bool) -> bool:
+        """Verify all objects and manifests of a share, and return whether they are intact. Raises OSError.
+
+        A throttled scrub leaves the disk to others most of the time, and resumes where it was interrupted.
+        """
+        inventory, record = self._inventory, share.record
+        position = record.scrub_position if is_throttled else b""
+        remaining = iter(sorted(file_hash for file_hash in list(share.objects) if file_hash > position))
+        is_intact = True
+        while results := await self._verify_batch(share, remaining, is_throttled=is_throttled):
+            is_intact &= all(is_object_intact for _, is_object_intact in results.values())
+            record.scrub_position = max(results)
+            await inventory.on_disk(share.save)
+        if inventory.shares.get(share.id) is share:
+            await inventory.on_disk(inventory.objects.repair_manifests, share)
+            record.scrubbed_at, record.scrub_position = time.time(), b""
+            record.plain.manifest_id = ""  # This restores plain files that the user has deleted or replaced.
+            await inventory.on_disk(share.save)
+            self._on_change(record.name)
+        return is_intact
+
+    async def _verify_batch(
+        self, share: StoredShare, remaining: Iterator[bytes], *, is_throttled: bool
+    ) -> _Results:
+        """Verify the next objects and record the results. Return them; they are empty when nothing is left."""
+        inventory, is_stopped = self._inventory, threading.Event()
+        if (first := next(remaining, None)) is None:
+            return {}
+        started_at = resumed_at = time.monotonic()
+
+        def on_read(_: int) -> None:
+            nonlocal resumed_at
+            if is_throttled and (seconds := time.monotonic() - resumed_at) > 0.05:
+                is_stopped.wait(min(seconds, 1.0) * SCRUB_PAUSE_FACTOR)
+                resumed_at = time.monotonic()
+            if is_stopped.is_set():
+                raise _StoppedError
+
+        def verify() -> _Results:
+            results: _Results = {}
+            for file_hash in chain([first], remaining):
+                path = share.directory.object_path(file_hash)
+                results[file_hash] = _signature(path), inventory.objects.is_intact(path, file_hash, on_read)
+                if time.monotonic() - started_at > BATCH_SECONDS:
+                    break
+            return results
+
+        verifying = asyncio.get_running_loop().run_in_executor(self._context.file_threads, verify)
+        results = await finish_even_if_cancelled(verifying, is_stopped.set)
+        if await inventory.on_disk(self._apply, share, results):
+            await inventory.announce([share.id])
+            self._on_change(share.record.name)
+        return results if inventory.shares.get(share.id) is share else {}
+
+    def _apply(self, share: StoredShare, results: _Results) -> bool:
+        """Update the index and the record, and return whether the set of intact objects changed. Blocks."""
+        objects, damaged = self._inventory.objects, share.record.damaged
+        if self._inventory.shares.get(share.id) is not share:
+            return False
+        share.directory.create()  # This raises if the disk is not mounted, which must not count as damage.
+        has_changed = False
+        for file_hash, (signature, is_intact) in results.items():
+            if signature != _signature(share.directory.object_path(file_hash)):
+                continue  # The object was repaired or retired meanwhile.
+            is_known = file_hash in share.objects
+            has_changed |= is_intact != (is_known and file_hash not in damaged)
+            if signature is None:
+                if is_known:
+                    objects.drop(share, file_hash)
+            elif is_intact:
+                objects.put(share, file_hash, signature)
+                damaged.discard(file_hash)
+            else:
+                objects.put(share, file_hash, share.objects.get(file_hash, signature))
+                damaged.add(file_hash)
+        if has_changed:
+            objects.measure(share)
+            share.record.plain.manifest_id = (
+                ""  # A repaired object has a new inode, and must be linked again.
+            )
+            share.save()
+        return has_changed
+
+
+def _signature(path: str) -> Signature | None:
+    """Return the signature of a file, or None if it does not exist. Raises OSError."""
+    try:
+        return Signature.of(os.lstat(path))
+    except FileNotFoundError:
+        return None
