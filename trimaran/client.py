@@ -322,11 +322,13 @@ class Client(RpcNamespace):
     ) -> r.RestoredFile:
         """Bring back an earlier version or a deleted share.
 
-        GROUP/NAME@N publishes the content of version N as a new version with this `message`. An online device must
-        have all of it. A send-only folder on this device is updated too; if that fails, `warnings` says why.
+        GROUP/NAME@N publishes the content of version N as a new version with this `message`. GROUP/NAME@N/PATH does
+        so for one file or folder. Online devices must have the content between them.
 
         GROUP/NAME restores a deleted share with its history (admins): the latest of that name, or the one with
-        `file_id`. With `orphaned`, it publishes the versions on this device's replica that the trackers lost in a restore.
+        `file_id`. `warnings` says if no online device has it.
+
+        With `orphaned`, GROUP/NAME publishes the versions on this device's replica that the trackers lost in a restore.
         """
 
     @rpc()

@@ -35,6 +35,7 @@ from peer.rpc.shares import (  # noqa: F401
     files,
     permissions,
     range_reads,
+    restore,
     rollout,
     send_links,
     spooling,

@@ -1,4 +1,4 @@
-"""RPC handlers for the version history of a share (restore, rename, diff) and for the local trash."""
+"""RPC handlers for the version history of a share (rename, diff) and for the local trash."""
 
 from __future__ import annotations
 
@@ -6,21 +6,15 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.download.manager import Wish
-from peer.home.records import Copy, Mode, Selection
+from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import PathError, check_share_name
-from peer.rpc.admin import replication
 from peer.rpc.host import Host, handles
-from peer.rpc.shares.files import announce_all_versions, check_message
-from peer.session.engine import Engine
-from peer.sharing.publisher import other_version
 from peer.storage.index import TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
@@ -32,81 +26,6 @@ from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageEr
 from trimaran.hints import command_line
 from trimaran.rpc import files as declared
 from trimaran.values import parse_shared_name, split_version
-
-
-@handles(Client.restore)
-async def restore_share(
-    host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
-) -> t.FileView | r.RestoredFile:
-    group, typed = parse_shared_name(shared)
-    name, version = split_version(typed)
-    if version is None and not message:
-        return await replication.restore_deleted(host, group, name, file_id, orphaned)
-    if version is None or file_id is not None or orphaned:
-        raise usage_error(
-            "--message is for an earlier version (NAME@N). --file-id and --orphaned are for a deleted share (NAME).",
-            f"To list the versions: {command_line('log', f'{group}/{name}')}",
-        )
-    check_message(message)
-    await announce_all_versions(host, group, name)
-    answer = await host.write(c.RevertFile(group, name, version, message=message))
-    warnings = await _revert_watched_copies(host, answer.file)
-    return replace(msgspec.convert(answer.file, r.RestoredFile, from_attributes=True), warnings=warnings)
-
-
-async def _revert_watched_copies(host: Host, file: t.FileView) -> list[str]:
-    """Update the watched working copies to the restored version, and return warnings for the user.
-
-    A file watcher stops publishing while its working copy is behind the group's version.
-    """
-    engine = host.running_engine
-    if not engine:
-        return []
-    tasks = {}
-    for copy in engine.catalog.find(file.group, file.name):
-        if not copy.is_watched or copy.is_removed or engine.agent.credentials.is_former_group(*copy.group):
-            continue
-        is_current = copy.is_whole and copy.version and copy.version.manifest_id == file.manifest_id
-        if not is_current:
-            tasks[engine.run_in_background(_revert_copy(engine, copy, file))] = copy
-    if tasks:
-        await asyncio.wait(tasks, timeout=engine.timings.revert_wait_seconds)
-    warnings = []
-    for task, copy in tasks.items():
-        if not task.done() or task.cancelled():
-            warnings.append(
-                f"{copy.path} is still being restored. Wait before you edit it: {command_line('transfer list')}"
-            )
-        elif task.result():
-            warnings.append(task.result())
-    return warnings
-
-
-async def _revert_copy(engine: Engine, copy: Copy, file: t.FileView) -> str:
-    """Download `file` into a watched working copy. Return a warning if that fails, and otherwise "".
-
-    The empty consent makes the download fail rather than overwrite an unpublished edit or create an unsafe path.
-    """
-    wish = Wish(version=file.version, mode=Mode.REPLACE, consent="", gives_up=False)
-    why = "Some of its files were deleted or moved, or its disk is not connected."
-
-    def is_in_place() -> bool:
-        paths = (Path(copy.path), *(copy.folder / path for path in engine.store.index.rows(copy)))
-        return os.path.realpath(copy.path) == copy.path and all(map(os.path.lexists, paths))
-
-    try:
-        if await asyncio.to_thread(is_in_place):
-            await engine.downloads.get(file.group, file.name, copy.output, wish, lambda _: None)
-            copy.is_pinned = False  # The version was pinned only to keep out a later one by another member.
-            await engine.catalog.save_if_possible(copy)
-            return ""
-    except TrimaranError as error:
-        why = " ".join((error.message, *(f"{detail}." for detail in error.details)))
-    except OSError as error:
-        why = f"The disk reports: {error.strerror}."
-    return (
-        f"Stopped watching {copy.path}, because it cannot be restored. {why} {other_version(copy, file).hint}"
-    )
 
 
 @handles(Client.mv)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Annotated
 
 from cyclopts import Parameter
@@ -19,7 +18,7 @@ from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
-from .ls import format_copies, format_device
+from .ls import format_copies
 
 FileId = Annotated[
     int | None, Parameter(metavar="ID", help="Which deleted share of this name, as listed by `ls --deleted`.")
@@ -138,8 +137,8 @@ def rm(
 ) -> None:
     """Delete a share, or one version of it, from its group.
 
-    The share's owner and the group's admins can do this. Members keep their working copies. Replicas retain the share
-    for 30 days, during which `restore` brings it back. Without a replica it cannot be restored.
+    The share's owner and the group's admins can do this. Members keep their working copies. For 30 days, `restore` brings
+    the share back from a replica or from any other device that still has it.
 
     GROUP/NAME@N withdraws only that version, which its author can do too. It must not be the current version.
 
@@ -162,7 +161,7 @@ def rm(
         )
     out = Output.of(common)
     if not purge:
-        confirm(f"Only a replica can restore it. Delete {shared} from the group, for all members?", yes=yes)
+        confirm(f"Only an admin can restore it. Delete {shared} from the group, for all members?", yes=yes)
         with CommandClient(common) as client:
             out.result(
                 client.rm(shared), f"Deleted {shared} from the group. Members keep their working copies."
@@ -182,17 +181,13 @@ def _delete_and_purge(client: Client, out: Output, shared: str) -> Done:
         file_id = client.files.info(shared).file_id
     except NotFoundError:  # The share is already deleted.
         return client.purge(shared)
-    done = client.rm(shared)
+    client.rm(shared)
     out.note(f"Deleted {shared} from the group.")  # This holds even if the purge is denied.
-    with suppress(NotFoundError):  # No replica held it.
-        done = client.purge(shared, file_id=file_id)
-    return done
+    return client.purge(shared, file_id=file_id)
 
 
 def restore(
-    shared: Annotated[
-        str, Parameter(name="GROUP/NAME", help="A deleted share, or with @N an earlier version.")
-    ],
+    shared: Annotated[str, Parameter(name="GROUP/NAME", help="A deleted share, NAME@N or NAME@N/PATH.")],
     /,
     *,
     message: Annotated[
@@ -204,10 +199,11 @@ def restore(
 ) -> None:
     """Bring back an earlier version or a deleted share.
 
-    GROUP/NAME@N publishes the content of that version as a new version. An online peer must have all of it, in a working
-    copy or in its trash. Synced folders update automatically, and other working copies with `get --replace`.
+    GROUP/NAME@N publishes the content of that version as a new version, and GROUP/NAME@N/PATH only that of one file or
+    folder. Online devices must have the content between them, in a replica, a working copy or a trash. Synced folders
+    update automatically, and other working copies with `get --replace`.
 
-    GROUP/NAME restores a deleted share with its history from the replicas (admins).
+    GROUP/NAME restores a deleted share with its history (admins). Any device that still has it offers it again.
 
     Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
     `status`. On such a replica, `--orphaned` publishes them again.
@@ -215,19 +211,12 @@ def restore(
     For example:
 
         trimaran restore crew/model@3 -m "Version 4 fails on long inputs"
+        trimaran restore crew/campaign@12/brief.odt
         trimaran restore crew/dataset
     """
     out = Output.of(common)
-    group, name = parse_shared_name(shared)
-    is_deleted = split_version(name)[1] is None and not orphaned
     with CommandClient(common) as client:
-        deleted = client.files.deleted(group) if is_deleted else []
         share = client.restore(shared, message=message, file_id=file_id, orphaned=orphaned)
     out.result(share, f"Restored {shared} as version {share.version}.")
     for warning in share.warnings:
         out.note(warning)
-    for entry in deleted:
-        if entry.file_id == share.file_id and all(replica.offline_since for replica in entry.replicas):
-            out.note(
-                f"It is available when a replica is online: {', '.join(map(format_device, entry.replicas))}."
-            )

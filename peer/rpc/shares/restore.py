@@ -1,0 +1,223 @@
+"""The RPC handler of `restore`: brings back a deleted share, an earlier version, or one path of an earlier version.
+
+Peers exchange content only within the swarm of one version. A restored version therefore needs a seeder. If it would
+have none, this device first collects the content from the peers that have parts of it, and keeps it as hidden trash
+entries (snapshots) in its home.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Container
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from cluster.api import types as t
+from peer.errors import translated_errors
+from peer.home.records import GroupKey
+from peer.manifest import Manifest, ManifestError
+from peer.paths import staging_name
+from peer.rpc.host import Host, handles
+from peer.rpc.shares.files import announce_all_versions, check_message
+from peer.session.engine import Engine
+from peer.sharing.publish import publish_manifest
+from peer.storage.atomic import remove_tree
+from peer.storage.index import Listing, Reason, Signature, Status, TrashRow
+from peer.storage.staging import Staging
+from peer.storage.trash import location, make_trash, stored_name
+from state_machine import commands as c
+from trimaran import reports as r
+from trimaran.client import Client
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnfinishedError, usage_error
+from trimaran.hints import command_line
+from trimaran.values import parse_path_in_group, split_version
+
+POLL_SECONDS: Final = 0.2
+
+
+@handles(Client.restore)
+async def restore(
+    host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
+) -> t.FileView | r.RestoredFile:
+    group, typed_name, path = parse_path_in_group(shared)
+    name, number = split_version(typed_name)
+    if number is None and not message and not path:
+        if orphaned:
+            return await (await host.engine()).replicas.publish_orphans(group, name)
+        return await _restore_deleted(host, group, name, file_id)
+    if number is None or file_id is not None or orphaned:
+        raise usage_error(
+            "--message and a path need an earlier version (NAME@N). "
+            "--file-id and --orphaned are for a deleted share (NAME).",
+            f"To list the versions: {command_line('log', f'{group}/{name}')}",
+        )
+    check_message(message)
+    await announce_all_versions(host, group, name)
+    if path:
+        with translated_errors():
+            return await _restore_path(host, group, name, number, path, message)
+    history = (await host.read(t.ListVersions(group, name))).versions
+    version = next((listed for listed in history[:-1] if listed.version == number), None)
+    if version is not None and version.leechers and not version.seeders:
+        engine = await host.engine()
+        # If some content is missing, the trackers reject the revert, with an error that says what to do.
+        with suppress(UnfinishedError), translated_errors():
+            await _collect(engine, version)
+            await engine.offers.flush()
+    return (await host.write(c.RevertFile(group, name, number, message=message))).file
+
+
+async def _restore_deleted(
+    host: Host, group: str, name: str, file_id: int | None
+) -> t.FileView | r.RestoredFile:
+    """Restore a deleted share, and warn if no device offers it soon afterwards.
+
+    The trackers cannot know in advance who still has the content, because devices stop announcing a deleted share.
+    """
+    restored = (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
+    # The restore has taken effect, so a failure from here on only causes the warning.
+    with suppress(TimeoutError, TrimaranError):
+        async with asyncio.timeout(host.settings.timings.revert_wait_seconds):
+            while not (await host.read(t.ListVersions(group, name))).versions[-1].seeders:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_SECONDS)
+            return restored
+    warning = "No online device has all of it yet. It becomes available when a device that has it is online."
+    return replace(msgspec.convert(restored, r.RestoredFile, from_attributes=True), warnings=[warning])
+
+
+async def _restore_path(
+    host: Host, group: str, name: str, number: int, path: str, message: str
+) -> t.FileView:
+    """Publish the current version with one file or directory as it was in an earlier version."""
+    engine = await host.engine()
+    downloads = engine.downloads
+    earlier, head = (
+        await downloads.find_version(group, name, number),
+        await downloads.find_version(group, name),
+    )
+    earlier_manifest = await downloads.fetch_manifest(earlier, engine.timings.give_up_seconds)
+    head_manifest = await downloads.fetch_manifest(head, engine.timings.give_up_seconds)
+    manifest = await asyncio.to_thread(_with_path_from, head_manifest, earlier_manifest, path, earlier)
+    if manifest.has_content_of(head_manifest):
+        return head
+    restored = {
+        entry.file_hash for entry in manifest.files if entry.size_bytes and _is_within(entry.path, path)
+    }
+    await _collect(engine, earlier, restored)
+    # A replica of the current version completes the new one, provided that it finds this device in the swarm.
+    is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.kept > 0
+    if not (is_replicated and restored):
+        await _collect(engine, head, {entry.file_hash for entry in manifest.files})
+    key = _key_of(engine, group)
+    message = message or f"Restore a path from version {number}"
+    published = await publish_manifest(
+        engine, key, name, manifest, parent_id=head.version_id, message=message
+    )
+    await engine.offers.hold(key, published, manifest)
+    await engine.offers.flush()
+    return published
+
+
+def _is_within(path: str, folder: str) -> bool:
+    return f"{path}/".startswith(f"{folder}/")
+
+
+def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.FileView) -> Manifest:
+    """Return `head` with everything at and below `path` taken from `earlier`. Raises TrimaranError."""
+    shared = f"{version.group}/{version.name}@{version.version}"
+    if not any(_is_within(known, path) for known in earlier.paths()):
+        raise NotFoundError(
+            f"{shared} has no {path}.",
+            code="not-found",
+            hint=f"To list its files: {command_line('ls', shared)}",
+        )
+    files = [entry for entry in head.files if not _is_within(entry.path, path)]
+    files += [entry for entry in earlier.files if _is_within(entry.path, path)]
+    links = [link for link in head.links if not _is_within(link.path, path)]
+    links += [link for link in earlier.links if _is_within(link.path, path)]
+    empty = [
+        folder
+        for folder in head.empty_folders
+        if not _is_within(folder, path) and not _is_within(path, folder)
+    ]
+    empty += [folder for folder in earlier.empty_folders if _is_within(folder, path)]
+    try:
+        return Manifest.of(head.kind, files, empty, links, busy=head.busy)
+    except ManifestError as error:
+        raise ConflictError(
+            f"{path} does not fit into the current version: {error}. Nothing was restored.",
+            code="conflict",
+            hint=f"Download it instead: {command_line('get', f'{shared}/{path}')}",
+        ) from error
+
+
+def _key_of(engine: Engine, group: str) -> GroupKey:
+    return GroupKey(group, engine.agent.credentials.require_group_id(group))
+
+
+async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] | None = None) -> None:
+    """Download the files of a version that this device lacks, or `only` those with these hashes, as snapshots.
+
+    Raises UnfinishedError if no peer has some of them, and NoSpaceError.
+    """
+    await engine.agent.ensure_token(version.group)
+    key, folder = _key_of(engine, version.group), engine.home.folder / "restored"
+    staging_path = folder / staging_name(secrets.token_hex(12))
+
+    def missing_files(manifest: Manifest) -> list[int]:
+        wanted = {
+            entry.file_hash: number
+            for number, entry in enumerate(manifest.files)
+            if entry.size_bytes and (only is None or entry.file_hash in only)
+        }
+        for file_hash, places in engine.store.places(key, wanted).items():
+            if any(place.status is Status.HELD for place in places):
+                del wanted[file_hash]
+        return list(wanted.values())
+
+    await asyncio.to_thread(folder.mkdir, exist_ok=True)
+    try:
+        async with engine.downloads.open(key, version, staging_path, account="sync") as download:
+            manifest = await download.fetch_manifest()
+            while numbers := await asyncio.to_thread(missing_files, manifest):
+                await download.fetch_files(numbers)
+                assert download.staging is not None
+                await asyncio.to_thread(_keep_staged, engine, key, version, download.staging, numbers)
+    finally:
+        await asyncio.to_thread(remove_tree, staging_path)
+    await engine.offers.hold(key, version, manifest)
+
+
+def _keep_staged(
+    engine: Engine, key: GroupKey, version: t.FileView, staging: Staging, numbers: list[int]
+) -> None:
+    """Move the completely staged files to the trash next to the staging directory. Blocks. Raises OSError."""
+    folder, rows = staging.path.parent, []
+    make_trash(folder)
+    staging.sync()
+    for entry in (staging.manifest.files[number] for number in numbers):
+        if staging.has(entry.file_hash):
+            source, path = Path(staging.path, entry.file_hash.hex()), entry.path or "file"
+            row = TrashRow(
+                stored=stored_name(path),
+                group_key=str(key),
+                share_id=version.file_id,
+                name=version.name,
+                folder=str(folder),
+                path=path,
+                reason=Reason.SNAPSHOT,
+                version=version.version,
+                trashed_at=time.time(),
+                content=entry.file_hash,
+                listing=Listing.LISTED,
+                **asdict(Signature.of(source.lstat())),
+            )
+            source.rename(location(row))
+            rows.append(row)
+    engine.store.index.put_trash(rows)
