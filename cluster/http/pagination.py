@@ -23,7 +23,7 @@ from state_machine.state.meter import METER
 PAGE_ROWS_MAX: Final = 2_000
 PAGE_BYTES_MAX: Final = 1 << 20  # The JSON size of a page's rows. A page always holds at least one row.
 PAGE_ACCESSES_MAX: Final = 100_000  # Table accesses for building one page's views, such as counting seeders.
-_SCANNED_PER_ROW: Final = 50  # Comparing this many keys is charged as one row.
+SCANNED_PER_ROW: Final = 50  # Comparing this many keys is charged as one row.
 
 Key = tuple[int, str]  # The sort key of a row. It must be unique within its list.
 _Row = TypeVar("_Row")
@@ -45,7 +45,7 @@ def paginate(
     is charged to the caller's row rate limit. Raises `ProblemError` (`overloaded`) if the caller is over that
     limit, unless `is_urgent` is set.
     """
-    cost = min(len(rows), PAGE_ROWS_MAX) + len(rows) // _SCANNED_PER_ROW
+    cost = min(len(rows), PAGE_ROWS_MAX) + len(rows) // SCANNED_PER_ROW
     if is_urgent:
         service.row_rate.owe(request, cost)
     else:

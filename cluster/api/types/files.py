@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from state_machine.schema.fields import OptionalVersion
+from state_machine.schema.fields import Number, OptionalVersion
 from state_machine.schema.operations import Operation, Page, Route
 from state_machine.schema.views import FileResponse, FileView, RemovedView
 
@@ -53,6 +53,9 @@ class ListVersions(Operation[VersionsResponse]):
     group: str
     name: str
     copies: WithCopies = False
+    file_id: Annotated[
+        Number, Meta(description="If not 0, list the file with this id, even if it has another name now")
+    ] = 0
 
 
 class RemovedFilesResponse(Page, frozen=True, kw_only=True):

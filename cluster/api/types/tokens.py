@@ -61,11 +61,13 @@ class RevocationView(Struct, frozen=True, kw_only=True):
 class RevocationsResponse(Page, frozen=True, kw_only=True):
     """One page of revocations.
 
-    Includes the group's `settings`, because disabling `public_links` revokes links.
+    Includes the group's `settings`, because disabling `public_links` revokes links. `group_id` distinguishes
+    groups that have had the same name.
     """
 
     revocations: list[RevocationView]
     settings: GroupSettings = GroupSettings()
+    group_id: int = 0
 
 
 @Route("GET", "/v1/groups/{group}/revocations", role="member", allows_keys=True)

@@ -6,11 +6,12 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.http.handlers import handler
-from cluster.http.pagination import paginate
+from cluster.http.pagination import SCANNED_PER_ROW, paginate
 from cluster.service.replica_counts import in_slices
 from cluster.service.request import Request
 from cluster.service.service import Service
 from state_machine import queries
+from state_machine.errors import Error, RuleError
 from state_machine.rules.content.files import file_view, find_file, find_version
 from state_machine.rules.content.history import group_row
 
@@ -56,8 +57,9 @@ async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.F
 
 @handler
 async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsResponse:
-    find_file(service.machine.state, args.group, args.name)
-    all_versions = queries.list_versions(service.machine.state, args.group, args.name)
+    name = _current_name(service, request, args) if args.file_id else args.name
+    find_file(service.machine.state, args.group, name)
+    all_versions = queries.list_versions(service.machine.state, args.group, name)
     revision = service.machine.revision
     versions, cursor = paginate(
         service, request, all_versions, key=lambda info: (info.version, ""), view=lambda info: info
@@ -65,3 +67,15 @@ async def list_versions(service: Service, request: Request, args: t.ListVersions
     return t.VersionsResponse(
         versions=await _with_copies(service, request, versions), next=cursor, revision=revision
     )
+
+
+def _current_name(service: Service, request: Request, args: t.ListVersions) -> str:
+    """Return the name of the file with `args.file_id`. Raises `RuleError` if the group has no such file."""
+    files = service.machine.state.files.rows(args.group)
+    if args.name in files and files[args.name].first_revision == args.file_id:
+        return args.name
+    service.row_rate.take(request, len(files) // SCANNED_PER_ROW)
+    for name, file in files.items():
+        if file.first_revision == args.file_id:
+            return name
+    raise RuleError(Error.FILE_NOT_FOUND, group=args.group, name=args.name)

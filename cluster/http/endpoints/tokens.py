@@ -74,7 +74,10 @@ async def list_revocations(
         is_urgent=True,
     )
     return t.RevocationsResponse(
-        revocations=revocations, next=cursor, settings=service.group_settings(args.group)
+        revocations=revocations,
+        next=cursor,
+        settings=service.group_settings(args.group),
+        group_id=queries.group_id(service.machine.state, args.group),
     )
 
 

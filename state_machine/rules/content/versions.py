@@ -152,9 +152,9 @@ def remove_version(state: State, command: RemoveVersion, draft: Draft) -> None:
     files.reserve_revocations(state, group, command.actor, actor, 1)
 
     unlisted = history.unlist(state, group, name, [version])
-    state.files.put(group, name, replace(current, withdrawn_revision=draft.revision))
+    current = replace(current, withdrawn_revision=draft.revision)
     value = {
-        "file_id": current.first_revision,
+        "file": files.put_current(state, group, name, current),
         "version_id": version.revision,
         "version": version.number,
         "manifest_id": version.manifest_id,
@@ -182,7 +182,8 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     if state.files.get(group, new_name) is not None:
         raise RuleError(Error.FILE_NAME_TAKEN, group=group, name=new_name)
 
-    number, renumbered = history.last_number(state, group, new_name), []
+    number = number_floor = history.last_number(state, group, new_name)
+    renumbered = []
     for version in state.history(group, name):
         number = max(number + 1, version.number)
         renumbered.append(replace(version, number=number, renamed_revision=draft.revision))
@@ -190,7 +191,11 @@ def rename_file(state: State, command: RenameFile, draft: Draft) -> Any:
     history.take_name(state, group, new_name)
     history.free_name(state, group, name, current.number)
     value = asdict(files.file_view(state, group, new_name, renumbered[-1]))
-    draft.emit("file.renamed", files.path_of(group, new_name), {**value, "old_name": name})
+    draft.emit(
+        "file.renamed",
+        files.path_of(group, new_name),
+        {**value, "old_name": name, "number_floor": number_floor},
+    )
     log_action(state, draft, group, command.at_ms, command.actor, "rename", name=name, new_name=new_name)
     return {"file": value}
 
