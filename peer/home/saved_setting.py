@@ -18,8 +18,15 @@ from peer.home.state_db import StateDatabase
 log = logging.getLogger("trimaran.peer.home")
 
 RETRY_SECONDS: Final = 5.0  # The delay after a failed write.
+SAVED_SECONDS: Final = 5.0  # The shortest pause that `write_rate_pause` returns.
+SAVED_BYTES_PER_SECOND: Final = 50_000
 
 C = TypeVar("C")
+
+
+def write_rate_pause(size_bytes: int) -> float:
+    """Return the pause after saving a cache. Every save writes the whole value, so a large one is saved less often."""
+    return max(SAVED_SECONDS, size_bytes / SAVED_BYTES_PER_SECOND)
 
 
 class SavedSetting:

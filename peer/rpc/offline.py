@@ -15,6 +15,7 @@ from peer.home.state_db import StateDatabase
 from peer.rpc.host import Host
 from peer.swarm.authorization import Authorizer
 from peer.tracker.cache import TrackerCache
+from peer.tracker.group_view import GroupView, load_views
 from peer.tracker.saved_permissions import SavedPermissions
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import TrimaranError, UnavailableError
@@ -28,16 +29,20 @@ class CachedState(NamedTuple):
 
     cache: TrackerCache
     rights: SavedPermissions
+    view_of: Callable[[str], GroupView | None]  # Takes the name of a group.
 
     def groups(self) -> list[t.GroupView]:
         return [group for group in self.cache.groups if group.name in self.rights.tokens]
 
     def files(self, group: str) -> list[FileInfo]:
-        files = (self.file(group, name) for name in sorted(file.name for file in self.cache.files(group)))
+        view = self.view_of(group)
+        names = {head.name for head in view.shares.values()} if view else set()
+        files = (self.file(group, name) for name in sorted(names))
         return [file for file in files if file is not None]
 
     def file(self, group: str, name: str) -> FileInfo | None:
-        file, heard_at_ms = self.cache.file(group, name), self.rights.heard_at_ms(group)
+        view, heard_at_ms = self.view_of(group), self.rights.heard_at_ms(group)
+        file = view.by_name(name) if view else None
         if file is None or heard_at_ms is None:
             return None
         peers = self.cache.swarm(file.manifest_id)
@@ -51,12 +56,13 @@ class CachedState(NamedTuple):
 async def known(host: Host) -> CachedState:
     """Return the cached state, from the engine or else from the state database. Does not lock the home."""
     if engine := host.running_engine:
-        return CachedState(engine.agent.cache, engine.agent.rights)
+        return CachedState(engine.agent.cache, engine.agent.rights, engine.agent.views.named)
 
     def load() -> CachedState:
         user = stored_sign_in(host.options).user
         with closing(StateDatabase(host.home.state_file)) as database:
-            return CachedState(TrackerCache(database, user), SavedPermissions(database, user, Authorizer()))
+            rights = SavedPermissions(database, user, Authorizer())
+            return CachedState(TrackerCache(database, user), rights, load_views(database, user).get)
 
     return await asyncio.to_thread(load)
 

@@ -130,7 +130,7 @@ class SendLinkTrackers:
             raise _api_problem(problems.NOT_FOUND, f"this peer knows no file {name}")
         return t.FileResponse(file=self.files[name])
 
-    async def list_versions(self, group: str, name: str) -> t.VersionsResponse:
+    async def list_versions(self, group: str, name: str, *, file_id: int = 0) -> t.VersionsResponse:
         return t.VersionsResponse(versions=[(await self.show_file(group, name)).file])
 
     async def show_group(self, group: str) -> t.GroupResponse:

@@ -4,6 +4,7 @@
 * `Credentials` renews its tokens, certificate and session.
 * `GroupWatch` applies the trackers' events, such as revocations and file changes.
 * `Reachability` and `RelayClient` check for inbound connectivity and fall back to a relay.
+* `GroupViews` holds the shares and histories of each group.
 * `SavedPermissions` and `TrackerCache` persist what the peer needs during a tracker outage.
 
 The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
@@ -21,6 +22,7 @@ from typing import Any, Final
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from peer.home.identity import Identity
+from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
 from peer.settings import Timings
 from peer.swarm.authorization import Authorizer
@@ -29,6 +31,7 @@ from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import Credentials
 from peer.tracker.events import TrackerEvents
+from peer.tracker.group_view import GroupViews
 from peer.tracker.group_watch import GroupWatch
 from peer.tracker.reachability import Reachability
 from peer.tracker.relay_client import RelayClient
@@ -68,6 +71,7 @@ class TrackerAgent:
         self.is_outage_confirmed = False
         self.rights = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
+        self.views = GroupViews(client, database, user, self._run_in_background)
         self.swarm_listeners = SwarmListeners()
         self.credentials = Credentials(
             client, identity, rights, clock, events, self._run_in_background, timings
@@ -86,6 +90,7 @@ class TrackerAgent:
             authorizer=authorizer,
             rights=rights,
             cache=self.cache,
+            views=self.views,
             swarm_listeners=self.swarm_listeners,
             credentials=self.credentials,
             announcer=self.announcer,
@@ -93,7 +98,9 @@ class TrackerAgent:
             on_answer=self._on_tracker_response,
             run_in_background=self._run_in_background,
         )
-        self._saved_settings = (rights.setting, self.cache.setting)
+        self._saved_settings = (rights.setting, self.cache.setting, self.views.setting)
+        for group in rights.tokens:
+            self._identify_by_token(group)
 
     async def start(self) -> None:
         self.announcer.start()
@@ -115,18 +122,26 @@ class TrackerAgent:
             await setting.save()
         await self.announcer.stop(leaving=leaving)
 
-    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> None:
+    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     # --- groups ---------------------------------------------------------------------------------
 
     async def ensure_token(self, group: str) -> str:
         """Return a valid token for the group, and start watching the group. Raises `TrackerError`."""
         token = await self.credentials.ensure_token(group, fail_fast=self.is_outage_confirmed)
+        self._identify_by_token(group)
         self.join_group(group)
         return token
+
+    def _identify_by_token(self, group: str) -> None:
+        """Tell the views of a new group without waiting for the watch. A token of an older group is ignored."""
+        group_id, view = self.credentials.group_id(group), self.views.named(group)
+        if group_id is not None and (view is None or view.key.id < group_id):
+            self._watch.identify(GroupKey(group, group_id))
 
     def join_group(self, group: str) -> None:
         """Start watching the group and renewing its token."""
@@ -141,11 +156,11 @@ class TrackerAgent:
             self.join_group(group.name)
         self.credentials.renew_due([group.name for group in self.cache.groups])
 
-    def leave_group(self, group: str) -> None:
-        """Stop offering files to the group. The watch continues, because the user may become a member again."""
-        self._watch.leave_group(group)
+    def leave_group(self, group: str, reason: str) -> None:
+        """Record why the user has lost a group. The watch continues, because the user may become a member again."""
         self.credentials.forget_group(group)
         self.announcer.forget_group(group)
+        self._watch.leave_group(group, reason)
         self.cache.remove_group(group)
 
     async def _keep_renewing(self) -> None:

@@ -1,12 +1,9 @@
-"""A bounded, persistent cache of groups, files and peers, so that listing and downloading work during an
-outage.
+"""A bounded, persistent cache of the user's groups and of other peers, so that downloads work during an outage.
 
-For each file, the cache has the manifest id and a sample of the swarm. Those peers can supply further peers
-through peer exchange. Eviction is fair between users, so that one member cannot push out the entries of the
-others.
+For each version, the cache has a sample of the swarm. Those peers can supply further peers through peer exchange.
+Eviction is fair between users, so that one member cannot push out the entries of the others.
 
-`GroupWatch` and peer discovery fill the cache, downloads and synced folders read it, and `TrackerAgent` saves
-it in the home's database.
+`GroupWatch` and peer discovery fill the cache, downloads read it, and `TrackerAgent` saves it in the home's database.
 """
 
 from __future__ import annotations
@@ -19,16 +16,12 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.network.acceptor import ConnectionSlots
-from peer.home.saved_setting import SavedSetting
+from peer.home.saved_setting import SavedSetting, write_rate_pause
 from peer.home.state_db import StateDatabase
 
-FILES_MAX: Final = 4_096
+SWARMS_MAX: Final = 4_096
 PEERS_PER_FILE_MAX: Final = 24
 PEERS_PER_GROUP_MAX: Final = 32
-SAVED_SECONDS: Final = 5.0  # The minimum interval between saves.
-# The average write rate limit. Every save writes the whole cache, so a large cache is saved less often.
-SAVED_BYTES_PER_SECOND: Final = 50_000
 
 _SETTING: Final = "known"
 
@@ -37,7 +30,6 @@ class _Content(Struct):
     """The persisted form of the cache."""
 
     user: str
-    files: list[t.FileView]
     peers: dict[str, list[t.SwarmPeer]]  # By manifest id.
     groups: list[t.GroupView]
     group_peers: dict[str, dict[str, t.SwarmPeer]]
@@ -48,23 +40,13 @@ class TrackerCache:
 
     def __init__(self, database: StateDatabase, user: str) -> None:
         self._user = user
-        # By (group, name), least recently updated first.
-        self._files: OrderedDict[tuple[str, str], t.FileView] = OrderedDict()
-        # Chooses the file to evict: the oldest file of the publisher with the most files.
-        self._file_slots: ConnectionSlots[tuple[str, str]] = ConnectionSlots(FILES_MAX)
         # By manifest id, then by peer id.
         self._peers: OrderedDict[str, OrderedDict[str, t.SwarmPeer]] = OrderedDict()
         # By group, then by peer id, most recent last. Peers that have left are kept, because they may come
         # back before the trackers do.
         self._group_peers: dict[str, dict[str, t.SwarmPeer]] = {}
         self.groups: list[t.GroupView] = []  # The user's groups. Change them only with `set_groups`.
-        self.file_revisions: dict[str, int] = {}  # The revision of each group's latest file event. Not saved.
-        self.setting = SavedSetting(
-            database,
-            _SETTING,
-            self._encode,
-            lambda size_bytes: max(SAVED_SECONDS, size_bytes / SAVED_BYTES_PER_SECOND),
-        )
+        self.setting = SavedSetting(database, _SETTING, self._encode, write_rate_pause)
         self._load()
 
     def _load(self) -> None:
@@ -72,67 +54,20 @@ class TrackerCache:
         if content is None or content.user != self._user:
             return
         self.groups, self._group_peers = content.groups, content.group_peers
-        for file in content.files:
-            self._add_file(file)
         for manifest_id, peers in content.peers.items():
             self._peers[manifest_id] = OrderedDict((peer.peer_id, peer) for peer in peers)
 
     def _encode(self) -> bytes:
         peers = {manifest_id: list(by_id.values()) for manifest_id, by_id in self._peers.items()}
-        return msgspec.msgpack.encode(
-            _Content(self._user, list(self._files.values()), peers, self.groups, self._group_peers)
-        )
+        return msgspec.msgpack.encode(_Content(self._user, peers, self.groups, self._group_peers))
 
     def set_groups(self, groups: list[t.GroupView]) -> None:
         if groups != self.groups:
             self.groups = groups
             self.setting.mark_changed()
 
-    # --- files ----------------------------------------------------------------------------------
-
-    def file(self, group: str, name: str) -> t.FileView | None:
-        return self._files.get((group, name))
-
-    def files(self, group: str) -> list[t.FileView]:
-        return [file for file in self._files.values() if file.group == group]
-
-    def set_files(self, group: str, files: Iterable[t.FileView]) -> None:
-        """Replace all files of a group."""
-        by_name = {file.name: file for file in files}
-        for file in self.files(group):
-            if file.name not in by_name:
-                self.remove_file(group, file.name)
-        # Select the files to keep up front, taking turns between publishers, newest first. Evicting one file
-        # at a time is slow for a large group with many publishers.
-        seen: Counter[str] = Counter()
-        ranks: dict[str, int] = {}
-        for file in reversed(by_name.values()):
-            seen[file.shared_by] += 1
-            ranks[file.name] = seen[file.shared_by]
-        selected = set(sorted(ranks, key=ranks.__getitem__)[:FILES_MAX])
-        for file in by_name.values():
-            if file.name in selected:
-                self.put_file(file)
-            else:
-                self.remove_file(group, file.name)
-
-    def put_file(self, file: t.FileView) -> None:
-        self.remove_file(file.group, file.name)
-        self._add_file(file)
-
-    def _add_file(self, file: t.FileView) -> None:
-        self._files[file.group, file.name] = file
-        evicted = self._file_slots.take((file.group, file.name), file.shared_by)
-        if evicted is not None:
-            del self._files[evicted]
-
-    def remove_file(self, group: str, name: str) -> None:
-        self._files.pop((group, name), None)
-        self._file_slots.release((group, name))
-        self.setting.mark_changed()
-
     def remove_group(self, group: str) -> None:
-        self.set_files(group, [])
+        self.setting.mark_changed()
         self._group_peers.pop(group, None)
         self.set_groups([view for view in self.groups if view.name != group])
 
@@ -164,7 +99,7 @@ class TrackerCache:
         by_id = self._peers.setdefault(manifest_id, OrderedDict())
         self._peers.move_to_end(manifest_id)
         # This also ages out the swarms of removed files and old versions.
-        while len(self._peers) > FILES_MAX:
+        while len(self._peers) > SWARMS_MAX:
             self._peers.popitem(last=False)
         by_id.pop(peer.peer_id, None)
         self.put_group_peer(group, peer)

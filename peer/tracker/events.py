@@ -1,12 +1,11 @@
 """The callback interface through which the tracker agent notifies the rest of the peer.
 
-`Engine` implements it.
+`Engine` implements it. Changes to shares are not events; subscribe to `GroupViews` for those.
 """
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection
 from typing import Protocol
 
 from cluster.api import types as t
@@ -37,25 +36,11 @@ class TrackerEvents(Protocol):
     def token_expired(self, group: str) -> None:
         """This peer no longer has a valid token for the group."""
 
-    def file_published(self, file: t.FileView) -> None: ...
-    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
-        """`listed` is the group's complete file list, and replaces any earlier one."""
-
-    def file_removed(self, group: str, name: str) -> None: ...
-
-    def file_renamed(self, file: t.FileView, old_name: str) -> None: ...
-
-    def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
-        """These manifests no longer belong to any version of the file."""
-
     def replicas_changed(self, group: str) -> None:
         """The group's replicas or replica assignments may have changed."""
 
     def group_lost(self, group: str, reason: str) -> None:
         """The user is no longer a member of the group, or the group was deleted."""
-
-    def group_regained(self, group: str) -> None:
-        """The user has rejoined a group that was reported as lost."""
 
     def join_requests_changed(self) -> None:
         """The user's groups, or the pending requests to join them, may have changed."""

@@ -2,10 +2,10 @@
 
 The watch first lists each group's revocations and bans, and the cluster's signing keys. It then consumes the
 trackers' event stream from the revision of those lists. File lists can be large, so they are fetched in the
-background (`FileListing`) and never delay a revocation.
+background and never delay a revocation.
 
-Events update `SavedPermissions` and `TrackerCache`, and are passed on to the rest of the peer through
-`TrackerEvents`. `_HANDLERS` maps each event type to its method. `TrackerAgent` runs the watch.
+Events update `SavedPermissions`, `GroupViews` and `TrackerCache`, or are passed on to the rest of the peer
+through `TrackerEvents`. `_HANDLERS` maps each event type to its method. `TrackerAgent` runs the watch.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
@@ -29,12 +29,13 @@ from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import ApiProblem, HistoryGone, TrackerError
 from cluster.client.watch_stream import Heartbeat
 from peer.errors import is_outage
+from peer.home.records import GroupKey
 from peer.swarm.authorization import Authorizer
 from peer.tracker.announcer import Announcer
 from peer.tracker.cache import TrackerCache
 from peer.tracker.credentials import NOT_A_MEMBER, Credentials
 from peer.tracker.events import TrackerEvents
-from peer.tracker.file_listing import FileListing
+from peer.tracker.group_view import GroupViews, ShareChange
 from peer.tracker.saved_permissions import SavedPermissions
 from peer.tracker.swarm_listeners import SwarmListeners
 from peer.tracker.trackers import Trackers
@@ -81,6 +82,13 @@ class GroupEvent(Struct, frozen=True):
         return int(self.value.get("epoch", self.revision))
 
 
+class _Listing(Struct):
+    """A file listing in progress."""
+
+    task: asyncio.Task[None]
+    response: t.FilesResponse | None = None
+
+
 class GroupWatch:
     """Watches all of a peer's groups over one event stream. Use only from the event loop.
 
@@ -98,6 +106,7 @@ class GroupWatch:
         authorizer: Authorizer,
         rights: SavedPermissions,
         cache: TrackerCache,
+        views: GroupViews,
         swarm_listeners: SwarmListeners,
         credentials: Credentials,
         announcer: Announcer,
@@ -111,6 +120,7 @@ class GroupWatch:
         self._authorizer = authorizer
         self._rights = rights
         self._cache = cache
+        self._views = views
         self._swarm_listeners = swarm_listeners
         self._credentials = credentials
         self._announcer = announcer
@@ -121,7 +131,7 @@ class GroupWatch:
         self._lost_groups: set[str] = set()  # Still watched, because the user may become a member again.
         self._groups_changed = asyncio.Event()
         self._files_listed_at: dict[str, int] = {}  # The revision of each group's completed file list.
-        self._listings: dict[str, FileListing] = {}  # The file listings in progress, by group.
+        self._listings: dict[str, _Listing] = {}  # By group.
         self._listing_slots = asyncio.Semaphore(FILE_LISTINGS_MAX)
         self._stream_revision: int | None = None  # All events up to this revision have been handled.
         # When each group's swarms were last sampled (monotonic).
@@ -140,7 +150,8 @@ class GroupWatch:
             self._authorizer.hold(group)
             self._groups_changed.set()
 
-    def leave_group(self, group: str) -> None:
+    def leave_group(self, group: str, reason: str) -> None:
+        self._views.set_lost(group, reason)
         self.groups.discard(group)
         self._authorizer.release(group)
         self._lost_groups.add(group)
@@ -148,6 +159,12 @@ class GroupWatch:
         self._peers_listed_at.pop(group, None)
         self._swarm_listeners.mark_outdated(group)
         self._groups_changed.set()
+
+    def identify(self, key: GroupKey) -> None:
+        """Record which group has a name now. If it replaces another group, list its files."""
+        if self._views.identify(key):
+            self._forget_files([key.name])
+            self._groups_changed.set()
 
     # --- list and watch -------------------------------------------------------------------------
 
@@ -214,7 +231,7 @@ class GroupWatch:
             if group in self._files_listed_at:
                 self._start_serving(group)
             elif group in self.groups and group not in self._listings:
-                self._listings[group] = FileListing(asyncio.create_task(self._list_files(group)))
+                self._listings[group] = _Listing(asyncio.create_task(self._list_files(group)))
         self._events.permissions_changed()
         return revision
 
@@ -247,10 +264,13 @@ class GroupWatch:
         self._rights.set_revocations(group, listed.revocations)
         self._on_answer()
         self._events.permissions_changed()
+        self.identify(GroupKey(group, listed.group_id))
+        if self._credentials.is_former_group(group, listed.group_id):
+            self._credentials.replace_token(group)  # The token is for another group of this name.
         if group in self._lost_groups:
             self._lost_groups.discard(group)
             self.groups.add(group)
-            self._events.group_regained(group)
+            self._views.set_lost(group, "")
         self._events.public_links_allowed(group, listed.settings.public_links)
         if epochs := [revocation.epoch for revocation in listed.revocations if revocation.user]:
             self._run_in_background(self._confirm(max(epochs)))
@@ -261,7 +281,6 @@ class GroupWatch:
         for failures in itertools.count(1):
             try:
                 async with self._listing_slots:
-                    listing.changes.clear()  # The response will include these changes.
                     listing.response = await self._client.list_files(group)
                 self._finish_listing(group)
                 return
@@ -274,26 +293,26 @@ class GroupWatch:
             await asyncio.sleep(backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random))
 
     def _finish_listing(self, group: str) -> None:
-        """Publish the file list if it is complete. After that, the group's file events are handled directly."""
-        listing = self._listings[group]
-        files = listing.result(self._stream_revision or 0)
-        if files is None:
+        """Pass a file list to the views, once the list has arrived and the stream has caught up with it."""
+        files, view = self._listings[group].response, self._views.named(group)
+        stream_revision = self._stream_revision or 0
+        # The pages are read at different revisions. They are consistent only together with the events up to the
+        # revision of the last page.
+        if files is None or view is None or stream_revision < files.last_revision:
             return
-        # The recorded revision may be too high after a cluster restore.
-        self._cache.file_revisions.pop(group, None)
-        self._cache.set_files(group, files.files)
-        self._events.files_listed(group, files)
         del self._listings[group]
         self._files_listed_at[group] = files.revision
+        self._views.apply_listing(view.key, files, stream_revision)
         self._swarm_listeners.mark_outdated(group)
-        if listing.changes:
-            # Swarm events for these files arrived before the files were known.
-            self._events.swarms_changed(group)
+        # Events about swarms and replicas may have been missed too.
+        self._events.swarms_changed(group)
+        self._events.replicas_changed(group)
         self._start_serving(group)
 
     def _forget_files(self, groups: Iterable[str]) -> None:
         for group in groups:
             self._files_listed_at.pop(group, None)
+            self._views.mark_stale(group)
             if (listing := self._listings.pop(group, None)) is not None:
                 listing.task.cancel()
 
@@ -403,20 +422,8 @@ class GroupWatch:
             self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}
-            group_event = GroupEvent(path[0], path[1:], value, revision)
             try:
-                if event.type.startswith(("file.", "version.")):
-                    # The permissions were listed before the files, so they need the event even if the file
-                    # list already includes it.
-                    self._update_file_revocations(event.type, group_event)
-                    if revision <= self._files_listed_at.get(group_event.group, 0):
-                        return  # The file list already includes this event.
-                if event.type.startswith("file."):
-                    if (listing := self._listings.get(group_event.group)) is not None:
-                        listing.record(event, revision)
-                        return
-                    self._cache.file_revisions[group_event.group] = revision
-                handler(self, group_event)
+                handler(self, GroupEvent(path[0], path[1:], value, revision))
             except msgspec.ValidationError as error:
                 log.warning("ignoring malformed %s event: %s", event.type, error)
 
@@ -472,43 +479,49 @@ class GroupWatch:
         self._events.group_lost(event.group, "the group was deleted")
         self._events.group_deleted(event.group, int(event.value["group_id"]))
 
-    def _update_file_revocations(self, event_type: str, event: GroupEvent) -> None:
-        if event_type in ("file.removed", "version.removed"):
-            self._revoke_manifests(event)
-        elif event_type in ("file.published", "file.replaced"):
-            current = msgspec.convert(event.value, t.FileView).manifest_id
-            for manifest_id in (current, *event.value.get("restored_manifest_ids", ())):
-                self._rights.allow_again(event.group, manifest_id, event.revision)
-            self._events.permissions_changed()
-
     def _file_published(self, event: GroupEvent) -> None:
-        file = msgspec.convert(event.value, t.FileView)
-        self._cache.put_file(file)
-        self._events.file_published(file)
-        if unlisted := event.value.get("unlisted_manifest_ids"):
-            self._swarm_listeners.mark_outdated(file.group, file.name)
-            self._events.versions_unlisted(file.group, file.name, unlisted)
+        for manifest_id in (event.value["manifest_id"], *event.value.get("restored_manifest_ids", ())):
+            self._rights.allow_again(event.group, manifest_id, event.revision)
+        self._events.permissions_changed()
+        self._apply_head(event)
+        if event.value.get("unlisted_manifest_ids"):
+            self._swarm_listeners.mark_outdated(event.group, event.file_name)
 
     def _file_renamed(self, event: GroupEvent) -> None:
-        file, old_name = msgspec.convert(event.value, t.FileView), str(event.value["old_name"])
-        self._cache.remove_file(file.group, old_name)
-        self._cache.put_file(file)
-        self._swarm_listeners.mark_outdated(file.group, old_name)
-        self._events.file_renamed(file, old_name)
+        self._apply_head(event)
+        self._swarm_listeners.mark_outdated(event.group, str(event.value["old_name"]))
+
+    def _apply_head(self, event: GroupEvent) -> None:
+        head = msgspec.convert(event.value, t.FileView)
+        self._apply_change(event, head.file_id, head, event.value.get("pruned_version_ids", ()))
 
     def _version_removed(self, event: GroupEvent) -> None:
-        self._events.versions_unlisted(
-            event.group, event.file_name, event.value.get("unlisted_manifest_ids", ())
+        self._revoke_manifests(event)
+        head = msgspec.convert(event.value["file"], t.FileView)
+        self._apply_change(event, head.file_id, head, [event.value["version_id"]])
+
+    def _file_removed(self, event: GroupEvent) -> None:
+        self._revoke_manifests(event)
+        self._apply_change(event, event.value["file_id"], None, ())
+
+    def _apply_change(
+        self, event: GroupEvent, share_id: int, head: t.FileView | None, unlisted_version_ids: Collection[int]
+    ) -> None:
+        change = ShareChange(
+            share_id,
+            event.revision,
+            head,
+            is_event=True,
+            unlisted_version_ids=unlisted_version_ids,
+            number_floor=event.value.get("number_floor", 0),
         )
+        if (view := self._views.named(event.group)) is not None:
+            self._views.apply_change(view.key, change)
 
     def _revoke_manifests(self, event: GroupEvent) -> None:
         self._swarm_listeners.mark_outdated(event.group, event.file_name)
         for manifest_id in event.value.get("revoked_manifest_ids", ()):
             self._revoke(event, manifest_id=str(manifest_id))
-
-    def _file_removed(self, event: GroupEvent) -> None:
-        self._cache.remove_file(event.group, event.file_name)
-        self._events.file_removed(event.group, event.file_name)
 
     def _replicas_changed(self, event: GroupEvent) -> None:
         self._events.replicas_changed(event.group)
@@ -557,7 +570,8 @@ class GroupWatch:
         """
         # Add jitter, so that peers do not all ask at once after an outage.
         await asyncio.sleep(_random.random())
-        files = sorted(self._cache.files(group), key=lambda file: file.shared_at)
+        view = self._views.named(group)
+        files = sorted(view.shares.values() if view else (), key=lambda file: file.shared_at)
         newest = {file.shared_by: file.name for file in files}
         files.sort(key=lambda file: newest[file.shared_by] == file.name)
         peer_count = 0
@@ -588,6 +602,7 @@ _HANDLERS: Final[Mapping[str, Callable[[GroupWatch, GroupEvent], None]]] = {
     "group.deleted": GroupWatch._group_deleted,
     "file.published": GroupWatch._file_published,
     "file.replaced": GroupWatch._file_published,
+    "file.changed": GroupWatch._apply_head,
     "file.removed": GroupWatch._file_removed,
     "file.renamed": GroupWatch._file_renamed,
     "version.removed": GroupWatch._version_removed,
