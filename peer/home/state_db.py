@@ -30,6 +30,9 @@ CREATE TABLE IF NOT EXISTS settings (name TEXT PRIMARY KEY, body BLOB NOT NULL) 
 CREATE TABLE IF NOT EXISTS copies (id INTEGER PRIMARY KEY, group_key TEXT, share_id INT, folder TEXT, body BLOB);
 CREATE INDEX IF NOT EXISTS copies_by_share ON copies (group_key, share_id);
 CREATE TABLE IF NOT EXISTS folders (user TEXT, group_key TEXT, path TEXT, body BLOB, PRIMARY KEY (user, group_key, path));
+CREATE TABLE IF NOT EXISTS held (
+    user TEXT, group_key TEXT, share_id INT, manifest_id TEXT, body BLOB,
+    PRIMARY KEY (user, group_key, share_id, manifest_id));
 CREATE TABLE IF NOT EXISTS files (
     copy INT, is_pending INT, path TEXT, content BLOB, size INT, mtime INT, inode INT, ctime INT,
     executable INT, status INT, listing INT, PRIMARY KEY (copy, is_pending, path)) WITHOUT ROWID;

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
@@ -91,7 +91,7 @@ class Listing(IntEnum):
 
     OWN = 0  # Private to this device, such as a pre-existing file that happens to have the same hash.
     LISTED = 1
-    UNLISTED = 2  # Its version has left the share's history. `Catalog.list_again` reverses this.
+    UNLISTED = 2  # Its version has left the share's history. See `Offers`.
 
 
 class Row(Struct, frozen=True, gc=False):
@@ -202,11 +202,6 @@ class Index:
         values = copy.id, f"{folder}/", f"{folder}0", FOLDER, int(Status.GONE)
         return int(self._database.read(sql, values)[0][0])
 
-    def held_by(self, copy: WorkingCopy) -> Iterator[bytes]:
-        """Yield the `LISTED`, unmodified content of a working copy."""
-        sql = "SELECT content FROM files WHERE copy=? AND is_pending=0 AND listing=1 AND status=0"
-        return (content for (content,) in self._database.read(sql, (copy.id,)))
-
     def rows_below(self, copy: WorkingCopy, paths: Iterable[str]) -> dict[str, Row]:
         """Return the rows at and below these paths."""
         rows: dict[str, Row] = {}
@@ -308,64 +303,26 @@ class Index:
         return {row[0]: row[3] for row in reversed(list(self._in_batches(_PLACES, group, file_hashes)))}
 
     def set_listing(
-        self,
-        group: GroupKey,
-        name: str,
-        copies: Sequence[WorkingCopy],
-        file_hashes: Iterable[bytes],
-        listing: Listing,
-        *,
-        in_trash: bool = True,
+        self, group: GroupKey, share_id: int, file_hashes: Iterable[bytes], listing: Listing
     ) -> None:
-        """Mark files as `LISTED` or `UNLISTED` in these working copies and the share's trash, except `OWN`
-        files.
-        """
-        names = _trash_names(name, copies) if in_trash else []
+        """Mark files as `LISTED` or `UNLISTED` in the working copies and the trash of a share, except `OWN` files."""
+        values = [(listing, file_hash, str(group), share_id) for file_hash in file_hashes]
         with self._database.transaction() as sql:
-            for file_hash in file_hashes:
-                sql.executemany(
-                    "UPDATE files INDEXED BY files_by_content SET listing=? WHERE content=? AND copy=? AND listing>0",
-                    [(listing, file_hash, copy.id) for copy in copies],
-                )
-                sql.executemany(
-                    "UPDATE trash INDEXED BY trash_by_content SET listing=? "
-                    "WHERE content=? AND group_key=? AND name=? AND listing>0",
-                    [(listing, file_hash, str(group), trash_name) for trash_name in names],
-                )
-
-    def unlisted(self, group: GroupKey, name: str, copies: Sequence[WorkingCopy]) -> set[bytes]:
-        """Return the hashes of the `UNLISTED` files in these working copies and in the share's trash."""
-        read = self._database.read
-        sql = "SELECT content FROM trash WHERE group_key=? AND name=? AND listing=2"
-        found = [
-            row for trash_name in _trash_names(name, copies) for row in read(sql, (str(group), trash_name))
-        ]
-        for copy in copies:
-            found += read("SELECT content FROM files WHERE copy=? AND listing=2", (copy.id,))
-        return {content for (content,) in found}
-
-    def unlist_copy(self, copy: WorkingCopy, listing: Listing) -> None:
-        """Record that the group removed a share, so that its working copy and trash are no longer served."""
-        with self._database.transaction() as sql:
-            sql.execute("UPDATE files SET listing=? WHERE copy=? AND listing>0", (listing, copy.id))
-            sql.execute(
-                "UPDATE trash SET listing=0 WHERE group_key=? AND name=? AND folder=?",
-                (str(copy.group), copy.name, str(copy.folder)),
+            sql.executemany(
+                "UPDATE files INDEXED BY files_by_content SET listing=? WHERE content=? AND listing>0 "
+                "AND copy IN (SELECT id FROM copies WHERE group_key=? AND share_id=?)",
+                values,
             )
-            sql.execute(
-                "UPDATE trash SET listing=? WHERE group_key=? AND name=?",
-                (listing, str(copy.group), copy.history_name),
+            sql.executemany(
+                "UPDATE trash INDEXED BY trash_by_content SET listing=? "
+                "WHERE content=? AND listing>0 AND group_key=? AND share_id=?",
+                values,
             )
-            self._database.put_copy(copy)
 
-    def unlist_trash(self, group: GroupKey, name: str) -> None:
-        """Stop serving the trash entries of a share."""
-        self._database.write("UPDATE trash SET listing=0 WHERE group_key=? AND name=?", (str(group), name))
-
-    def move_trash(self, group: GroupKey, name: str, new_name: str) -> None:
-        """Reassign trash entries to another share name. No file is moved."""
-        sql = "UPDATE trash SET name=? WHERE group_key=? AND name=?"
-        self._database.write(sql, (new_name, str(group), name))
+    def disown_trash(self, group: GroupKey, share_id: int) -> None:
+        """Mark the trash entries of a share as `OWN`, so that they are never served again."""
+        sql = "UPDATE trash SET listing=0 WHERE group_key=? AND share_id=?"
+        self._database.write(sql, (str(group), share_id))
 
     # --- Chunk lists ---
 
@@ -504,10 +461,6 @@ UNION ALL SELECT content, NULL, folder || '/.trimaran/trash/' || stored, 0
     FROM trash INDEXED BY trash_by_content
     WHERE content IN ({}) AND group_key=?1 AND listing=1
 ORDER BY 4"""
-
-
-def _trash_names(name: str, copies: Iterable[WorkingCopy]) -> list[str]:
-    return [name, *(copy.history_name for copy in copies if copy.kept is not None)]
 
 
 def _values(

@@ -141,21 +141,13 @@ class Store:
         return self._lists.get((group, file_hash, size_bytes), load)
 
     def holding(
-        self,
-        group: GroupKey,
-        manifest: Manifest,
-        likely: Iterable[WorkingCopy] = (),
-        staged: Iterable[bytes] = (),
+        self, group: GroupKey, manifest: Manifest, staged: Iterable[bytes] = ()
     ) -> tuple[PieceSet, bool]:
         """Return the pieces for which this peer has any data, and whether it has every file unmodified.
 
-        The `likely` working copies are checked first, which is faster than looking up each file. Files whose
-        hashes are in `staged` count as partly present.
+        Files whose hashes are in `staged` count as partly present.
         """
         missing_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
-        for copy in likely:
-            if missing_hashes:
-                missing_hashes.difference_update(self.index.held_by(copy))
         statuses = self.index.statuses(group, missing_hashes)
         if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {Status.HELD}:
             return full_mask(manifest.pieces), True
@@ -173,11 +165,6 @@ class Store:
         }
         return without(full_mask(manifest.pieces), mask_of(empty_pieces)), False
 
-    def is_kept(self, manifest: Manifest, copy: WorkingCopy) -> bool:
-        """Whether a replica's working copy and history together have all files of a version."""
-        held = self.index.kept_by(copy)
-        return all(entry.file_hash in held for entry in manifest.files if entry.size_bytes)
-
     # --- Reading ---
 
     def places(self, group: GroupKey, file_hashes: Iterable[bytes]) -> dict[bytes, list[ContentLocation]]:
@@ -187,8 +174,8 @@ class Store:
         for places in found.values():
             for place in list(places):
                 copy = self._copies.get(place.copy_id) if place.copy_id is not None else None
-                if copy and place.status is Status.CHANGED and (update := copy.update) and update.staging:
-                    path = f"{copy.folder}/{update.staging}/{NEW_TREE}/{place.path}"
+                if copy and place.status is Status.CHANGED and copy.staging:
+                    path = f"{copy.folder}/{copy.staging}/{NEW_TREE}/{place.path}"
                     places.append(ContentLocation(None, path, Status.CHANGED))
         for folder, owner in list(self.stagings.items()):
             if owner == group:

@@ -1,7 +1,7 @@
 """Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
 The engine owns `SwarmConnections` and receives its events. Downloads open connections, the piece server hands
-over incoming ones, and the catalog closes them. Piece data travels separately, through `PeerClient`.
+over incoming ones, and `Offers` closes them. Piece data travels separately, through `PeerClient`.
 
 Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
 with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here

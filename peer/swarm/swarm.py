@@ -132,7 +132,7 @@ class Swarm:
 
 
 class Swarms:
-    """The registry of this peer's swarms. Only `Catalog` adds and removes swarms."""
+    """The registry of this peer's swarms. Only `Offers` adds and removes swarms."""
 
     def __init__(self) -> None:
         self._by_key: dict[SwarmKey, Swarm] = {}

@@ -1,0 +1,603 @@
+"""Derives what this peer offers to other peers: the versions that it holds and that the trackers still list.
+
+A version is *held* if its manifest came from its group or was published here. It is offered with the pieces that
+the store has anywhere in that group: in working copies, the trash or a replica. To *measure* a version is to look
+those pieces up in the index. `_sync_swarm` then makes the swarm and the announcements agree with the result. No
+other class adds or removes a swarm.
+
+When a held version leaves its share's history, serving stops at once. In the background, the files that only this
+version had are marked `UNLISTED` in the index, so that they are neither served nor reused for another version. A
+member who publishes the same manifest again therefore gets nothing back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
+from peer.errors import is_unanswered, translate_tracker_error
+from peer.home.records import GroupKey, ShareKey
+from peer.manifest import Manifest
+from peer.sharing.context import SharingContext
+from peer.sharing.held import (
+    HeldManifest,
+    HeldState,
+    held_manifest_ids,
+    load_held,
+    save_held,
+    shares_with_working_copies,
+)
+from peer.storage.index import Listing
+from peer.swarm.swarm import Swarm, SwarmKey
+from peer.tracker.group_view import GroupView
+from state_machine import limits
+
+log = logging.getLogger("trimaran.peer.sharing")
+
+# `refresh` measures the newest versions up to this many files, and leaves the others to a background pass.
+FILES_MEASURED_AT_ONCE: Final = 2_000
+MEASURE_PAUSE_SECONDS: Final = 1.0  # The shortest pause before a background pass.
+MEASURE_PAUSE_FACTOR: Final = 20  # The pause is at least this many times as long as the pass before it.
+LACK_SECONDS: Final = 10.0  # The shortest interval between measurements that a missing chunk triggers.
+EXPIRY_SECONDS: Final = 3600.0  # The interval between searches for rows that are no longer needed.
+# Without a working copy, how long the row of a deleted share stays, and how long a row without pieces stays.
+UNLISTED_KEPT_SECONDS: Final = limits.REMOVED_KEPT_MS / 1000
+EMPTY_KEPT_SECONDS: Final = 86_400.0
+
+
+class Offers:
+    """The held versions of one user, and their swarms. Use only from the event loop."""
+
+    def __init__(self, context: SharingContext) -> None:
+        self._context = context
+        self._views = context.agent.views
+        # Takes a group, a share id and a manifest id. Whether this device's replica stores the whole version.
+        self.is_replicated: Callable[[GroupKey, int, str], bool] = lambda group, share_id, manifest_id: False
+        self._held: dict[GroupKey, dict[int, dict[str, HeldManifest]]] = {}  # By share id and manifest id.
+        self._by_swarm: dict[SwarmKey, list[HeldManifest]] = {}  # Several shares can have the same manifest.
+        self._rejections: dict[ShareKey, str] = {}  # Why the trackers have dropped an announcement.
+        self._fetching: set[SwarmKey] = set()
+        self._lacking: set[SwarmKey] = set()
+        self._unmeasured: set[tuple[GroupKey, int]] = set()  # The shares that wait for a background pass.
+        self._has_unmeasured = asyncio.Event()
+        self._writes: dict[asyncio.Task[None], GroupKey] = {}  # The unfinished results of view changes.
+        self._views.subscribe(self._view_changed)
+
+    async def load(self) -> None:
+        """Offer what was offered when the daemon last ran. Call this before the tracker agent starts."""
+        context = self._context
+        for held in await asyncio.to_thread(load_held, context.database, context.records_owner):
+            self._add(held)
+        for key in list(self._by_swarm):
+            self._sync_swarm(key)
+        context.run_in_background(self._keep_measuring())
+        context.run_in_background(self._keep_expiring())
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def held(self, group: GroupKey, share_id: int) -> list[t.FileView]:
+        """Return the held versions of a share, oldest first.
+
+        They include the versions of a deleted share and those that the trackers lost in a restore, but no withdrawn
+        or pruned version.
+        """
+        versions = (version for held in self._of_share(group, share_id) for version in held.versions)
+        return sorted(versions, key=lambda version: version.version_id)
+
+    def knows(self, key: SwarmKey) -> bool:
+        """Return whether a manifest is held, and its group still lists it."""
+        return bool(self._listed(key))
+
+    def names(self, key: SwarmKey) -> set[str]:
+        """Return the names of the shares for which `knows` is true."""
+        return {self._share_key(held).name for held in self._listed(key)}
+
+    def is_whole(self, key: SwarmKey) -> bool:
+        """Return whether this peer offers every file of a version."""
+        swarm = self._context.swarms.get(key)
+        return swarm is not None and bool(swarm.names) and swarm.is_whole
+
+    def rejection(self, key: ShareKey) -> str:
+        """Return why the trackers have dropped the announcement of a version, or "" if they have not."""
+        return self._rejections.get(key, "")
+
+    def needed_manifests(self) -> set[str]:
+        """Return the ids of the manifests that must stay in the home. May be called from any thread."""
+        return held_manifest_ids(self._context.database)
+
+    async def settled(self, group: GroupKey) -> None:
+        """Wait until the withdrawals that this peer has missed are applied, or no tracker responds."""
+        self._context.agent.join_group(group.name)
+        await self._context.authorizer.wait_while_held(group.name)
+        await self._wait_for_writes(group)
+
+    async def flush(self) -> None:
+        """Wait until the trackers know what this peer offers, unless no tracker responds. Raises `TrimaranError`."""
+        try:
+            await self._context.agent.announcer.flush()
+        except TrackerError as error:
+            if not is_unanswered(error):
+                raise translate_tracker_error(error) from error
+            log.warning("not announced yet, because no tracker is reachable: %s", error.message)
+
+    # --- local changes --------------------------------------------------------------------------
+
+    async def hold(self, group: GroupKey, version: t.FileView, manifest: Manifest) -> None:
+        """Record that a manifest came from its group or was published here, and offer the local pieces of it.
+
+        The manifest must be saved in the home. Holding a version again measures it again. Raises OSError if the disk
+        is full.
+        """
+        view, share_id = self._views.get(group), version.file_id
+        if self.knows((group, manifest.id)):
+            # The earlier version with this manifest may have been withdrawn, and this one must not take its place.
+            await self._views.wait_for_histories(group, [share_id])
+        # A withdrawal that was seen earlier must not unlist what the caller lists after this call.
+        await self._wait_for_writes(group)
+        held = self._held.get(group, {}).get(share_id, {}).get(manifest.id)
+        era = view.era if view.is_listed else version.era
+        if held is None:
+            held = HeldManifest(
+                group=group,
+                versions=[version],
+                era=era,
+                pieces=manifest.pieces,
+                file_count=len(manifest.files),
+                changed_at=time.time(),
+                have=to_wire(0, manifest.pieces),
+            )
+            self._add(held)
+        elif all(known.version_id != version.version_id for known in held.versions):
+            listed = held.versions if held.state is HeldState.LISTED else []
+            held.versions = sorted([*listed, version], key=lambda known: known.version_id)
+            held.state, held.era = HeldState.LISTED, era
+        self._rejections.pop(self._share_key(held), None)
+        self._compare_with_history(view, share_id)  # The version may have been withdrawn meanwhile.
+        await self._measure(held, must_save=True)
+
+    async def refresh(self, group: GroupKey, share_id: int, *, is_thorough: bool = False) -> None:
+        """Measure the versions of a share again, after its local content or `is_replicated` has changed.
+
+        Unless `is_thorough` is set, the older versions of a large share are measured later in the background.
+        """
+        budget = FILES_MEASURED_AT_ONCE
+        for held in reversed(self._of_share(group, share_id)):
+            if held.state is not HeldState.LISTED:
+                continue
+            if budget <= 0 and not is_thorough:
+                self._measure_later(group, [share_id])
+                return
+            budget -= held.file_count
+            try:
+                await self._measure(held)
+            except OSError as error:
+                log.warning("not saved: %s/%s: %s", group.name, held.newest.name, error.strerror)
+
+    async def release(self, group: GroupKey, share_id: int) -> None:
+        """Stop holding a share whose last working copy is gone, except for the versions that the replica stores."""
+        released = [held for held in self._of_share(group, share_id) if not self._is_in_use(held)]
+        self._remove(released)
+
+        def write() -> None:
+            with self._context.database.transaction():
+                # This peer would not notice any more that a version in the trash is withdrawn.
+                self._context.store.index.disown_trash(group, share_id)
+                self._save([], released)
+
+        self._write_later(group, share_id, write)
+        await self._wait_for_writes(group)
+        await self.refresh(group, share_id)
+        # Other shares may have been offered with the files of this one.
+        self._measure_later(group, self._held.get(group, ()))
+
+    async def drop_old_versions(
+        self, group: GroupKey, manifest_ids: Container[str], keep: Container[str]
+    ) -> None:
+        """Stop holding these manifests, so that they can be deleted.
+
+        The manifests in `keep`, those that this user published and those that the replica stores stay.
+        """
+        for share_id in list(self._held.get(group, ())):
+            dropped = [
+                held
+                for held in self._of_share(group, share_id)
+                if held.manifest_id in manifest_ids
+                and held.manifest_id not in keep
+                and not (self._is_in_use(held) or self._is_own(held.newest))
+            ]
+            if dropped:
+                self._remove(dropped)
+                self._save_changes(group, share_id, deleted=dropped, unlisted=dropped)
+        await self._wait_for_writes(group)
+
+    def lacks(self, swarm: Swarm) -> None:
+        """Measure a version again, because a chunk that a peer asked for was not found."""
+
+        async def measure() -> None:
+            try:
+                for held in self._listed(swarm.key):
+                    await self.refresh(held.group, held.share_id, is_thorough=True)
+                await asyncio.sleep(LACK_SECONDS)
+            finally:
+                self._lacking.discard(swarm.key)
+
+        if swarm.key not in self._lacking:
+            self._lacking.add(swarm.key)
+            self._context.run_in_background(measure())
+
+    def reject(self, key: ShareKey, reason: str) -> None:
+        """Stop offering a version whose announcement the trackers have dropped, until its share changes."""
+        view = self._views.named(key.group)
+        if view is not None and key.name in self.names((view.key, key.manifest_id)):
+            self._rejections[key] = reason
+            self._sync_swarm((view.key, key.manifest_id))
+
+    # --- changes in the group -------------------------------------------------------------------
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        shares = self._held.get(view.key, {})
+        for share_id in list(shares if share_ids is None else shares.keys() & share_ids):
+            for held in self._of_share(view.key, share_id):
+                self._rejections.pop(self._share_key(held), None)
+            self._compare_with_history(view, share_id)
+        if share_ids is None and view.is_listed:
+            self._block_requests_until_compared(view.key)
+
+    def _block_requests_until_compared(self, group: GroupKey) -> None:
+        """Serve nothing in a group until its histories show which versions were withdrawn while events were missed."""
+        done = asyncio.Event()
+
+        async def wait() -> None:
+            await self._views.wait_for_histories(group)
+            await self._wait_for_writes(group)
+
+        self._context.authorizer.hold_until(group.name, done)
+        self._context.run_in_background(wait()).add_done_callback(lambda _: done.set())
+
+    def _compare_with_history(self, view: GroupView, share_id: int) -> None:
+        """Bring the rows and the swarms of a share up to date with the view."""
+        rows = self._of_share(view.key, share_id)
+        history = view.history(share_id) if share_id in view.shares else []
+        if view.is_listed and history is not None:
+            self._update_rows(view, share_id, rows, history)
+        for held in rows:
+            self._sync_swarm(held.swarm_key)
+
+    def _update_rows(
+        self, view: GroupView, share_id: int, rows: Sequence[HeldManifest], history: Sequence[t.FileView]
+    ) -> None:
+        by_manifest: dict[str, list[t.FileView]] = {}
+        for version in history:
+            by_manifest.setdefault(version.manifest_id, []).append(version)
+        changed, withdrawn, unlisted, relisted = [], [], [], []
+        for held in rows:
+            listed = by_manifest.get(held.manifest_id, [])
+            before = held.state, held.era, _labels(held.versions)
+            state = _next_state(held, listed, history, view)
+            if state is None:
+                withdrawn.append(held)
+                continue
+            if state is not held.state:
+                if state is HeldState.REMOVED:
+                    unlisted.append(held)
+                elif held.state is HeldState.REMOVED and state is HeldState.LISTED:
+                    relisted.append(held)
+                held.state, held.changed_at = state, time.time()
+            if state is HeldState.LISTED and _have_common_version(held.versions, listed):
+                held.versions, held.era = listed, view.era
+            if (held.state, held.era, _labels(held.versions)) != before:
+                changed.append(held)
+        self._remove(withdrawn)
+        if changed or withdrawn:
+            self._save_changes(view.key, share_id, changed, withdrawn, [*unlisted, *withdrawn], relisted)
+
+    def _save_changes(
+        self,
+        group: GroupKey,
+        share_id: int,
+        saved: Sequence[HeldManifest] = (),
+        deleted: Sequence[HeldManifest] = (),
+        unlisted: Sequence[HeldManifest] = (),
+        relisted: Sequence[HeldManifest] = (),
+    ) -> None:
+        """Save rows in the background, and in the same transaction mark the files of `unlisted` and `relisted`."""
+        store = self._context.store
+        remaining = [
+            held.manifest_id for held in self._of_share(group, share_id) if held.state is HeldState.LISTED
+        ]
+        # A version that is published here can prune another one before the publisher calls `hold`.
+        head = self._views.get(group).shares.get(share_id)
+        if head is not None and self._is_own(head):
+            remaining.append(head.manifest_id)
+        for held in unlisted:
+            while (
+                held.swarm_key in store.fetched
+            ):  # Otherwise the saved manifest would count as received again.
+                store.fetched.remove(held.swarm_key)
+
+        def hashes_of(manifest_id: str) -> Iterator[bytes]:
+            manifest = store.manifest(manifest_id)
+            return (entry.file_hash for entry in (manifest.files if manifest else ()))
+
+        def write() -> None:
+            lost = {file_hash for held in unlisted for file_hash in hashes_of(held.manifest_id)}
+            for manifest_id in reversed(remaining):
+                if lost:
+                    lost.difference_update(hashes_of(manifest_id))
+            regained = {file_hash for held in relisted for file_hash in hashes_of(held.manifest_id)}
+            with self._context.database.transaction():
+                store.index.set_listing(group, share_id, lost, Listing.UNLISTED)
+                store.index.set_listing(group, share_id, regained, Listing.LISTED)
+                self._save(saved, deleted)
+
+        task = self._write_later(group, share_id, write)
+        if relisted:
+            task.add_done_callback(lambda _: self._measure_later(group, [share_id]))
+
+    # --- rows -----------------------------------------------------------------------------------
+
+    def _of_share(self, group: GroupKey, share_id: int) -> list[HeldManifest]:
+        """Return the rows of a share, oldest first."""
+        rows = self._held.get(group, {}).get(share_id, {}).values()
+        return sorted(rows, key=lambda held: held.newest.version_id)
+
+    def _listed(self, key: SwarmKey) -> list[HeldManifest]:
+        return [held for held in self._by_swarm.get(key, ()) if held.state is HeldState.LISTED]
+
+    def _share_key(self, held: HeldManifest) -> ShareKey:
+        view = self._views.get(held.group)
+        head = view.shares.get(held.share_id) if view.is_listed else None
+        return ShareKey(held.group.name, (head or held.newest).name, held.manifest_id)
+
+    def _is_own(self, version: t.FileView) -> bool:
+        return version.shared_by == self._context.signed_in_as
+
+    def _is_replicated(self, held: HeldManifest) -> bool:
+        return self.is_replicated(held.group, held.share_id, held.manifest_id)
+
+    def _is_in_use(self, held: HeldManifest) -> bool:
+        return self._is_replicated(held) or held.swarm_key in self._fetching
+
+    def _is_current(self, held: HeldManifest) -> bool:
+        return held in self._by_swarm.get(held.swarm_key, ())
+
+    def _add(self, held: HeldManifest) -> None:
+        self._held.setdefault(held.group, {}).setdefault(held.share_id, {})[held.manifest_id] = held
+        self._by_swarm.setdefault(held.swarm_key, []).append(held)
+        self._views.track(held.group, held.share_id)
+        self._context.agent.join_group(held.group.name)
+
+    def _remove(self, rows: Iterable[HeldManifest]) -> None:
+        """Stop offering versions and forget their rows. The caller deletes the rows from the table."""
+        for held in rows:
+            shares = self._held[held.group]
+            del shares[held.share_id][held.manifest_id]
+            if not shares[held.share_id]:
+                del shares[held.share_id]
+            self._by_swarm[held.swarm_key].remove(held)
+            if not self._by_swarm[held.swarm_key]:
+                del self._by_swarm[held.swarm_key]
+            self._rejections.pop(self._share_key(held), None)
+            self._sync_swarm(held.swarm_key)
+
+    def _save(self, saved: Iterable[HeldManifest], deleted: Iterable[HeldManifest] = ()) -> None:
+        """Write rows to the table. Blocks. A row that was removed meanwhile is not written."""
+        context = self._context
+        with context.database.transaction():
+            save_held(context.database, context.records_owner, filter(self._is_current, saved), deleted)
+
+    def _write_later(self, group: GroupKey, share_id: int, write: Callable[[], None]) -> asyncio.Task[None]:
+        """Run a blocking write after the earlier writes of the share. A full disk is only logged.
+
+        If the write is lost, the next start of the daemon finds the same difference and writes it again.
+        """
+
+        async def run() -> None:
+            try:
+                async with self._context.lock(("held", group, share_id)):
+                    await finish_even_if_cancelled(asyncio.to_thread(write))
+            except OSError as error:
+                log.warning("a change in group %s was not saved: %s", group.name, error.strerror or error)
+
+        task = self._context.run_in_background(run())
+        self._writes[task] = group
+        task.add_done_callback(self._writes.pop)
+        return task
+
+    async def _wait_for_writes(self, group: GroupKey) -> None:
+        if tasks := [task for task, written in self._writes.items() if written == group]:
+            await asyncio.wait(tasks)
+
+    async def _keep_expiring(self) -> None:
+        """Periodically delete the old rows that offer nothing and whose share has no working copy."""
+        while True:
+            in_use = await asyncio.to_thread(shares_with_working_copies, self._context.database)
+            expired = [
+                held
+                for rows in self._by_swarm.values()
+                for held in rows
+                if _has_expired(held) and (str(held.group), held.share_id) not in in_use
+            ]
+            for held in expired:
+                if not self._is_in_use(held):
+                    self._remove([held])
+                    self._save_changes(held.group, held.share_id, deleted=[held], unlisted=[held])
+            await asyncio.sleep(EXPIRY_SECONDS)
+
+    # --- measuring ------------------------------------------------------------------------------
+
+    async def _measure(self, held: HeldManifest, *, must_save: bool = False) -> None:
+        """Look up this device's pieces of a version, and offer them. Raises OSError if the disk is full."""
+        store, pieces = self._context.store, held.pieces
+
+        def look_up() -> tuple[PieceSet, bool]:
+            manifest = store.manifest(held.manifest_id)
+            return (0, False) if manifest is None else store.holding(held.group, manifest)
+
+        async with self._context.lock(("measure", held.swarm_key)):
+            if self._is_replicated(held):
+                have, is_whole = full_mask(pieces), True
+            else:
+                have, is_whole = await asyncio.to_thread(look_up)
+            measured = to_wire(have, pieces), is_whole
+            rows = self._by_swarm.get(held.swarm_key, [])
+            changed = [row for row in rows if must_save or (row.have, row.is_whole) != measured]
+            for row in changed:
+                row.have, row.is_whole = measured
+            self._sync_swarm(held.swarm_key)
+        if changed:
+            async with self._context.lock(("held", held.group, held.share_id)):
+                await finish_even_if_cancelled(asyncio.to_thread(self._save, changed))
+
+    def _measure_later(self, group: GroupKey, share_ids: Iterable[int]) -> None:
+        self._unmeasured.update((group, share_id) for share_id in share_ids)
+        self._has_unmeasured.set()
+
+    async def _keep_measuring(self) -> None:
+        pause_seconds = MEASURE_PAUSE_SECONDS
+        while True:
+            await self._has_unmeasured.wait()
+            await asyncio.sleep(pause_seconds)
+            self._has_unmeasured.clear()
+            shares, self._unmeasured = self._unmeasured, set()
+            started_at = time.monotonic()
+            for group, share_id in shares:
+                await self.refresh(group, share_id, is_thorough=True)
+            pause_seconds = max(MEASURE_PAUSE_SECONDS, MEASURE_PAUSE_FACTOR * (time.monotonic() - started_at))
+
+    # --- swarms ---------------------------------------------------------------------------------
+
+    def swarm_of(self, key: SwarmKey, pieces: int) -> Swarm:
+        """Return the swarm of a version, and create it if there is none."""
+        if (swarm := self._context.swarms.get(key)) is None:
+            swarm = Swarm(self._context.peer_id, *key, pieces)
+            self._context.swarms.add(swarm)
+        return swarm
+
+    @asynccontextmanager
+    async def fetching(self, group: GroupKey, manifest: Manifest, have: PieceSet) -> AsyncIterator[Swarm]:
+        """Let the only download of a version add its pieces to the swarm, beginning with `have`."""
+        key = group, manifest.id
+        assert key not in self._fetching
+        self._fetching.add(key)
+        swarm = self.swarm_of(key, manifest.pieces)
+        swarm.is_whole = False
+        self._set_pieces(swarm, have)
+        try:
+            self._sync_swarm(key)
+            yield swarm
+        finally:
+            self._fetching.remove(key)
+            self._sync_swarm(key)
+            self.leave_if_unused(swarm, "paused")
+
+    def keep_pieces(self, swarm: Swarm) -> None:
+        """Keep offering the pieces of a finished download while its files are moved into place."""
+        for held in self._by_swarm.get(swarm.key, ()):
+            held.have = to_wire(swarm.have, swarm.pieces)
+
+    def leave_if_unused(self, swarm: Swarm, reason: str) -> None:
+        """Leave a swarm that is not offered. While the version is being read, stay connected without pieces."""
+        if swarm.names:
+            return
+        is_fetching = swarm.key in self._fetching
+        if not swarm.read_names:
+            self._context.connections.leave_swarm(swarm, reason)
+            if not is_fetching:
+                self._context.swarms.remove(swarm)
+        elif not is_fetching:
+            swarm.is_whole = False
+            self._set_pieces(swarm, 0)
+
+    def _is_offered(self, held: HeldManifest) -> bool:
+        if self._views.get(held.group).lost_reason or self._share_key(held) in self._rejections:
+            return False
+        if held.is_whole or any(held.have) or held.swarm_key in self._fetching:
+            return True
+        # A two-way publish can consist of other members' files alone. Only its publisher has the manifest then.
+        head = self._views.get(held.group).shares.get(held.share_id)
+        if head is None or head.manifest_id != held.manifest_id:
+            return False
+        return self._is_own(head) and head.kind == "folder" and head.parent_id != 0
+
+    def _sync_swarm(self, key: SwarmKey) -> None:
+        """Make a swarm and its announcements agree with the rows."""
+        context, (group, manifest_id) = self._context, key
+        offered = {self._share_key(held): held for held in self._listed(key) if self._is_offered(held)}
+        measured = next(iter(offered.values()), None)
+        swarm = context.swarms.get(key) if measured is None else self.swarm_of(key, measured.pieces)
+        if swarm is None:
+            return
+        names = {share_key.name for share_key in offered}
+        dropped_names, swarm.names = swarm.names - names, names
+        if measured is not None and key not in self._fetching:
+            swarm.is_whole = measured.is_whole
+            self._set_pieces(swarm, from_wire(measured.have, swarm.pieces))
+        for share_key, held in offered.items():
+            # A replica's copy keeps counting while another download of its version runs.
+            is_kept = self._is_replicated(held)
+            context.agent.announcer.announce(share_key, complete=swarm.is_whole or is_kept, kept=is_kept)
+        for name in dropped_names:
+            context.agent.announcer.withdraw(ShareKey(group.name, name, manifest_id))
+        if dropped_names:
+            self.leave_if_unused(swarm, "it is no longer seeded")
+            context.server.recheck()
+
+    def _set_pieces(self, swarm: Swarm, have: PieceSet) -> None:
+        """Tell the connected peers which pieces this peer has now."""
+        new, lost = swarm.add_pieces(have), without(swarm.have, have)
+        if lost:
+            swarm.remove_pieces(lost)
+            self._context.connections.reopen(swarm)
+        elif new:
+            self._context.connections.push_have(swarm)
+
+
+def _next_state(
+    held: HeldManifest, listed: Sequence[t.FileView], history: Sequence[t.FileView], view: GroupView
+) -> HeldState | None:
+    """Return the state of a row, or None if its versions were withdrawn or pruned.
+
+    `history` is empty if the group has no such share. `listed` are the versions in it that have the row's manifest.
+    """
+    if _have_common_version(held.versions, listed):
+        return HeldState.LISTED
+    newest = held.newest
+    if held.era != view.era:
+        # The restored trackers knew the version if they list a later one from the same era, or its child.
+        was_restored = any(
+            version.parent_id == newest.version_id
+            or (version.era == newest.era and version.version_id > newest.version_id)
+            for version in history
+        )
+        if was_restored:
+            return None
+        return HeldState.REMOVED if held.state is HeldState.REMOVED else HeldState.ORPHANED
+    known_revision = max(view.revision, history[-1].modified_revision if history else 0)
+    if newest.version_id > known_revision:
+        return held.state  # The view has yet to hear of this version.
+    return None if history else HeldState.REMOVED
+
+
+def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
+    return not {version.version_id for version in some}.isdisjoint(version.version_id for version in others)
+
+
+def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
+    """Return what is worth saving about versions. Their swarm counts change all the time."""
+    return [(version.version_id, version.name, version.version) for version in versions]
+
+
+def _has_expired(held: HeldManifest) -> bool:
+    age_seconds = time.time() - held.changed_at
+    if held.state is not HeldState.LISTED:
+        return age_seconds > UNLISTED_KEPT_SECONDS
+    return not held.is_whole and not any(held.have) and age_seconds > EMPTY_KEPT_SECONDS
