@@ -1,4 +1,7 @@
-"""Manifests for a caller that cannot wait long: the page. The fetch outlasts the call, so that a later call succeeds."""
+"""Fetches manifests for callers that cannot wait long, such as the web UI.
+
+A fetch continues in the background after its caller has timed out, so that a later call succeeds.
+"""
 
 from __future__ import annotations
 
@@ -6,27 +9,31 @@ import asyncio
 from typing import Final
 
 from cluster.api import types as t
-from peer.download.manager import DownloadManager
+from peer.download.context import DownloadContext
 from peer.manifest import Manifest
-from peer.sharing.catalog import SharingContext
 from trimaran.errors import UnfinishedError
 
-PATIENCE_SECONDS: Final = 3.0  # while no peer sends it
-SLOW_SECONDS_MAX: Final = 1800.0  # while one does
-FETCHES_MAX: Final = 8  # that go on after their calls; the one that was not asked for longest ends
-FAILURE_KEPT_SECONDS: Final = 20.0  # so that the next call hears of it, and does not just begin again
+PATIENCE_SECONDS: Final = 3.0  # The timeout while no peer sends the manifest.
+SLOW_SECONDS_MAX: Final = 1800.0  # The timeout while a peer is sending it.
+FETCHES_MAX: Final = (
+    8  # Fetches that continue in the background. The least recently requested is cancelled first.
+)
+FAILURE_KEPT_SECONDS: Final = (
+    20.0  # How long a failure waits for the next call, which would otherwise start over.
+)
 
-_Key = tuple[int, str]  # the ids of the group and of the manifest
+_Key = tuple[int, str]  # The group id and the manifest id.
 
 
 class Glances:
-    def __init__(self, context: SharingContext, downloads: DownloadManager) -> None:
+    """The running manifest fetches. Use only from the event loop."""
+
+    def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._downloads = downloads
-        self._fetches: dict[_Key, asyncio.Task[Manifest]] = {}  # the one that was asked for last is last
+        self._fetches: dict[_Key, asyncio.Task[Manifest]] = {}  # In LRU order: the first is cancelled next.
 
     async def manifest(self, file: t.FileView, seconds_max: float) -> Manifest:
-        """Raises TrimaranError; with the code `still-fetching` when the time is over."""
+        """Return the manifest of a version. Raises `TrimaranError`, with the code `still-fetching` on timeout."""
         key = self._context.agent.credentials.require_group_id(file.group), file.manifest_id
         fetch = self._fetches.pop(key) if key in self._fetches else self._begin(key, file)
         self._fetches[key] = fetch
@@ -44,12 +51,14 @@ class Glances:
 
     def _begin(self, key: _Key, file: t.FileView) -> asyncio.Task[Manifest]:
         def on_end(fetch: asyncio.Task[Manifest]) -> None:
-            if fetch.cancelled() or fetch.exception() is None:  # the store has the manifest
+            if fetch.cancelled() or fetch.exception() is None:  # The store has the manifest.
                 self._forget(key, fetch)
             else:
                 fetch.get_loop().call_later(FAILURE_KEPT_SECONDS, self._forget, key, fetch)
 
-        work = self._downloads.fetch_manifest(file, PATIENCE_SECONDS, slow_seconds_max=SLOW_SECONDS_MAX)
+        work = self._context.downloads.fetch_manifest(
+            file, PATIENCE_SECONDS, slow_seconds_max=SLOW_SECONDS_MAX
+        )
         fetch = self._context.run_in_background(work)
         fetch.add_done_callback(on_end)
         return fetch

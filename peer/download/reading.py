@@ -1,8 +1,9 @@
-"""The reading of one version: gives readers the bytes of a range, and has a driver fetch the chunks that this peer lacks.
+"""Streams byte ranges of one version to readers, and fetches the chunks that this peer lacks with read-ahead.
 
-A reader takes one block after another from the store. After the first chunk that is absent, it *wants* that one, and
-those in a window ahead of it. The driver fetches what all readers want into the cache, the nearest first. The window
-moves only when the reader takes a block, and grows with what it has taken. `readings.py` opens and ends readings.
+A reader takes one block after another from local storage or the read cache. From the first missing chunk on, it
+*wants* that chunk and those in a read-ahead window. A `DownloadDriver` fetches the wanted chunks of all readers into
+the cache, nearest first. The window advances only when the reader takes a block, and grows with the bytes that the
+reader has taken. `Readings` opens and closes readings.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Final
 from peer.bitfield import mask_of
 from peer.chunks import Chunk, ChunkList, is_hole
 from peer.download import errors
-from peer.download.download import DownloadContext
+from peer.download.context import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.errors import banned_error
 from peer.manifest import FileEntry, Manifest
@@ -31,29 +32,32 @@ from peer.swarm.swarm import Swarm
 from trimaran.errors import TrimaranError
 
 WINDOW_BYTES_MIN: Final = 512 << 10
-WINDOWS_BYTES_MAX: Final = 24 << 20  # of all readers together; less than the cache keeps in memory
-WINDOW_SHARE: Final = 0.25  # of what was taken in order. So much is fetched in vain if the reader stops.
-STEPS_PER_WINDOW: Final = 4  # about; each step of a window costs a call to a thread and to the database
+WINDOWS_BYTES_MAX: Final = 24 << 20  # For all readers together. It is less than the cache keeps in memory.
+# The window as a fraction of the bytes that were read in sequence. This much is wasted if the reader stops.
+WINDOW_SHARE: Final = 0.25
+STEPS_PER_WINDOW: Final = 4  # Each advance of a window costs a thread call and a database query.
 BLOCK_BYTES_MAX: Final = 2 << 20
-RESTING_MAX: Final = 16  # places at which a read has ended, and the next one may go on
-LOOK_SECONDS: Final = 1.0  # a waiting reader looks again whether a download has brought its chunks
-# Bytes that are not verified yet prolong the patience at this rate. So a slow link is no error, and a trickle is one.
+RESTING_MAX: Final = 16  # Runs whose read has ended, and that a later read may continue.
+LOOK_SECONDS: Final = 1.0  # How often a waiting reader checks whether a download has brought its chunks.
+# Unverified bytes extend the timeout at this rate, so that a slow link is tolerated but a trickle is not.
 SLOW_BYTES_PER_SECOND: Final = 8192.0
 
 
 @dataclass(slots=True, eq=False)
 class _Run:
-    """One way of a reader through a file, which may take many calls. Offsets are within the file, unless a comment says otherwise."""
+    """One sequential pass of a reader through a file, which may span many calls. Offsets are within the file."""
 
-    number: int  # of the file in the manifest
+    number: int  # The index of the file in the manifest.
     position: int
     taken_bytes: int = 0
-    looked_until: int | None = None  # for chunks to want; None while no chunk was absent
-    wanted: dict[int, Missing] = field(default_factory=dict)  # by their start in the joined files
+    # The offset up to which missing chunks have been searched for, or None until a chunk was missing.
+    looked_until: int | None = None
+    # The wanted chunks, by their offset in the concatenation of all files of the version.
+    wanted: dict[int, Missing] = field(default_factory=dict)
 
 
 class Reading:
-    """The sink of its driver. For the event loop only."""
+    """The reads of one version, and the sink of their driver. Use only from the event loop."""
 
     is_missing_in_memory = True
 
@@ -69,26 +73,26 @@ class Reading:
         self.swarm = swarm
         self.manifest = manifest
         self.answered = answered
-        self.error: TrimaranError | None = None  # set by `end`
+        self.error: TrimaranError | None = None  # Set by `end`.
         self.used_at = time.monotonic()
-        self.call_count = 0  # of reads that use it now; `readings.py` counts
+        self.call_count = 0  # The running reads. `Readings` counts them.
         self._context = context
         self._count_readers = count_readers
         self._on_received = on_received
         self._driver: DownloadDriver | None = None
         self._runs: set[_Run] = set()
-        self._resting: list[_Run] = []  # the oldest first
-        self._missing: dict[int, dict[int, Missing]] = {}  # by piece and start
-        self._arrived: deque[Missing] = deque()  # from the threads
-        self._has_news = asyncio.Event()
+        self._resting: list[_Run] = []  # Oldest first.
+        self._missing: dict[int, dict[int, Missing]] = {}  # By piece index and offset.
+        self._arrived: deque[Missing] = deque()  # Appended by the piece threads.
+        self._has_changed = asyncio.Event()
 
     @property
     def name(self) -> str:
-        """One under which the trackers list the version."""
+        """A share name under which the trackers list the version."""
         return next(iter(self.swarm.known_names), "")
 
     def end(self, error: TrimaranError) -> None:
-        """Let the readers raise an error. Call `stop` next."""
+        """Make the readers raise an error. Call `stop` next."""
         self.error = error
         self._wake_readers()
 
@@ -105,25 +109,25 @@ class Reading:
     async def read(
         self, number: int, chunks: ChunkList, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
-        """Yield a range of a file, which is not empty and lies within it. Raises TrimaranError, and OSError."""
-        resting = (each for each in self._resting if (each.number, each.position) == (number, start))
+        """Yield a non-empty range that lies within the file at index `number`. Raises `TrimaranError` and `OSError`."""
+        resting = (run for run in self._resting if (run.number, run.position) == (number, start))
         if (run := next(resting, None)) is not None:
             self._resting.remove(run)
         run = run or _Run(number, start)
         self._runs.add(run)
-        # Only a reader that goes on where it was gets more than it has asked for.
+        # Read beyond the requested range only for a reader that continues where it stopped.
         last = chunks.size_bytes if run.taken_bytes else end
-        # Who names an end will take all up to it. A browser asks for the rest of a video, and takes little.
+        # A reader that names an end reads up to it. A browser asks for the rest of a video, but reads little.
         sure_end = end if end < chunks.size_bytes else 0
         try:
             while run.position < end:
                 window_bytes = max(int(WINDOW_SHARE * run.taken_bytes), sure_end - run.position)
-                if reads_whole_range:  # unless `head` ends it; so the window only doubles
+                if reads_whole_range:  # A pipe may still close early, so the window only doubles.
                     window_bytes = max(window_bytes, min(run.position - start, end - run.position))
                 share_bytes = WINDOWS_BYTES_MAX // self._count_readers()
                 window_bytes = max(WINDOW_BYTES_MIN, min(window_bytes, share_bytes))
                 block_end = min(end, run.position + min(window_bytes // 2, BLOCK_BYTES_MAX))
-                block = [chunks[each] for each in chunks.covering(run.position, block_end)]
+                block = [chunks[index] for index in chunks.covering(run.position, block_end)]
                 data = await self._read_some(run, chunks, block, min(last, run.position + window_bytes))
                 taken = range(block[0].offset, block[0].offset + len(data))
                 data = data[run.position - taken.start : end - taken.start]
@@ -155,7 +159,7 @@ class Reading:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_SECONDS):
                     while first in run.wanted and self.error is None:
-                        await self._has_news.wait()
+                        await self._has_changed.wait()
             self.check()
             if data := self._context.store.cache.in_memory(self.swarm.group, block):
                 return data
@@ -165,17 +169,17 @@ class Reading:
             await self._want(run, chunks, absent, window_end)
             if absent[0] != block[0]:
                 return data[: absent[0].offset - block[0].offset]
-            # It also moves while the peers that have its chunk are busy with those of other readers.
+            # Count it as progress if the peers that have this chunk are busy with the chunks of other readers.
             if self._received_bytes > received_bytes and self._is_offered(first):
                 moved_at, received_bytes = time.monotonic(), self._received_bytes
             self._check_patience(time.monotonic() - moved_at)
 
     async def _want(self, run: _Run, chunks: ChunkList, absent: list[Chunk], window_end: int) -> None:
-        """Want the absent chunks of the present block, and those up to the end of the window."""
+        """Mark as wanted the missing chunks of the current block, and those up to the end of the window."""
         entry, origin = self.manifest.files[run.number], self.manifest.starts[run.number]
         piece_bytes = self.manifest.piece_bytes
         if window_end - run.position > 2 * piece_bytes and window_end < entry.size_bytes:
-            window_end -= (origin + window_end) % piece_bytes  # so that a piece takes one request
+            window_end -= (origin + window_end) % piece_bytes  # Then a piece takes one request.
         looked_until = max(run.looked_until or 0, run.position)
         step_bytes = window_end - looked_until
         if not absent and (step_bytes <= 0 or looked_until - run.position > STEPS_PER_WINDOW * step_bytes):
@@ -186,9 +190,9 @@ class Reading:
                 self._find_absent, entry, chunks, looked_until, window_end
             )
         passed = origin + chunks[chunks.covering(run.position, run.position + 1)[0]].offset
-        run.wanted = {start: each for start, each in run.wanted.items() if start >= passed}
+        run.wanted = {start: missing for start, missing in run.wanted.items() if start >= passed}
         for chunk in absent:
-            if not self._context.store.cache.has(self.swarm.group, chunk):  # it may have arrived meanwhile
+            if not self._context.store.cache.has(self.swarm.group, chunk):  # It may have arrived meanwhile.
                 number = chunks.covering(chunk.offset, chunk.offset + 1)[0]
                 run.wanted[origin + chunk.offset] = Missing(origin + chunk.offset, entry, number, chunk)
         self._tell_driver()
@@ -211,24 +215,24 @@ class Reading:
             driver.done.result()
         own_limit = context.download_limiter.bytes_per_second
         slowest = min(SLOW_BYTES_PER_SECOND, own_limit / 4) if own_limit else SLOW_BYTES_PER_SECOND
-        arriving_bytes = sum(each.received_bytes for each in driver.scheduler.requests)
+        arriving_bytes = sum(request.received_bytes for request in driver.scheduler.requests)
         if waited_seconds > context.timings.give_up_seconds + arriving_bytes / slowest:
             reason = driver.wait_message or "the peers that have these bytes are stalled or too slow"
             raise errors.not_readable(group, self.name, reason)
 
     def _wake_readers(self) -> None:
-        self._has_news.set()
-        self._has_news = asyncio.Event()
+        self._has_changed.set()
+        self._has_changed = asyncio.Event()
 
-    # --- what this peer has; these block --------------------------------------------------------
+    # --- local content (blocking) ---------------------------------------------------------------
 
     def _read_here(self, entry: FileEntry, chunks: list[Chunk], buffer: memoryview | None) -> list[Chunk]:
-        """Read chunks into a buffer of zeros that begins with the first. Return the absent ones.
+        """Read chunks into a zeroed buffer that starts at the first chunk, and return the missing chunks.
 
-        Without a buffer, only find these out; the caller has looked into the cache.
+        Without a buffer, only find the missing chunks. The caller has then checked the cache already.
         """
         store, group, base = self._context.store, self.swarm.group, chunks[0].offset
-        left: Sequence[Chunk] = [each for each in chunks if not is_hole(each, entry.size_bytes)]
+        left: Sequence[Chunk] = [chunk for chunk in chunks if not is_hole(chunk, entry.size_bytes)]
         if left and buffer is not None:
             left = store.cache.read(group, left, buffer[left[0].offset - base :])
         if left and (places := existing(store.places(group, [entry.file_hash]).get(entry.file_hash, ()))):
@@ -245,21 +249,21 @@ class Reading:
     def _find_absent(self, entry: FileEntry, chunks: ChunkList, start: int, end: int) -> list[Chunk]:
         cache, absent = self._context.store.cache, []
         for at in range(start, end, 2 * BLOCK_BYTES_MAX):
-            listed = (chunks[each] for each in chunks.beginning_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
-            if block := [each for each in listed if not cache.has(self.swarm.group, each)]:
+            listed = (chunks[index] for index in chunks.beginning_in(at, min(end, at + 2 * BLOCK_BYTES_MAX)))
+            if block := [chunk for chunk in listed if not cache.has(self.swarm.group, chunk)]:
                 absent += self._read_here(entry, block, None)
         return absent
 
     # --- the driver -----------------------------------------------------------------------------
 
     def _tell_driver(self) -> None:
-        """Tell it which pieces are wanted now. The first wanted chunk starts it."""
+        """Tell the driver which pieces are wanted now, and start it for the first wanted chunk."""
         distances: dict[int, int] = {}
         missing: dict[int, dict[int, Missing]] = {}
         for run in self._runs:
-            for start, each in run.wanted.items():
-                index, distance = start // self.manifest.piece_bytes, each.chunk.offset - run.position
-                missing.setdefault(index, {})[start] = each
+            for start, wanted in run.wanted.items():
+                index, distance = start // self.manifest.piece_bytes, wanted.chunk.offset - run.position
+                missing.setdefault(index, {})[start] = wanted
                 distances[index] = min(distance, distances.get(index, distance))
         self._missing = missing
         if self.error is not None or (self._driver is None and not missing):
@@ -281,27 +285,27 @@ class Reading:
         self._wake_readers()
 
     def missing_in(self, index: int) -> list[Missing]:
-        return [each for _, each in sorted(self._missing.get(index, {}).items())]
+        return [missing for _, missing in sorted(self._missing.get(index, {}).items())]
 
     def receive(
         self, index: int, parts: Sequence[tuple[int, memoryview]], asked: list[Missing] | None = None
     ) -> tuple[int, bool]:
         found, is_complete = checked_chunks(asked or (), parts)
-        size_bytes = sum(each.chunk.length for each, _ in found)
+        size_bytes = sum(missing.chunk.length for missing, _ in found)
         if found:
-            # The answer itself is kept if it is just these chunks. A copy would cost more than their hashes.
+            # Cache the response buffer itself if it has only these chunks, because a copy costs more than hashing.
             (first, data), last = found[0], found[-1][0]
             is_one_run = last.start + last.chunk.length - first.start == size_bytes <= len(data)
             if not is_one_run or len(memoryview(data.obj)) > size_bytes + CHUNK_BYTES_MIN:
-                data = memoryview(b"".join(part[: each.chunk.length] for each, part in found))
+                data = memoryview(b"".join(part[: missing.chunk.length] for missing, part in found))
             self._context.store.cache.put(
-                self.swarm.key, [each.chunk for each, _ in found], data[:size_bytes]
+                self.swarm.key, [missing.chunk for missing, _ in found], data[:size_bytes]
             )
-            self._arrived.extend([each for each, _ in found])
+            self._arrived.extend([missing for missing, _ in found])
         return size_bytes, is_complete
 
     def sync(self) -> None:
-        """The cache need not survive a power failure."""
+        """Do nothing, because the cache need not survive a power failure."""
 
 
 def _buffer_for(chunks: Sequence[Chunk]) -> memoryview:

@@ -1,7 +1,8 @@
-"""All readings of this peer: finds the version of an entry, opens its reading (`reading.py`), and ends it.
+"""Range reads of versions that are not downloaded, as for `cat`, `Client.open` and previews.
 
-A reading ends when nobody has used it for a while; its chunks stay in the cache, which only this peer uses.
-When the right to the version ends, both go at once. The engine passes on the trackers' events for that.
+A `Reading` fetches the chunks of one version into the read cache, which is private to this peer. This module finds the
+version of an entry, opens its reading, and closes the reading when it is idle. The chunks stay cached after that. If
+the user loses access to the version, or it leaves the history, the reading ends and its chunks are dropped at once.
 """
 
 from __future__ import annotations
@@ -9,15 +10,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Hashable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from cluster.api import types as t
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
-from peer.download.download import DownloadContext
+from peer.download.context import DownloadContext
 from peer.download.reading import Reading
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
@@ -25,15 +25,16 @@ from peer.manifest import ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
 from peer.strategy.bandwidth import DisplayRate
 from peer.swarm.swarm import SwarmKey
-from trimaran.errors import NotFoundError, TrimaranError
+from peer.tracker.group_view import GroupView
+from trimaran.errors import TrimaranError
 from trimaran.reports import Entry
 
-READERS_MAX: Final = 128
-READINGS_MAX: Final = 16  # more stay open only while they are in use
-VERSIONS_MAX: Final = 1024  # in the cache
-NAMES_MAX: Final = 16  # per version, because the trackers are asked about each; the oldest is dropped first
-IDLE_SECONDS: Final = 30.0  # then a reading gives up its connections
-UNUSED_SECONDS: Final = 86_400.0  # then a version leaves the cache
+READERS_MAX: Final = 128  # Concurrent calls of `read`.
+READINGS_MAX: Final = 16  # Open readings. More stay open only while they are in use.
+VERSIONS_MAX: Final = 1024  # Versions with chunks in the cache.
+SHARES_MAX: Final = 16  # Shares that are remembered for one manifest. The oldest is dropped first.
+IDLE_SECONDS: Final = 30.0  # After this time without a call, a reading closes its connections.
+UNUSED_SECONDS: Final = 86_400.0  # After this time without a call, a version leaves the cache.
 TIDY_SECONDS: Final = 5.0
 
 
@@ -41,29 +42,26 @@ TIDY_SECONDS: Final = 5.0
 class _CachedVersion:
     """A version that is being read, or has chunks in the read cache."""
 
-    # The names under which it was read, with the ids of their files.
-    names: dict[str, int] = field(default_factory=dict)
+    names: dict[int, str] = field(default_factory=dict)  # The shares as which it was read, by id.
     # The files that were read, whose chunk lists must stay in the home.
     file_hashes: set[bytes] = field(default_factory=set)
-    used_at: float = 0.0  # monotonic time; set when its reading closes
-
-    def rename(self, name: str, new_name: str) -> None:
-        self.names[new_name] = self.names.pop(name)
+    used_at: float = 0.0  # On the monotonic clock. It is set when the reading closes.
 
 
 class Readings:
-    """For the event loop only. `received_bytes` counts the verified bytes that other peers have sent for reads."""
+    """All readings of this peer. Use only from the event loop."""
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self.received_bytes = 0
+        self.received_bytes = 0  # The verified bytes that other peers have sent for reads.
         self._rate = DisplayRate()
         self._open: dict[SwarmKey, Reading] = {}
         self._cached: dict[SwarmKey, _CachedVersion] = {}
         self._reader_count = 0
-        self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # see `_once`
+        self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
         self._closing: set[asyncio.Task[None]] = set()
-        self._error: TrimaranError | None = None  # why nothing can be read any more
+        self._error: TrimaranError | None = None  # Set by `stop`. Every later read raises it.
+        context.agent.views.subscribe(self._view_changed)
 
     def bytes_per_second(self) -> int:
         return self._rate.bytes_per_second(time.monotonic())
@@ -83,7 +81,10 @@ class Readings:
     async def read(
         self, entry: Entry, start: int, end: int, *, reads_whole_range: bool
     ) -> AsyncGenerator[memoryview]:
-        """See `read_range` in `verbs/reading.py`. Also raises OSError."""
+        """Yield the bytes [start, end) of an entry's file in blocks. Raises `TrimaranError` and `OSError`.
+
+        `reads_whole_range` says that the caller intends to consume the whole range, so more is read ahead.
+        """
         if self._reader_count >= READERS_MAX:
             raise errors.too_many_readers(READERS_MAX)
         key, reading = (GroupKey(entry.group, entry.group_id), entry.manifest_id), None
@@ -95,7 +96,7 @@ class Readings:
                 is_named = True
             reading = self._open[key]
             reading.call_count += 1
-            self._check_right(key[0])
+            self._check_access(key[0])
             if (number := reading.manifest.number_of(entry.path)) is None:
                 raise errors.no_such_file(entry)
             if start < (end := min(end, reading.manifest.files[number].size_bytes)):
@@ -114,7 +115,7 @@ class Readings:
                 reading.used_at = time.monotonic()
 
     async def _once(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Do work that other readers may need at the same time. All of them get its error."""
+        """Run `work`, or wait for the running work with the same key. Every caller gets its error."""
         if self._error is None:
             if (task := self._tasks.get(key)) is None or task.done():
                 task = self._tasks[key] = self._context.run_in_background(work())
@@ -128,46 +129,45 @@ class Readings:
         if self._tasks.get(key) is task:
             del self._tasks[key]
         if not task.cancelled():
-            task.exception()  # its readers may have left
+            task.exception()  # Retrieve the error, because all callers may have left.
 
     def _name_of(self, key: SwarmKey, entry: Entry) -> str | None:
-        """Return the present name of an entry's file, if the version is known to be listed under it."""
-        for name, file_id in cached.names.items() if (cached := self._cached.get(key)) else ():
-            if file_id == entry.file_id:
-                return name
-        return None
+        """Return the current name of an entry's share, or None unless the share is known to list the version."""
+        cached = self._cached.get(key)
+        return None if cached is None else cached.names.get(entry.file_id)
 
     async def _begin(self, key: SwarmKey, entry: Entry) -> None:
-        """Open the reading of a version, or let it have one more name. Files with equal content share it."""
-        context, (group, manifest_id), file_id = self._context, key, entry.file_id
+        """Open the reading of a version, or add a share to it. Shares with the same manifest use one reading."""
+        context, (group, manifest_id), share_id = self._context, key, entry.file_id
         if (name := self._name_of(key, entry)) is None:
             await self._ensure_token(group.name)
-            self._check_right(group)
-            file = await self._find_version(key, entry.name, file_id)
-            name, file_id = (file.name, file.file_id) if file else (entry.name, file_id)
-        listed = context.agent.cache.file(group.name, name)
+            self._check_access(group)
+            share_id, name = await self._find_share(key, entry)
         asked = FetchRequest(
-            group, name, manifest_id, lambda *_: self._check_right(group), context.timings.give_up_seconds
+            group, name, manifest_id, lambda *_: self._check_access(group), context.timings.give_up_seconds
         )
         fetcher = Fetcher(context, asked)
         manifest = await fetcher.manifest()
-        self._check_right(group)
+        self._check_access(group)
         cached = self._cached.setdefault(key, _CachedVersion())
-        cached.names[name] = file_id
-        if len(cached.names) > NAMES_MAX:
+        cached.names[share_id] = name
+        if len(cached.names) > SHARES_MAX:
             del cached.names[next(iter(cached.names))]
         if key not in self._open:
             self._close_idle(READINGS_MAX - 1)
-            swarm = context.catalog.swarm_of(key, manifest.pieces)
-            swarm.read_names = cached.names.keys()  # a live view, which follows renames
+            swarm = context.offers.swarm_of(key, manifest.pieces)
+            swarm.read_names = cached.names.values()  # A live view, which follows renames.
             self._open[key] = Reading(
                 context, swarm, manifest, fetcher.answered, lambda: self._reader_count, self._count
             )
-        if listed != context.agent.cache.file(group.name, name):  # it may have been removed meanwhile
-            self.look_again(group.name, {name})
+        context.agent.views.track(group, share_id)
+        # The version may have been withdrawn while its manifest was being fetched.
+        self._view_changed(context.agent.views.get(group), [share_id])
+        if key not in self._open:
+            raise errors.version_gone(group.name, name)
 
     async def _ensure_token(self, group: str) -> None:
-        """Without trackers, an expired token is enough to read what this peer has."""
+        """Get a token for the group. During an outage, an expired token is enough to read local content."""
         agent = self._context.agent
         is_known = agent.credentials.group_id(group) is not None
         try:
@@ -178,39 +178,33 @@ class Readings:
                 raise translate_tracker_error(error) from error
         agent.join_group(group)
 
-    async def _find_version(self, key: SwarmKey, name: str, file_id: int) -> t.FileView | None:
-        """Return the file that has a version, perhaps under a new name; None if no tracker answers.
+    async def _find_share(self, key: SwarmKey, entry: Entry) -> tuple[int, str]:
+        """Return the id and the current name of the share that lists an entry's version.
 
-        Raises TrimaranError if the group does not list the version.
+        If no tracker responds, the entry is trusted. Raises `TrimaranError` if the group does not list the version.
         """
-        context, group, manifest_id = self._context, key[0].name, key[1]
-        current, client = context.agent.cache.file(group, name), quick_client(context)
-        if current is not None and current.manifest_id == manifest_id:
-            return current
-
-        async def version_of(name: str) -> t.FileView | None:
-            try:
-                versions = (await client.list_versions(group, name)).versions
-            except TrackerError as error:
-                if error.code != "not-found":
-                    raise
-                return None
-            return next((each for each in versions if each.manifest_id == manifest_id), None)
-
+        (group, manifest_id), views = key, self._context.agent.views
+        head = views.get(group).by_name(entry.name)
+        if head is not None and head.manifest_id == manifest_id:
+            return head.file_id, head.name
         try:
-            if (found := await version_of(name)) is None:
-                files = (await client.list_files(group)).files
-                same = (f for f in files if f.file_id == file_id)
-                found = await version_of(renamed.name) if (renamed := next(same, None)) else None
+            response = await quick_client(self._context).list_versions(
+                group.name, entry.name, file_id=entry.file_id
+            )
         except TrackerError as error:
+            if error.code == "not-found":
+                raise errors.version_gone(group.name, entry.name) from error
             if is_rejection(error):
                 raise translate_tracker_error(error) from error
-            return None
-        if found is None:
-            raise errors.version_gone(group, name)
-        return found
+            return entry.file_id, entry.name
+        head = response.versions[-1]
+        views.apply(group, head)
+        if all(version.manifest_id != manifest_id for version in response.versions):
+            raise errors.version_gone(group.name, entry.name)
+        return head.file_id, head.name
 
     async def _chunks(self, key: SwarmKey, reading: Reading, number: int, name: str) -> ChunkList:
+        """Return the chunk list of the file at index `number` of the manifest, and fetch it if necessary."""
         context, entry = self._context, reading.manifest.files[number]
         if entry.size_bytes > SMALL_BYTES_MAX and (cached := self._cached.get(key)):
             cached.file_hashes.add(entry.file_hash)
@@ -227,69 +221,39 @@ class Readings:
                 await self._once((key, number), lambda: fetcher.lists(reading.manifest, [number]))  # noqa: B023
         raise ChunkListError("a chunk list in the home is corrupt")
 
-    # --- rights ---------------------------------------------------------------------------------
+    # --- access ---------------------------------------------------------------------------------
 
-    def _check_right(self, group: GroupKey) -> None:
+    def _check_access(self, group: GroupKey) -> None:
         if self._error is not None:
             raise self._error.with_traceback(None)
         if self._context.agent.credentials.require_group_id(group.name) != group.id:
             raise errors.read_of_earlier_group(group.name)
 
     def permissions_changed(self) -> None:
+        """End the readings in groups to which the user has lost access."""
         for key in list(self._cached):
             try:
-                self._check_right(key[0])
+                self._check_access(key[0])
             except TrimaranError as error:
                 self._end(key, error)
 
-    def _named(self, group: str, names: Container[str] | None) -> list[tuple[SwarmKey, str, int]]:
-        """Return the cached versions with each of these names, and the id of its file."""
-        return [
-            (key, name, file_id)
-            for key, cached in self._cached.items()
-            for name, file_id in cached.names.items()
-            if key[0].name == group and (names is None or name in names)
-        ]
+    def _view_changed(self, view: GroupView, share_ids: Container[int] | None) -> None:
+        """Follow renames, and end the reading of a version once none of its shares lists it."""
+        if not view.is_listed:
+            return
+        for key, cached in [(key, cached) for key, cached in self._cached.items() if key[0] == view.key]:
+            for share_id, name in list(cached.names.items()):
+                if share_ids is not None and share_id not in share_ids:
+                    continue
+                if not _is_unlisted(view, share_id, key[1]):
+                    head = view.shares.get(share_id)
+                    cached.names[share_id] = name if head is None else head.name
+                    continue
+                del cached.names[share_id]
+                if not cached.names:
+                    self._end(key, errors.version_gone(view.key.name, name))
 
-    def withdraw(self, group: str, name: str, manifest_ids: Container[str] | None = None) -> None:
-        """Some versions of a file have left the group; all, without `manifest_ids`. Each ends with its last name."""
-        for key, _, _ in self._named(group, {name}):
-            if manifest_ids is None or key[1] in manifest_ids:
-                names = self._cached[key].names
-                del names[name]
-                if not names:
-                    self._end(key, errors.version_gone(group, name))
-
-    def rename(self, group: str, name: str, new_name: str) -> None:
-        for key, _, _ in self._named(group, {name}):
-            self._cached[key].rename(name, new_name)
-
-    def look_again(self, group: str, names: Container[str] | None = None) -> None:
-        """Events may have been missed. Find out whether the versions are still the group's."""
-
-        async def look(key: SwarmKey, name: str, file_id: int) -> None:
-            new_name = None
-            with suppress(NotFoundError):
-                if (file := await self._find_version(key, name, file_id)) is None:
-                    return
-                if file_id == file.file_id:  # else it was removed, and shared again
-                    new_name = file.name
-            if (cached := self._cached.get(key)) is None or cached.names.get(name) != file_id:
-                return  # an event has come meanwhile
-            if new_name is None:
-                self.withdraw(group, name, {key[1]})
-            else:
-                cached.rename(name, new_name)
-
-        async def look_at_all() -> None:
-            for each in self._named(group, names):
-                with suppress(TrimaranError):  # `permissions_changed` hears of a lost group
-                    await look(*each)
-
-        if self._named(group, names):
-            self._context.run_in_background(look_at_all())
-
-    # --- ending ---------------------------------------------------------------------------------
+    # --- closing --------------------------------------------------------------------------------
 
     async def keep_tidying(self) -> None:
         while True:
@@ -302,38 +266,40 @@ class Readings:
         self._close_idle(READINGS_MAX)
         if not self._open:
             cache.release_memory()
-        resting = [(key, each) for key, each in self._cached.items() if key not in self._open]
-        resting.sort(key=lambda pair: -pair[1].used_at)
-        for rank, (key, cached) in enumerate(resting):
+        closed = [(key, cached) for key, cached in self._cached.items() if key not in self._open]
+        closed.sort(key=lambda pair: -pair[1].used_at)
+        for rank, (key, cached) in enumerate(closed):
             is_expired = time.monotonic() > cached.used_at + UNUSED_SECONDS
             if is_expired or rank >= VERSIONS_MAX or not cache.has_version(key):
                 self._end(key, errors.reading_stopped())
 
     def _close_idle(self, kept_count: int) -> None:
-        idle = [(key, each) for key, each in self._open.items() if not each.call_count]
+        idle = [(key, reading) for key, reading in self._open.items() if not reading.call_count]
         for key, reading in sorted(idle, key=lambda pair: pair[1].used_at):
             if len(self._open) > kept_count or time.monotonic() > reading.used_at + IDLE_SECONDS:
                 self._cached[key].used_at = reading.used_at
-                self._close(key, errors.reading_stopped(), drops=False)
+                self._close(key, errors.reading_stopped(), drops_chunks=False)
 
     def _end(self, key: SwarmKey, error: TrimaranError) -> None:
         del self._cached[key]
         self._context.store.cache.drop(key)
-        self._close(key, error, drops=True)
+        self._close(key, error, drops_chunks=True)
 
-    def _close(self, key: SwarmKey, error: TrimaranError, *, drops: bool) -> None:
+    def _close(self, key: SwarmKey, error: TrimaranError, *, drops_chunks: bool) -> None:
         if (reading := self._open.pop(key, None)) is None:
             return
         reading.end(error)
         reading.swarm.read_names = ()
-        self._context.catalog.leave_if_unused(reading.swarm, "the read has ended")
+        self._context.offers.leave_if_unused(reading.swarm, "the read has ended")
 
         async def close() -> None:
             await reading.stop()
-            if drops:
-                self._context.store.cache.drop(key)  # again, for the answers that were being checked
+            if drops_chunks:
+                # Responses that were still being verified may have added chunks since the first drop.
+                self._context.store.cache.drop(key)
 
-        self._closing.add(task := asyncio.create_task(close()))
+        task = asyncio.create_task(close())
+        self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
     async def stop(self, error: TrimaranError | None = None) -> None:
@@ -344,3 +310,11 @@ class Readings:
         self.permissions_changed()
         await asyncio.gather(*self._closing)
         await asyncio.to_thread(self._context.store.cache.close)
+
+
+def _is_unlisted(view: GroupView, share_id: int, manifest_id: str) -> bool:
+    """Return whether a listed view shows that a share has no version with this manifest."""
+    if share_id not in view.shares:
+        return share_id <= view.revision  # A share's id is the revision that created it.
+    history = view.history(share_id)
+    return history is not None and all(version.manifest_id != manifest_id for version in history)

@@ -30,11 +30,11 @@ from peer.errors import is_rejection, translated_errors
 from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
 from peer.settings import PeerSettings, PublicLinkAddress
-from peer.sharing.catalog import Holding, SharingContext
+from peer.sharing.context import SharingContext
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import ConflictError, DeniedError, NoSpaceError, NotFoundError, TrimaranError
 from trimaran.hints import command_line
-from trimaran.reports import PublicLinkInfo, State
+from trimaran.reports import PublicLinkInfo
 
 log = logging.getLogger("trimaran.peer.public_links")
 
@@ -115,6 +115,7 @@ class PublicLinks:
         self._is_saved = True
         self._save_lock = asyncio.Lock()
         self.on_change: Callable[[], None] = lambda: None
+        context.agent.views.subscribe(lambda view, share_ids: self.check())
 
     def __iter__(self) -> Iterator[PublicLink]:
         return iter(self._links.values())
@@ -134,31 +135,28 @@ class PublicLinks:
 
         None can be temporary, for example while the grant is unconfirmed.
         """
-        credentials, catalog = self._context.agent.credentials, self._context.catalog
+        credentials, offers = self._context.agent.credentials, self._context.offers
         group = GroupKey(link.group, credentials.group_id(link.group) or 0)
         if self._links.get(link.secret) is not link or self._is_revoked(link):
             return None
         # Without a fresh token, the user may no longer be a member.
         if link.secret in self._unconfirmed or not credentials.has_fresh_token(link.group):
             return None
-        if not catalog.knows((group, link.manifest_id)) or catalog.why_rejected(group, link.key):
+        if not offers.knows((group, link.manifest_id)) or offers.rejection(link.key):
             return None
         return group
 
     def _is_revoked(self, link: PublicLink) -> bool:
         """Return whether the link is permanently invalid, which includes expiry."""
-        catalog = self._context.catalog
-        copies = [copy for copy in catalog.find(link.group, link.name) if not copy.is_removed]
+        view = self._context.agent.views.named(link.group)
+        if view is not None and (
+            view.lost_reason or link.name not in self._context.offers.names((view.key, link.manifest_id))
+        ):
+            return True
         return (
             link.expires_ms <= time.time() * 1000
             or link.made_by != self._context.signed_in_as
             or self._context.agent.credentials.session_error is not None
-            or link.group in catalog.lost_groups
-            or not any(
-                catalog.knows((copy.group, link.manifest_id))
-                or (copy.version and copy.version.manifest_id == link.manifest_id)
-                for copy in copies
-            )
         )
 
     def check(self) -> None:
@@ -234,9 +232,8 @@ class PublicLinks:
             )
         file = response.file
         if not _has_intact_copy(context, ShareKey(group, name, file.manifest_id)):
-            reasons = "".join(f" {copy.reason}" for copy in context.catalog.find(group, name) if copy.reason)
             raise NotFoundError(
-                f"This device does not have a complete copy of {group}/{name}.{reasons}",
+                f"This device does not have a complete, unmodified copy of {group}/{name}.",
                 code="not-shared-here",
                 hint=f"Download it first: {command_line('get', f'{group}/{name}')}",
             )
@@ -327,16 +324,11 @@ class PublicLinks:
 
 def _has_intact_copy(context: PublicLinkContext, key: ShareKey) -> bool:
     """Return whether this peer has a complete and unmodified copy of the version."""
-    for copy in context.catalog.find(key.group, key.name):
-        offers = context.catalog.offers(copy.group, copy.name)
-        is_whole = any(
-            offer.key == key and context.catalog.holding(offer) is Holding.WHOLE for offer in offers
-        )
-        is_version = copy.version is not None and copy.version.manifest_id == key.manifest_id
-        is_settled = copy.state is State.COMPLETE and not copy.update and not copy.conflicts
-        if is_whole and is_version and is_settled:
-            return True
-    return False
+    view = context.agent.views.named(key.group)
+    if view is None:
+        return False
+    swarm_key = view.key, key.manifest_id
+    return key.name in context.offers.names(swarm_key) and context.offers.is_whole(swarm_key)
 
 
 def saved_public_links(database: StateDatabase) -> list[PublicLinkInfo]:
