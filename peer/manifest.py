@@ -96,13 +96,13 @@ class BusyPath(Struct, frozen=True, order=True, array_like=True, forbid_unknown_
     since_ms: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class _Wire(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, omit_defaults=True):
+class _Wire(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     format: int
     kind: Kind
     files: Annotated[tuple[FileEntry, ...], Meta(max_length=FILES_MAX)]
     empty_folders: Annotated[tuple[_Path, ...], Meta(max_length=FILES_MAX)]
     links: Annotated[tuple[LinkEntry, ...], Meta(max_length=FILES_MAX)]
-    busy: Annotated[tuple[BusyPath, ...], Meta(max_length=BUSY_PATHS_MAX)] = ()
+    busy: Annotated[tuple[BusyPath, ...], Meta(max_length=BUSY_PATHS_MAX)]
 
 
 _decoder: Final = msgspec.msgpack.Decoder(_Wire)

@@ -431,7 +431,7 @@ class ManifestAttack(Attack):
     def _encode(self) -> tuple[str, bytes]:
         """Encode without `Manifest`, which would reject an invalid manifest."""
         file = ["f", 1, secrets.token_bytes(32), False, 0]
-        encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), []])
+        encoded = msgspec.msgpack.encode([FORMAT, "folder", [file], sorted(self.directories()), [], []])
         return hash_of(encoded).hex(), compress(encoded)
 
     async def attack_once(self) -> int:

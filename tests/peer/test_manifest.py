@@ -30,6 +30,7 @@ from peer.manifest import (
     MANIFEST_BYTES_MAX,
     MIB,
     SIZE_BYTES_MAX,
+    BusyPath,
     FileEntry,
     LinkEntry,
     Manifest,
@@ -51,7 +52,14 @@ def file(path: object, size_bytes: object = 5, file_hash: object = HASH) -> list
 
 def forged(**changes: object) -> bytes:
     """Encode a manifest with some fields replaced, without validation."""
-    fields = {"format": 2, "kind": "folder", "files": [file("a")], "empty_folders": [], "links": []}
+    fields = {
+        "format": 2,
+        "kind": "folder",
+        "files": [file("a")],
+        "empty_folders": [],
+        "links": [],
+        "busy": [],
+    }
     return msgspec.msgpack.encode(list((fields | changes).values()))
 
 
@@ -93,7 +101,7 @@ def test_the_cut_points_of_huge_files_are_pinned(size_bytes: int, first: int) ->
 def test_the_id_is_pinned_and_does_not_depend_on_the_order() -> None:
     content: Content = {"b/ü.sh": b"text", "a": b"", "film": NOISE, "z": None, "y": None, "link": "b"}
     manifest = Shared(content).manifest
-    assert manifest.id == "806234d5f966a63999399fff2042ce47947d49c554564f65cde8be2dad23de1b"
+    assert manifest.id == "54dccd4d3f20dde118b3e42a1565faad18ad7f887bc40035f4d588e49cf23ea1"
     assert manifest.id == blake3(zstd.decompress(manifest.encode())).hexdigest()
     assert manifest.id == Manifest.of("folder", manifest.files[::-1], ["z", "y"], manifest.links).id
 
@@ -124,6 +132,13 @@ def test_the_manifest_of_one_tebibyte_is_small() -> None:
     manifest = Manifest.of("file", [FileEntry("", 1024 * GIB, HASH)])
     assert manifest.pieces == 131_072
     assert len(manifest.encode()) < 100
+
+
+def test_busy_paths_are_part_of_a_version() -> None:
+    files, busy = [FileEntry("a", 5, HASH)], (BusyPath("b", "laptop", 7),)
+    manifest = Manifest.of("folder", files, busy=busy)
+    assert Manifest.decode(manifest.encode(), manifest.id).busy == busy
+    assert not manifest.has_content_of(Manifest.of("folder", files))
 
 
 def test_only_the_times_do_not_count_as_content() -> None:
@@ -268,6 +283,12 @@ def test_a_name_that_is_not_utf8_is_rejected_at_share() -> None:
         forged(files=[file("b"), file("a")]),
         forged(empty_folders=["c", "b"]),
         forged(links=[["c", "a"], ["b", "a"]]),
+        forged(busy=[["b", "laptop", 1], ["a", "laptop", 1]]),
+        forged(busy=[["a\x1b", "laptop", 1]]),
+        forged(busy=[["a", "lap\ntop", 1]]),
+        forged(busy=[["a", "x" * 1000, 1]]),
+        forged(busy=[["a", "laptop", -1]]),
+        forged(busy=[[f"{number:03}", "laptop", 1] for number in range(101)]),
         forged(kind="file"),
         forged(kind="file", files=[]),
         forged(kind="file", files=[file(""), file("")]),

@@ -25,7 +25,7 @@ def manifest_with_implied_directories() -> tuple[bytes, str]:
     """Return the compressed bytes (6 kB) and the id of a manifest whose paths take 750 MB."""
     top = "/".join([WIDE_NAME, "x" * 250, "x" * 250, "x" * 140])
     directories = [f"{top}/{number:04}" + "/a" * 59 for number in range(3150)]
-    encoded = msgspec.msgpack.encode([FORMAT, "folder", [], directories, []])
+    encoded = msgspec.msgpack.encode([FORMAT, "folder", [], directories, [], []])
     return compress(encoded), hash_of(encoded).hex()
 
 
