@@ -248,12 +248,12 @@ class Updater:
             else:
                 for step in puts:
                     self._run_step(step, self._put, tree, trash, set_aside)
-            # This comes last, to catch as many late writes through an open descriptor as possible.
-            for row in list(outcome.trashed):
-                self._check_trashed(row, tree, trash, set_aside)
             self._sync(tree)
             if self._trashed:
                 sync_open_folder(trash)
+            # This comes last, to catch as many late writes through an open descriptor as possible.
+            for row in list(outcome.trashed):
+                self._check_trashed(row, tree, trash, set_aside)
         _discard_unused_trash(self._trashed.values(), self._store)
         return outcome
 
@@ -460,13 +460,15 @@ class Updater:
         A merge brings the entry back as a conflict copy. The other policies record it as a local change.
         """
         outcome, in_trash = self._outcome, At(trash, row.stored)
-        now = Signature.of(in_trash.status())
+        try:
+            now = Signature.of(in_trash.status())
+        except FileNotFoundError:  # The user has emptied the trash meanwhile.
+            return
         if not _was_modified(row, now):
             return
         outcome.trashed.remove(row)
         if self._policy is Policy.MERGE and (path := _rescue(tree, row, in_trash, set_aside)):
             outcome.conflict_copies.append(path)
-            self._changed_folders.add(path.rpartition("/")[0])
         else:
             outcome.trashed.append(as_local_change(row, now))
             self._store.index.put_trash(outcome.trashed[-1:])
@@ -522,13 +524,17 @@ def _rescue(tree: Tree, row: TrashRow, in_trash: At, set_aside: _SetAside) -> st
     with Tree(tree.root) as fresh:
         while True:
             try:
-                return set_aside(in_trash, fresh.at(path, folder_mode=0o777 & ~PROCESS_UMASK).folder, path)
+                folder = fresh.at(path, folder_mode=0o777 & ~PROCESS_UMASK).folder
+                conflict_copy = set_aside(in_trash, folder, path)
             except OSError as error:
                 if error.errno not in _PER_PATH_ERRORS:
                     raise
                 # A link must keep its depth, or it could point out of the share.
                 if path.count("/") < 2 or not stat.S_ISREG(in_trash.status().st_mode):
                     return None
+            else:
+                sync_open_folder(folder)
+                return conflict_copy
             parent, _, name = path.rpartition("/")
             path = f"{parent.rpartition('/')[0]}/{name}"
 
