@@ -12,13 +12,13 @@ from unittest import mock
 from peer.bitfield import indices_of
 from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
-from peer.home.records import Copy, GroupKey, Mode, Selection, Update, Version
+from peer.home.records import GroupKey, Selection, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import staging_name
 from peer.storage import atomic
 from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import Index, TrashRow
-from peer.storage.plan import Plan, Selector, make_plan, wanted_of
+from peer.storage.plan import Plan, Policy, Selector, make_plan, wanted_of
 from peer.storage.staging import Staging
 from peer.storage.store import Store
 from peer.storage.trash import Trash, location
@@ -26,6 +26,7 @@ from peer.storage.update import DiskInspector, Outcome, Updater, recover
 from testkit.peers.manifests import Content, Shared, read_content
 
 CREW: Final = GroupKey("crew", 1)
+LABEL: Final = "laptop-2001-09-09"  # The label of the receiver's conflict copies.
 _CHANGING_CALLS: Final = "mkdir rmdir rename link unlink symlink chmod fchmod utime pwrite ftruncate fsync"
 
 
@@ -40,7 +41,9 @@ class Receiver:
         self.target = folder / "disk/boat"
         self.target.parent.mkdir(parents=True)
         self.staging_path = self.target.with_name(staging_name("0" * 24))
-        self.copy = Copy(id=1, user="ben", group=CREW, name="boat", path=str(self.target))
+        self.copy = WorkingCopy(
+            id=1, user="ben", group=CREW, name="boat", path=str(self.target), staging=self.staging_path.name
+        )
         self.database = StateDatabase(Path(":memory:"))
         self.database.put_copy(self.copy)
         self.store = Store(Home(folder), Index(self.database), {1: self.copy}, lambda *_: None)
@@ -49,6 +52,7 @@ class Receiver:
         self.staging: Staging | None = None
         self.fetched_bytes = 0
         self.now = 1e9
+        self._policy = Policy.MERGE  # The policy of the latest plan.
 
     def close(self) -> None:
         self.kill()
@@ -60,22 +64,16 @@ class Receiver:
             self.staging.close()
             self.staging = None
 
-    def plan(self, shared: Shared, mode: Mode) -> Plan:
+    def plan(self, shared: Shared, policy: Policy) -> Plan:
         """Compare the working copy with a version, and return the steps that update the working copy."""
         copy, manifest, selector = self.copy, shared.manifest, Selector(Selection())
-        version = Version(
-            manifest_id=manifest.id,
-            number=1,
-            kind=manifest.kind,
-            size_bytes=manifest.size_bytes,
-            shared_by="ana",
-        )
-        copy.update = Update(version=version, mode=mode, umask=0o022, staging=self.staging_path.name)
+        self._policy = policy
         recover(copy, self.store)
         rows = self.store.index.rows(copy)
         with Tree(copy.folder) as tree:
-            look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=mode is not Mode.FOLLOW)
-            return make_plan(wanted_of(manifest, copy.top, selector), rows, look, mode, selector)
+            look = DiskInspector(tree, copy, rows, self.store, _ignore, reads_all=policy is not Policy.MERGE)
+            wanted = wanted_of(manifest, copy.top, selector)
+            return make_plan(wanted, rows, look, policy, selector, conflict_label=LABEL)
 
     def prepare(self, shared: Shared, plan: Plan) -> Staging:
         """Open the staging directory, and fill it with the chunks that are available locally."""
@@ -96,16 +94,17 @@ class Receiver:
             self.fetched_bytes += self.staging.receive(index, [(0, shared.joined)])[0]
 
     def apply(self, plan: Plan) -> Outcome:
-        updater = Updater(self.copy, self.store.index.rows(self.copy), self.store, self.staging, self.now)
+        rows = self.store.index.rows(self.copy)
+        updater = Updater(self.copy, rows, self.store, self.staging, self.now, self._policy, umask=0o022)
         outcome = updater.apply_plan(plan, lambda _: True)
         self.store.index.change(self.copy, outcome.rows)
         return outcome
 
-    def get(self, content: Content, mode: Mode = Mode.FOLLOW) -> Outcome:
+    def get(self, content: Content, policy: Policy = Policy.MERGE) -> Outcome:
         """Update the working copy to `content`. Plans again, up to three times, if the plan becomes outdated."""
         shared = Shared(content)
         for _ in range(3):
-            plan = self.plan(shared, mode)
+            plan = self.plan(shared, policy)
             self.prepare(shared, plan)
             self.fetch(shared)
             outcome = self.apply(plan)
@@ -113,7 +112,7 @@ class Receiver:
                 self.kill()
                 remove_tree(self.staging_path)
                 return outcome
-        raise AssertionError(f"the update did not converge: {outcome.conflicts}")
+        raise AssertionError(f"the update did not converge: {outcome.issues}")
 
     def content(self) -> dict[str, bytes | str | None]:
         return read_content(self.target)

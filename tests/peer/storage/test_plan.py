@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.chunks import hash_of
-from peer.home.records import Mode, Selection
-from peer.paths import PART_BYTES_MAX
+from peer.home.records import PathIssue, Selection
+from peer.paths import PART_BYTES_MAX, conflict_copy_path, conflict_label, original_of, with_folders
 from peer.storage.index import FOLDER, Reason, Row, Signature
 from peer.storage.plan import (
     OTHER,
     Found,
     LocalChanges,
     Plan,
+    Policy,
     Selector,
     Wanted,
-    conflict_copy_path,
     make_plan,
     wanted_of,
 )
+from peer.storage.unsafe_paths import first_unsafe_path
 from testkit.peers.manifests import Content, Shared
+from testkit.peers.receiver import LABEL
 
 ALL = Selector(Selection())
 SIGNATURE = Signature(1, 1, 1)
-PATHS = ("a", "a.conflict", "a/x", "b", "b/x", "b/x/y", "c")
+PATHS = ("a", "a/x", "b", "b/x", "b/x/y", "c")
 
 
 def possible(content: Content) -> Content:
@@ -48,23 +51,33 @@ def flat(content: Content) -> dict[str, bytes]:
     return {path: item.content for path, item in wanted(content).items()}
 
 
-def plan_of(old: Content, disk: Content, new: Content, mode: Mode, selector: Selector = ALL) -> Plan:
+def plan_of(
+    old: Content,
+    disk: Content,
+    new: Content,
+    policy: Policy,
+    selector: Selector = ALL,
+    *,
+    blocked: tuple[str, ...] = (),
+    spared: tuple[str, ...] = (),
+) -> Plan:
     rows, there = {path: Row(content, SIGNATURE) for path, content in flat(old).items()}, flat(disk)
 
     def look(path: str, want: Wanted | None) -> Found | None:
         known = (FOLDER, want and want.content, path in rows and rows[path].content)
         return Found(there[path] if there[path] in known else OTHER, SIGNATURE) if path in there else None
 
-    local = LocalChanges(there.keys() - flat(new).keys() if mode is Mode.MIRROR else ())
-    return make_plan(wanted(new, selector), rows, look, mode, selector, local=local)
+    local = LocalChanges(there.keys() - flat(new).keys() if policy is Policy.MIRROR else (), spared=spared)
+    issues = dict.fromkeys(blocked, PathIssue("unsafe-path", ""))
+    return make_plan(wanted(new, selector), rows, look, policy, selector, blocked=issues, local=local)
 
 
-@given(old=contents, new=contents, mode=st.sampled_from(Mode))
+@given(old=contents, new=contents, policy=st.sampled_from(Policy))
 def test_unmodified_working_copy_reaches_the_version_with_minimal_steps(
-    old: Content, new: Content, mode: Mode
+    old: Content, new: Content, policy: Policy
 ) -> None:
-    plan, disk, after = plan_of(old, old, new, mode), flat(old), flat(new)
-    assert not plan.conflicts
+    plan, disk, after = plan_of(old, old, new, policy), flat(old), flat(new)
+    assert not plan.issues
     assert all(disk.get(step.path) != after.get(step.path) for step in (*plan.drops, *plan.puts))
     for step in plan.drops:
         assert not any(path.startswith(f"{step.path}/") for path in disk)
@@ -76,62 +89,95 @@ def test_unmodified_working_copy_reaches_the_version_with_minimal_steps(
     assert disk == after
 
 
-@given(old=contents, disk=contents, new=contents, mode=st.sampled_from(Mode))
-def test_local_changes_are_never_moved_by_sync_and_are_trashed_as_local_changes(
-    old: Content, disk: Content, new: Content, mode: Mode
+@given(old=contents, disk=contents, new=contents, policy=st.sampled_from(Policy))
+def test_local_changes_become_conflict_copies_in_a_merge_and_are_otherwise_trashed_as_changes(
+    old: Content, disk: Content, new: Content, policy: Policy
 ) -> None:
-    plan, before, there, after = plan_of(old, disk, new, mode), flat(old), flat(disk), flat(new)
+    plan, before, there, after = plan_of(old, disk, new, policy), flat(old), flat(disk), flat(new)
     assert len({step.path for step in plan.puts}) == len(plan.puts)
     for step in (*plan.drops, *plan.puts):
-        if mode is Mode.MIRROR and step.path not in after and there[step.path] != before.get(step.path):
+        if policy is Policy.MIRROR and step.path not in after and there[step.path] != before.get(step.path):
             assert step.reason is Reason.CHANGED or there[step.path] == FOLDER  # The folder is empty by then.
         elif step.old and there[step.path] != before.get(step.path):
-            assert mode is not Mode.FOLLOW and step.reason is Reason.CHANGED and step.path in after
+            assert step.reason is Reason.CHANGED and step.path in after
+            assert step.is_conflict == (policy is Policy.MERGE)
+        else:
+            assert not step.is_conflict
         if there.get(step.path, FOLDER) != FOLDER:
             assert step.path in plan.obstacles  # A plain `get` fails on obstacles.
 
 
 @given(old=contents, disk=contents, new=contents)
 def test_with_replace_the_version_wins(old: Content, disk: Content, new: Content) -> None:
-    plan = plan_of(old, disk, new, Mode.REPLACE)
+    plan = plan_of(old, disk, new, Policy.REPLACE)
     assert {step.path: step.new.content for step in (*plan.keeps, *plan.puts) if step.new} == flat(new)
-    assert not plan.conflicts
+    assert not plan.issues
 
 
 @given(old=contents, disk=contents, new=contents)
 def test_a_mirror_has_the_version_and_nothing_else(old: Content, disk: Content, new: Content) -> None:
-    plan, there = plan_of(old, disk, new, Mode.MIRROR), flat(disk)
+    plan, there = plan_of(old, disk, new, Policy.MIRROR), flat(disk)
     for step in plan.drops:
         assert not any(path.startswith(f"{step.path}/") for path in there)
         del there[step.path]
     assert there | {step.path: step.new.content for step in plan.puts if step.new} == flat(new)
-    assert not plan.conflicts
+    assert not plan.issues
 
 
 @given(old=contents, disk=contents, new=contents)
-def test_sync_applies_each_remote_change_or_reports_a_conflict(
+def test_a_merge_applies_each_remote_change_and_nothing_else(
     old: Content, disk: Content, new: Content
 ) -> None:
-    plan, before = plan_of(old, disk, new, Mode.FOLLOW), flat(old)
+    plan, before = plan_of(old, disk, new, Policy.MERGE), flat(old)
     placed = {step.path for step in (*plan.keeps, *plan.puts)}
-    for path, content in flat(new).items():
-        if content == before.get(path):
-            assert path not in placed  # A local edit or deletion persists.
-        else:
-            assert path in placed or any(f"{path}/".startswith(f"{conflict}/") for conflict in plan.conflicts)
+    changed = {path for path, content in flat(new).items() if content != before.get(path)}
+    assert placed == set(with_folders(changed))
+    assert not plan.issues
 
 
-def test_remote_change_to_a_modified_file_creates_a_conflict_copy() -> None:
-    plan = plan_of({"a.txt": b"old"}, {"a.txt": b"mine"}, {"a.txt": b"new"}, Mode.FOLLOW)
-    assert [(step.path, step.new and step.new.content, step.old) for step in plan.puts] == [
-        ("top/a.conflict.txt", hash_of(b"new"), None)
-    ]
-    assert list(plan.conflicts) == ["top/a.txt"]
+def test_remote_change_to_a_modified_file_keeps_the_name() -> None:
+    (step,) = plan_of({"a.txt": b"old"}, {"a.txt": b"mine"}, {"a.txt": b"new"}, Policy.MERGE).puts
+    assert (step.path, step.new and step.new.content, step.is_conflict) == (
+        "top/a.txt",
+        hash_of(b"new"),
+        True,
+    )
+
+
+@pytest.mark.parametrize("policy", Policy)
+def test_blocked_paths_are_neither_written_nor_dropped(policy: Policy) -> None:
+    old = {"a/changed": b"1", "a/dropped": b"1", "b": b"1", "same": b"1"}
+    new = {"a/changed": b"2", "a/added": b"2", "b": b"2", "same": b"1"}
+    plan = plan_of(old, {**old, "a/mine": b"3"}, new, policy, blocked=("top/a", "top/same"))
+    assert ([step.path for step in plan.puts], plan.drops, plan.forgotten) == (["top/b"], [], [])
+    assert list(plan.issues) == ["top/a"]  # Blocking "same" holds nothing back.
+
+
+def test_a_mirror_spares_hook_output_until_the_version_changes_it() -> None:
+    old, new = {"a": b"1", "b": b"1"}, {"a": b"1", "b": b"2"}
+    disk = dict.fromkeys(("a", "b", "built", "stray"), b"3")
+    plan = plan_of(old, disk, new, Policy.MIRROR, spared=("top/a", "top/b", "top/built"))
+    assert [step.path for step in (*plan.drops, *plan.puts)] == ["top/stray", "top/b"]
+
+
+@pytest.mark.parametrize("policy", Policy)
+def test_a_rename_that_changes_only_the_case_keeps_the_file_on_a_case_insensitive_disk(
+    policy: Policy,
+) -> None:
+    disk = flat({"dir/readme": b"text"})
+    rows = {path: Row(content, SIGNATURE) for path, content in disk.items()}
+
+    def look(path: str, _: Wanted | None) -> Found | None:
+        return Found(disk[path.lower()], SIGNATURE)
+
+    plan = make_plan(wanted({"Dir/README": b"text"}), rows, look, policy, ALL)
+    assert [step.path for step in plan.drops] == ["top/dir/readme", "top/dir"]
+    assert [(step.path, step.old) for step in plan.puts] == [("top/Dir", None), ("top/Dir/README", None)]
 
 
 def test_a_selection_leaves_all_other_paths_alone() -> None:
     old, new = {"a/x": b"1", "a/y": b"1", "b": b"1", "c": b"1"}, {"a/x": b"2", "b": b"2"}
-    plan = plan_of(old, old, new, Mode.REPLACE, Selector(Selection(only=("a/",))))
+    plan = plan_of(old, old, new, Policy.REPLACE, Selector(Selection(only=("a/",))))
     assert ([step.path for step in plan.puts], [step.path for step in plan.drops]) == (
         ["top/a/x"],
         ["top/a/y"],
@@ -141,5 +187,27 @@ def test_a_selection_leaves_all_other_paths_alone() -> None:
 @given(st.text("aü.🐙", min_size=1, max_size=255).filter(lambda name: len(name.encode()) <= PART_BYTES_MAX))
 def test_conflict_copy_name_fits_the_length_limit(name: str) -> None:
     for original in (name, (name * 255).encode()[:PART_BYTES_MAX].decode(errors="ignore")):
-        folder, _, other = conflict_copy_path(f"top/{original}").rpartition("/")
+        folder, _, other = conflict_copy_path(
+            f"top/{original}", conflict_label("𠀀" * 60, 1e9), 1000
+        ).rpartition("/")
         assert folder == "top" and other != original and len(other.encode()) <= PART_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    "name", ["notes.txt", "Makefile", ".env", ".env.local", "a.tar.gz", "a.", "a.conflict-b.md"]
+)
+@pytest.mark.parametrize("device", ["laptop", "ben@host.example/2", "ноутбук", ""])
+def test_a_conflict_copy_names_its_original(name: str, device: str) -> None:
+    path, label = f"top/{name}", conflict_label(device, 1e9)
+    first, second = conflict_copy_path(path, label), conflict_copy_path(path, label, 2)
+    assert original_of(path) is None
+    assert first != second
+    assert {original_of(copy) for copy in (first, second, conflict_copy_path(first, label))} == {path}
+    assert original_of(f"{first}/inner") == f"{path}/inner"
+
+
+def test_a_conflict_copy_is_selected_and_unsafe_like_its_original() -> None:
+    selector = Selector(Selection(only=("/notes.txt", "/data/"), exclude=("/data/private",)))
+    assert selector.takes(conflict_copy_path("top/notes.txt", LABEL))
+    assert not selector.takes(conflict_copy_path("top/data", LABEL) + "/private")
+    assert first_unsafe_path("top", [conflict_copy_path(".envrc", LABEL)])

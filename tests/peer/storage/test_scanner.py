@@ -14,11 +14,13 @@ from cluster.node.init import init_first
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn
 from peer.home.state_db import StateDatabase
-from peer.paths import staging_name
-from peer.storage.hasher import Hasher, manifest_of, with_folder_rows
-from peer.storage.scanner import ScanOptions, scan
+from peer.paths import conflict_copy_path, staging_name
+from peer.storage.hasher import Hasher
+from peer.storage.plan import FOLDER_ROW
+from peer.storage.scanner import Scan, ScanOptions, raise_for_issues, scan
+from peer.sync.merge import apply_changes, manifest_of
 from testkit.peers.manifests import Content, Shared, write_content
-from testkit.peers.receiver import CREW, Receiver
+from testkit.peers.receiver import CREW, LABEL, Receiver
 from trimaran.errors import Exit, TrimaranError
 
 
@@ -29,8 +31,15 @@ def write(root: Path, *names: str, data: bytes = b"x") -> Path:
     return root
 
 
+def scan_strictly(root: Path, options: ScanOptions) -> Scan:
+    """Scan as a manual `share` does, which fails on any issue."""
+    found = scan(root, options)
+    raise_for_issues(found)
+    return found
+
+
 def shared(root: Path, *exclude: str, allow_secrets: tuple[str, ...] = ()) -> list[str]:
-    found = scan(root, ScanOptions(exclude=exclude, allow_secrets=allow_secrets))
+    found = scan_strictly(root, ScanOptions(exclude=exclude, allow_secrets=allow_secrets))
     return sorted(path.partition("/")[2] for path in found.files)
 
 
@@ -40,9 +49,61 @@ def test_editor_and_system_files_are_ignored(tmp_path: Path) -> None:
     )  # fmt: skip
     assert shared(root) == ["a.jpg"]
     found = scan(root, ScanOptions())
-    assert found.left_out == 6
-    assert found.empty_folders == ["photos/day1"]
+    assert len(found.ignored) == 6
+    assert found.folders == ["photos", "photos/day1"]
     assert shared(root, "!Thumbs.db") == ["Thumbs.db", "a.jpg"]
+
+
+def test_only_files_are_editor_backups(tmp_path: Path) -> None:
+    root = write(tmp_path / "package", "Samples~/a.cs", "Samples~/a.cs~", "Samples~/.a.cs.swp", "part.tmp")
+    assert shared(root) == ["Samples~/a.cs", "part.tmp"]
+
+
+def test_an_issue_affects_only_its_own_path(tmp_path: Path) -> None:
+    root = write(tmp_path / "run", "weights", ".env", ".aws/config", "bad\n/inner", os.fsdecode(b"\xff"))
+    write(root, "home/peer.key", "home/state.db")
+    os.mkfifo(root / "pipe")
+    (root / "out").symlink_to(tmp_path)
+    found = scan(root, ScanOptions())
+    assert (list(found.files), found.folders) == (["run/weights"], ["run"])
+    assert {path: issue.code for path, issue in found.issues.items()} == {
+        **dict.fromkeys(("run/.env", "run/.aws"), "secrets"),
+        **dict.fromkeys(("run/bad\n", "run/\ufffd", "run/home", "run/pipe", "run/out"), "not-shareable"),
+    }
+
+
+def test_a_new_file_in_a_received_credentials_directory_is_a_secret(tmp_path: Path) -> None:
+    root = write(tmp_path / "app", ".aws/README", ".aws/credentials")
+    found = scan(root, ScanOptions(known={"app", "app/.aws", "app/.aws/README"}))
+    assert (list(found.files), list(found.issues)) == (["app/.aws/README"], ["app/.aws/credentials"])
+
+
+def test_a_conflict_copy_is_ignored_or_secret_like_its_original(tmp_path: Path) -> None:
+    key, private, notes = (conflict_copy_path(name, LABEL) for name in ("id_rsa", "private.txt", "notes.txt"))
+    found = scan(write(tmp_path / "app", key, private, notes), ScanOptions(exclude=["/private.txt"]))
+    assert (list(found.issues), found.ignored, list(found.files)) == (
+        [f"app/{key}"],
+        [f"app/{private}"],
+        [f"app/{notes}"],
+    )
+
+
+def test_a_partial_scan_applies_the_rules_to_ancestors(tmp_path: Path) -> None:
+    root = write(tmp_path / "app", "a/one", "a/two", "b/c/three", "build/out", ".ssh/config", "other")
+    only = ["app/a/one", "app/a/gone", "app/b", "app/build/out", "app/.ssh/config"]
+    found = scan(root, ScanOptions(exclude=["build/"]), only)
+    assert list(found.files) == ["app/a/one", "app/b/c/three"]
+    assert found.folders == ["app", "app/a", "app/b", "app/b/c"]
+    assert (found.ignored, list(found.issues)) == (["app/build"], ["app/.ssh"])
+
+
+def test_a_folder_of_links_gets_one_short_error(tmp_path: Path) -> None:
+    write(tmp_path, "blobs/1", "blobs/2")
+    root = write_content(tmp_path / "snapshot", {"config": "../blobs/1", "sub/weights": "../../blobs/2"})
+    with pytest.raises(TrimaranError) as rejected:
+        scan_strictly(root, ScanOptions())
+    assert (rejected.value.code, rejected.value.details) == ("not-shareable", ())
+    assert "--dereference" in rejected.value.hint and "--exclude" not in rejected.value.hint
 
 
 def test_patterns_exclude_files_as_in_gitignore(tmp_path: Path) -> None:
@@ -55,7 +116,7 @@ def test_all_names_that_cannot_be_shared_are_listed_at_once(tmp_path: Path) -> N
     os.mkfifo(root / "в пути [1]")
     (root / "lib64").symlink_to(tmp_path)
     with pytest.raises(TrimaranError) as rejected:
-        scan(root, ScanOptions())
+        scan_strictly(root, ScanOptions())
     assert rejected.value.exit_code is Exit.USAGE
     named = "\n".join(rejected.value.details)
     for name in ("lib64", "в пути"):
@@ -76,19 +137,19 @@ def test_secrets_are_listed_and_must_be_allowed_explicitly(tmp_path: Path) -> No
     write(root, "private.txt")
     (root / "private.txt").chmod(0o600)
     with pytest.raises(TrimaranError) as rejected:
-        scan(root, ScanOptions())
+        scan_strictly(root, ScanOptions())
     assert rejected.value.code == "secrets"
     patterns = tuple(detail.partition(": ")[0] for detail in rejected.value.details)
-    assert patterns == ("/.env", "/.git", "/.ssh", "/.ssh/id_ed25519", "/server.pem")
+    assert patterns == ("/.env", "/.git", "/.ssh", "/server.pem")
     assert len(shared(root, allow_secrets=patterns)) == 8
     assert shared(root, ".*", "*.pem", "private.txt") == ["main.py", "talk.key"]
 
 
 def test_error_messages_keep_unicode_and_escape_control_characters(tmp_path: Path) -> None:
     with pytest.raises(TrimaranError, match="日本/夏休み"):
-        scan(write(tmp_path / "日本", "夏休み/a\nb", "夏休み/ok"), ScanOptions())
+        scan_strictly(write(tmp_path / "日本", "夏休み/a\nb", "夏休み/ok"), ScanOptions())
     with pytest.raises(TrimaranError, match=r"a\\x1bb"):
-        scan(write(tmp_path / "odd", "a\x1bb"), ScanOptions())
+        scan_strictly(write(tmp_path / "odd", "a\x1bb"), ScanOptions())
 
 
 def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
@@ -114,14 +175,15 @@ def test_keys_and_sessions_are_not_shared(tmp_path: Path) -> None:
     }
     for path, named in rejected.items():
         with pytest.raises(TrimaranError) as error:
-            scan(path, ScanOptions())
+            scan_strictly(path, ScanOptions())
         assert error.value.exit_code is Exit.USAGE, path
-        assert f"'{named}' cannot be shared" in error.value.message, path
+        assert error.value.code == "not-shareable", path
+        assert f"'{named}'" in "".join((error.value.message, *error.value.details)), path
     # Other files in such folders may be shared.
     (home.folder / "downloads").mkdir()
     (home.folder / "downloads/peer.key").write_bytes(b"of something else")
     for allowed in (home.folder / "downloads", home.folder / "downloads/peer.key", folder.ca):
-        scan(allowed, ScanOptions())
+        scan_strictly(allowed, ScanOptions())
 
 
 def test_the_trash_and_unfinished_downloads_are_never_shared(tmp_path: Path) -> None:
@@ -130,7 +192,7 @@ def test_the_trash_and_unfinished_downloads_are_never_shared(tmp_path: Path) -> 
 
 
 def targets(root: Path, options: ScanOptions) -> dict[str, str | None]:
-    return {path.partition("/")[2]: seen.target for path, seen in scan(root, options).files.items()}
+    return {path.partition("/")[2]: seen.target for path, seen in scan_strictly(root, options).files.items()}
 
 
 @pytest.mark.parametrize("dereference", [False, True])
@@ -149,7 +211,7 @@ def test_a_link_out_of_the_folder_needs_dereference(tmp_path: Path, target: str)
     write(tmp_path, "outside/file")
     root = write_content(tmp_path / "boat", {"in/up": "..", "out": target.format(tmp_path)})
     with pytest.raises(TrimaranError, match="a link out of the folder") as rejected:
-        scan(root, ScanOptions())
+        scan_strictly(root, ScanOptions())
     assert "--dereference" in rejected.value.hint
     assert targets(root, ScanOptions(dereference=True)) == {"in/up": "..", "out/file": None}
 
@@ -178,7 +240,7 @@ def test_dereference_does_not_follow_every_link(tmp_path: Path, target: str, rea
     elif "secret" in reason:
         write(outer, target.removeprefix("../"))
     with pytest.raises(TrimaranError) as rejected:
-        scan(root, ScanOptions(dereference=True))
+        scan_strictly(root, ScanOptions(dereference=True))
     assert reason in "".join((rejected.value.message, *rejected.value.details))
 
 
@@ -187,7 +249,7 @@ def test_downloaded_link_is_never_dereferenced(ben: Receiver) -> None:
     write(ben.target, "mine")
     options = ScanOptions(dereference=True, received_links=ben.store.index.received_links())
     with pytest.raises(TrimaranError, match="has come from a group"):
-        scan(ben.target / "sub", options)
+        scan_strictly(ben.target / "sub", options)
 
 
 @pytest.mark.parametrize("ending", ["-wal", "-journal"])
@@ -214,7 +276,8 @@ async def test_manifest_of_a_folder_lists_all_its_entries(ben: Receiver, tmp_pat
     hasher = Hasher(found, found.files, CREW, ben.store.index)
     with ThreadPoolExecutor(2) as executor:
         await hasher.run(executor, 2)
-    manifest = manifest_of("folder", with_folder_rows(hasher.rows, found.empty_folders))
+    tree, _ = apply_changes({}, {}, dict.fromkeys(found.folders, FOLDER_ROW) | hasher.rows)
+    manifest = manifest_of("folder", tree)
     assert manifest.has_content_of(Shared(content).manifest)
     assert ben.store.chunks(CREW, manifest.files[1].file_hash, 700_000) is not None
 
@@ -229,3 +292,14 @@ async def test_a_file_that_changes_while_it_is_hashed_gets_no_row(ben: Receiver,
     with ThreadPoolExecutor(2) as executor:
         await hasher.run(executor, 2)
     assert (sorted(hasher.changed), list(hasher.rows)) == (["boat/deleted", "boat/grown"], ["boat/same"])
+
+
+async def test_an_unreadable_file_does_not_stop_the_hasher(ben: Receiver, tmp_path: Path) -> None:
+    root = write(tmp_path / "boat", "replaced", "same")
+    found = scan(root, ScanOptions())
+    (root / "replaced").unlink()
+    (root / "replaced").symlink_to("replaced")  # Unlike a mode, a loop also stops root.
+    hasher = Hasher(found, found.files, CREW, ben.store.index)
+    with ThreadPoolExecutor(1) as executor:
+        await hasher.run(executor, 1)
+    assert (hasher.issues["boat/replaced"].code, list(hasher.rows)) == ("unreadable", ["boat/same"])

@@ -11,7 +11,8 @@ import pytest
 
 from peer.bitfield import indices_of
 from peer.chunks import chunk_bytes_max
-from peer.home.records import GroupKey, Mode
+from peer.home.records import GroupKey
+from peer.storage.plan import Policy
 from peer.storage.staging import CorruptChunkError, Staging
 from testkit.peers.manifests import Shared, read_content
 from testkit.peers.receiver import CREW, Receiver
@@ -21,7 +22,7 @@ CHUNK_MAX = chunk_bytes_max(len(FILM))
 
 
 def begin(ben: Receiver, shared: Shared) -> Staging:
-    return ben.prepare(shared, ben.plan(shared, Mode.FOLLOW))
+    return ben.prepare(shared, ben.plan(shared, Policy.MERGE))
 
 
 def test_piece_with_a_corrupt_chunk_is_not_written(ben: Receiver) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from peer.home.records import Mode
 from peer.storage.index import BLOCK_BYTES, Reason
+from peer.storage.plan import Policy
 from peer.storage.trash import TRASH_RETENTION_SECONDS, location
 from testkit.peers.manifests import read_content, write_content
 from testkit.peers.receiver import CREW, Receiver
@@ -63,7 +63,7 @@ def test_possible_last_copies_are_never_evicted(ben: Receiver) -> None:
     write_content(ben.target, {"edited": b"my edit"})
     ben.get(
         {name: b"new " + data for name, data in before.items() if name != "dropped"} | {"emptied": b""},
-        Mode.REPLACE,
+        Policy.REPLACE,
     )
     (ben.target / "deleted").unlink()
     ben.trash.evict_old_versions(CREW, ben.trash.rows(), ALL_BYTES)
@@ -101,7 +101,7 @@ def test_manual_deletion_removes_a_row_but_an_unmounted_disk_does_not(ben: Recei
 def test_deleting_a_link_keeps_its_target(ben: Receiver, tmp_path: Path) -> None:
     outside = write_content(tmp_path / "outside", {"file": b"mine"})
     write_content(ben.target, {"file": str(outside)})
-    ben.get({"file": b"theirs"}, Mode.REPLACE)
+    ben.get({"file": b"theirs"}, Policy.REPLACE)
     ben.trash.delete(ben.trash.rows())
     assert (ben.trash.rows(), read_content(outside)) == ([], {"file": b"mine"})
 

@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from peer.home.records import Mode
+from peer.paths import original_of
 from peer.storage import atomic
 from peer.storage.atomic import At, Tree, rename_new
 from peer.storage.index import Reason
+from peer.storage.plan import Policy
 from peer.storage.trash import TRASH, location
 from testkit.peers.manifests import Content, Shared, read_content, write_content
-from testkit.peers.receiver import Killed, Receiver, before_each_call, kill_at
+from testkit.peers.receiver import LABEL, Killed, Receiver, before_each_call, kill_at
 
 OLD: Content = {
     "same": b"same", "changed": b"old", "edited": b"old edited", "dropped": b"dropped", "link": "same",
@@ -51,15 +52,15 @@ def receivers(folder: Path, before: Content, mine: Content) -> Iterator[tuple[in
             yield number, ben
 
 
-def expected(mode: Mode) -> Content:
-    if mode is Mode.FOLLOW:
-        return {**NEW, **MINE, "edited.conflict": NEW["edited"]}
+def expected(policy: Policy) -> Content:
+    if policy is Policy.MERGE:
+        return {**MINE, **NEW, f"edited.conflict-{LABEL}": MINE["edited"]}
     return {**MINE, **NEW}
 
 
-def is_killed_in_update(ben: Receiver, content: Content, mode: Mode, number: int) -> bool:
+def is_killed_in_update(ben: Receiver, content: Content, policy: Policy, number: int) -> bool:
     shared = Shared(content)
-    plan = ben.plan(shared, mode)
+    plan = ben.plan(shared, policy)
     ben.prepare(shared, plan)
     ben.fetch(shared)
     ben.fetched_bytes = 0
@@ -71,24 +72,26 @@ def is_killed_in_update(ben: Receiver, content: Content, mode: Mode, number: int
 
 
 @pytest.mark.parametrize(
-    ("mode", "renames"),
-    [(Mode.FOLLOW, "exchange"), (Mode.REPLACE, "exchange"), (Mode.FOLLOW, "no flags")],
+    ("policy", "renames"),
+    [(Policy.MERGE, "exchange"), (Policy.REPLACE, "exchange"), (Policy.MERGE, "no flags")],
     indirect=["renames"],
 )
 def test_crash_at_any_system_call_leaves_whole_files_and_loses_nothing(
-    tmp_path: Path, mode: Mode, renames: str
+    tmp_path: Path, policy: Policy, renames: str
 ) -> None:
-    before, after = {**OLD, **MINE}, expected(mode)
+    before, after = {**OLD, **MINE}, expected(policy)
     for number, ben in receivers(tmp_path, OLD, MINE):
-        is_killed = is_killed_in_update(ben, NEW, mode, number)
+        is_killed = is_killed_in_update(ben, NEW, policy, number)
         found = ben.content()
         assert all(data in (None, before.get(path), after.get(path)) for path, data in found.items()), number
-        assert renames != "exchange" or before.keys() & after.keys() <= found.keys(), number
-        ben.get(NEW, mode)
+        # A conflict takes two renames, and the local file has its new name in between.
+        names = {original_of(path) or path for path in found}
+        assert renames != "exchange" or before.keys() & after.keys() <= names, number
+        ben.get(NEW, policy)
         assert ben.content() == after, number
         assert ben.fetched_bytes == 0, number
         assert set(before.values()) - set(after.values()) <= set(ben.trashed()), number
-        assert renames != "exchange" or len(ben.trashed()) == 5 + (mode is Mode.REPLACE), number
+        assert renames != "exchange" or len(ben.trashed()) == 5 + (policy is Policy.REPLACE), number
         assert not (ben.target / "added/one").samefile(ben.target / "added/two"), number
         assert not ben.store.index.rows(ben.copy, pending=True)
         if not is_killed:
@@ -101,8 +104,8 @@ def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(
 ) -> None:
     before: Content = {"stays": b"0", "one": b"1", "inner/two": b"2", "changed": b"old"}
     for number, ben in receivers(tmp_path, before, {}):
-        is_killed = is_killed_in_update(ben, {"stays": b"0", "changed": b"new"}, Mode.FOLLOW, number)
-        ben.get(before, Mode.FOLLOW)
+        is_killed = is_killed_in_update(ben, {"stays": b"0", "changed": b"new"}, Policy.MERGE, number)
+        ben.get(before, Policy.MERGE)
         assert ben.content() == before, number
         if not is_killed:
             break
@@ -110,11 +113,11 @@ def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(
 
 def test_a_new_folder_appears_complete_or_not_at_all(tmp_path: Path, renames: str) -> None:
     for number, ben in receivers(tmp_path, {}, {}):
-        is_killed = is_killed_in_update(ben, NEW, Mode.ADD, number)
+        is_killed = is_killed_in_update(ben, NEW, Policy.ADD, number)
         assert ben.content() in ({}, NEW), number
-        ben.plan(Shared(NEW), Mode.ADD)
+        ben.plan(Shared(NEW), Policy.ADD)
         assert ben.content() == NEW or not ben.target.exists(), number
-        ben.get(NEW, Mode.ADD)
+        ben.get(NEW, Policy.ADD)
         assert (ben.content(), ben.fetched_bytes, ben.trashed()) == (NEW, 0, []), number
         if not is_killed:
             break
@@ -132,14 +135,14 @@ def test_a_kill_during_the_recovery_loses_nothing(tmp_path: Path) -> None:
         ben.kill()
         assert ben.content() == {"": b"old"}
         with suppress(Killed), before_each_call(kill_at(number)):
-            ben.plan(Shared({"": b"new"}), Mode.FOLLOW)
+            ben.plan(Shared({"": b"new"}), Policy.MERGE)
             break
         ben.get({"": b"new"})
         assert (ben.content(), ben.trashed(), ben.fetched_bytes) == ({"": b"new"}, [b"old"], 3), number
 
 
 def test_a_full_disk_at_any_call_loses_nothing(tmp_path: Path, renames: str) -> None:
-    before, after = {**OLD, **MINE}, expected(Mode.REPLACE)
+    before, after = {**OLD, **MINE}, expected(Policy.REPLACE)
     for number, ben in receivers(tmp_path, OLD, MINE):
         failed: list[int] = []
 
@@ -149,9 +152,9 @@ def test_a_full_disk_at_any_call_loses_nothing(tmp_path: Path, renames: str) -> 
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
         with suppress(OSError), before_each_call(fail):
-            ben.get(NEW, Mode.REPLACE)
+            ben.get(NEW, Policy.REPLACE)
         ben.kill()
-        ben.get(NEW, Mode.REPLACE)
+        ben.get(NEW, Policy.REPLACE)
         assert ben.content() == after, number
         assert set(before.values()) - set(after.values()) <= set(ben.trashed()), number
         if not failed:
@@ -167,10 +170,11 @@ def save_by_rename(path: Path) -> None:
     path.with_name("temporary").replace(path)
 
 
+@pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
 @pytest.mark.parametrize("save", [save_in_place, save_by_rename])
 @pytest.mark.parametrize("name", ["changed", "dropped", "added"])
 def test_concurrent_save_is_never_lost(
-    tmp_path: Path, renames: str, name: str, save: Callable[[Path], None]
+    tmp_path: Path, renames: str, name: str, save: Callable[[Path], None], policy: Policy
 ) -> None:
     for number, ben in receivers(tmp_path, {"changed": b"old", "dropped": b"dropped"}, {}):
         saved: list[int] = []
@@ -181,25 +185,107 @@ def test_concurrent_save_is_never_lost(
                 save(ben.target / name)
 
         with before_each_call(hook):
-            ben.get({"changed": b"new", "added": b"added"})
+            ben.get({"changed": b"new", "added": b"added"}, policy)
         if not saved:
             break
         changes = [location(row).read_bytes() for row in ben.trash.rows() if row.reason is Reason.CHANGED]
         assert b"saved just now" in [*ben.content().values(), *changes], number
+        assert policy is Policy.REPLACE or not changes, number
 
 
-@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
-def test_files_that_the_user_deletes_during_the_download_are_no_conflict(ben: Receiver, mode: Mode) -> None:
+@pytest.mark.parametrize("new", [{"sub/file": b"new"}, {"other": b"new"}, {"sub": b"new"}], ids=str)
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
+    ben: Receiver, new: Content, is_killed: bool
+) -> None:
+    ben.get({"sub/file": b"old"})
+    with (ben.target / "sub/file").open("r+b", buffering=0) as file:
+
+        def write_once_it_is_trashed(_: int) -> None:
+            if not file.tell() and b"old" in read_content(ben.copy.folder / TRASH).values():
+                file.write(b"saved just now")
+                if is_killed:
+                    raise Killed
+
+        with suppress(Killed), before_each_call(write_once_it_is_trashed):
+            ben.get(new)
+    ben.kill()
+    ben.get(new)
+    assert sorted(ben.content().values(), key=str) == [b"new", b"saved just now"]
+    assert new.items() <= ben.content().items()
+
+
+def test_conflict_copies_overwrite_nothing_and_avoid_the_names_of_the_version(ben: Receiver) -> None:
+    first, second, third = (f"a.conflict-{LABEL}{counter}.txt" for counter in ("", "-2", "-3"))
+    ben.get({"a.txt": b"old"})
+    write_content(ben.target, {"a.txt": b"mine", first: b"earlier"})
+    outcome = ben.get(new := {"a.txt": b"new", second: b"from a device with the same name"})
+    assert ben.content() == {**new, first: b"earlier", third: b"mine"}
+    assert outcome.conflict_copies == [f"boat/{third}"]
+
+
+def test_an_edit_beats_the_deletion_of_its_directory(ben: Receiver) -> None:
+    ben.get({"theirs/edited": b"1", "theirs/same": b"2", "mine/edited": b"3", "mine/same": b"4"})
+    write_content(ben.target, {"theirs/edited": b"my edit"})
+    shutil.rmtree(ben.target / "mine")
+    ben.get({"mine/edited": b"their edit", "mine/same": b"4"})
+    assert ben.content() == {"theirs/edited": b"my edit", "mine/edited": b"their edit"}
+
+
+def test_a_file_in_place_of_a_directory_becomes_a_conflict_copy_when_the_directory_is_needed(
+    ben: Receiver,
+) -> None:
+    ben.get({"sub/file": b"old"})
+    shutil.rmtree(ben.target / "sub")
+    write_content(ben.target, {"sub": b"mine"})
+    ben.get({"sub/file": b"new"})
+    assert ben.content() == {"sub/file": b"new", f"sub.conflict-{LABEL}": b"mine"}
+
+
+@pytest.mark.parametrize(
+    ("policy", "name", "before", "after"),
+    [
+        (Policy.MERGE, "text", 0o600, 0o600),
+        (Policy.MERGE, "text", 0o660, 0o660),
+        (Policy.MERGE, "text", 0o4750, 0o750),
+        (Policy.MIRROR, "text", 0o750, 0o640),
+        (Policy.MIRROR, "run.sh", 0o640, 0o750),
+    ],
+)
+def test_a_replaced_file_keeps_its_mode_and_group(
+    ben: Receiver, policy: Policy, name: str, before: int, after: int
+) -> None:
+    ben.get({name: b"old"}, policy)
+    group_id = 4242 if os.geteuid() == 0 else max(os.getgroups(), default=os.getegid())
+    os.chown(ben.target / name, -1, group_id)
+    (ben.target / name).chmod(before)
+    ben.get({name: b"newer"}, policy)
+    status = (ben.target / name).stat()
+    assert (stat.S_IMODE(status.st_mode), status.st_gid) == (after, group_id)
+
+
+def test_versions_with_one_size_and_one_time_get_different_times(ben: Receiver) -> None:
+    seconds = set()
+    for text in (b"LIMIT = 10", b"LIMIT = 99", b"LIMIT = 50"):
+        ben.get({"settings.py": text})
+        seconds.add(int((ben.target / "settings.py").stat().st_mtime))
+    assert len(seconds) == 3
+
+
+@pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
+def test_files_that_the_user_deletes_during_the_download_are_no_conflict(
+    ben: Receiver, policy: Policy
+) -> None:
     ben.get({"changed": b"old", "dropped": b"dropped", "sub/dropped": b"inner"})
     shared = Shared({"changed": b"new"})
-    plan = ben.plan(shared, mode)
+    plan = ben.plan(shared, policy)
     ben.prepare(shared, plan)
     ben.fetch(shared)
     (ben.target / "changed").unlink()
     (ben.target / "dropped").unlink()
     shutil.rmtree(ben.target / "sub")
     assert ben.apply(plan).is_outdated
-    assert ben.get(shared.content, mode).conflicts == {}
+    assert ben.get(shared.content, policy).issues == {}
     assert ben.content() == shared.content
 
 
@@ -220,38 +306,38 @@ def test_new_files_get_the_manifest_mtime_and_respect_the_umask(ben: Receiver) -
 def test_nothing_is_dropped_while_files_are_missing(ben: Receiver) -> None:
     ben.get({"old name": b"text"})
     shared = Shared({"new name": b"more text", "copy": b"text"})
-    plan = ben.plan(shared, Mode.FOLLOW)
+    plan = ben.plan(shared, Policy.MERGE)
     ben.prepare(shared, plan)
     ben.apply(plan)
     assert ben.content() == {"old name": b"text", "copy": b"text"}
 
 
-@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
-def test_replacing_a_folder_with_a_file_keeps_local_files(ben: Receiver, mode: Mode) -> None:
+@pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
+def test_replacing_a_folder_with_a_file_keeps_local_files(ben: Receiver, policy: Policy) -> None:
     ben.get({"sub/theirs": b"theirs"})
     write_content(ben.target, {"sub/mine": b"mine"})
-    ben.get({"sub": b"file"}, mode)
-    if mode is Mode.FOLLOW:
-        assert ben.content() == {"sub/mine": b"mine", "sub.conflict": b"file"}
+    ben.get({"sub": b"file"}, policy)
+    if policy is Policy.MERGE:
+        assert ben.content() == {f"sub.conflict-{LABEL}/mine": b"mine", "sub": b"file"}
     else:
         assert (ben.content(), set(ben.trashed())) == ({"sub": b"file"}, {b"theirs", b"mine"})
 
 
-@pytest.mark.parametrize("mode", [Mode.FOLLOW, Mode.REPLACE])
+@pytest.mark.parametrize("policy", [Policy.MERGE, Policy.REPLACE])
 @pytest.mark.parametrize("is_planned", [False, True])
 def test_nothing_is_changed_through_a_link(
-    ben: Receiver, tmp_path: Path, mode: Mode, is_planned: bool
+    ben: Receiver, tmp_path: Path, policy: Policy, is_planned: bool
 ) -> None:
     ben.get({"sub/changed": b"old", "sub/dropped": b"dropped"})
     shared = Shared({"sub/changed": b"new", "sub/added": b"added"})
-    plan = ben.plan(shared, mode)
+    plan = ben.plan(shared, policy)
     outside = (ben.target / "sub").rename(tmp_path / "outside")
     (ben.target / "sub").symlink_to(outside)
     if is_planned:
         ben.prepare(shared, plan)
         ben.fetch(shared)
         ben.apply(plan)
-    ben.get(shared.content, mode)
+    ben.get(shared.content, policy)
     assert read_content(outside) == {"changed": b"old", "dropped": b"dropped"}
 
 
@@ -264,7 +350,7 @@ def test_link_from_one_version_is_not_followed_by_the_next(ben: Receiver) -> Non
 def test_swapped_staging_folder_is_neither_read_nor_written(ben: Receiver, tmp_path: Path) -> None:
     """In a multi-user directory, another user can swap the staging folder for links to private files."""
     shared = Shared({"one": b"twice", "two": b"twice"})
-    plan = ben.plan(shared, Mode.ADD)
+    plan = ben.plan(shared, Policy.ADD)
     ben.prepare(shared, plan)
     ben.fetch(shared)
     private = write_content(tmp_path / "private", {"read": b"secret", "written": b"precious"})

@@ -1,0 +1,149 @@
+"""Tests of the pure functions that build the next version from the head and the local changes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from peer.home.records import Selection
+from peer.manifest import BUSY_PATHS_MAX, BusyPath
+from peer.storage.index import FOLDER, Row, Signature, Status
+from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.sync.merge import Tree, apply_changes, manifest_of, mass_deletion, next_busy, rebase
+from testkit.peers.manifests import Content, Shared
+
+ALL = Selector(Selection())
+LARGE = 100_000
+
+
+def without_impossible_paths(content: Content) -> Content:
+    return {
+        path: data
+        for path, data in content.items()
+        if not any(other.startswith(f"{path}/") for other in content)
+    }
+
+
+contents = st.dictionaries(
+    st.sampled_from(["a", "a/x", "b", "b/x", "b/x/y", "b/z"]), st.sampled_from([b"1", b"2", "target", None])
+).map(without_impossible_paths)
+
+
+def tree_of(content: Content) -> dict[str, Wanted]:
+    return wanted_of(Shared(content).manifest, "top", ALL)
+
+
+def rows_of(content: Content) -> dict[str, Row]:
+    return {
+        path: Row(item.content, Signature(item.size_bytes, 1, 1), item.executable)
+        for path, item in tree_of(content).items()
+    }
+
+
+def changes_between(base: Content, disk: Content) -> dict[str, Row | None]:
+    before, after = rows_of(base), rows_of(disk)
+    return {
+        path: after.get(path) for path in before.keys() | after.keys() if before.get(path) != after.get(path)
+    }
+
+
+def flat(entries: Mapping[str, Row | Wanted | None]) -> dict[str, bytes]:
+    return {path: entry.content for path, entry in entries.items() if entry is not None}
+
+
+def merged(base: Content, disk: Content, head: Content) -> tuple[Tree, dict[str, Row | None]]:
+    return apply_changes(tree_of(head), rows_of(base), changes_between(base, disk))
+
+
+@given(base=contents, disk=contents)
+def test_an_up_to_date_working_copy_is_published_as_it_is(base: Content, disk: Content) -> None:
+    tree, updates = merged(base, disk, head=base)
+    assert manifest_of("folder", tree).has_content_of(Shared(disk).manifest)
+    assert flat({**rows_of(base), **updates}) == flat(rows_of(disk))
+
+
+@given(base=contents, disk=contents, head=contents)
+def test_a_publish_is_valid_and_never_undoes_an_unseen_change(
+    base: Content, disk: Content, head: Content
+) -> None:
+    tree, updates = merged(base, disk, head)
+    assert flat(wanted_of(manifest_of("folder", tree), "top", ALL)) == flat(tree)
+    for path, content in flat(tree_of(head)).items():
+        if content != flat(rows_of(base)).get(path):
+            assert tree[path].content == content
+    for path, row in updates.items():
+        assert row is None or row.content == tree[path].content
+        assert row is not None or path not in tree or tree[path].content == FOLDER
+
+
+def test_deleting_a_directory_keeps_the_entries_that_this_device_excludes() -> None:
+    tree, updates = merged({"a/mine": b"1"}, {}, head={"a/mine": b"1", "a/excluded": b"2"})
+    assert flat(tree) == flat(tree_of({"a/excluded": b"2"}))
+    assert updates == {"top/a": None, "top/a/mine": None}
+
+
+def test_a_touched_file_updates_its_row_but_not_the_version() -> None:
+    head, rows = tree_of({"a": b"1"}), rows_of({"a": b"1"})
+    touched = Row(rows["top/a"].content, Signature(1, 99, 1))
+    assert apply_changes(head, rows, {"top/a": touched}) == (head, {"top/a": touched})
+
+
+def test_an_invalid_name_is_not_accepted() -> None:
+    row = rows_of({"a": b"1"})["top/a"]
+    assert apply_changes(tree_of({}), rows_of({}), {"top/bad\n/a": row}) == (tree_of({}), {})
+
+
+def test_confirming_a_publish_rebases_only_the_paths_that_it_changed() -> None:
+    rows = rows_of({"sent": b"1", "deleted": b"1", "not downloaded": b"1"})
+    parent = tree_of({"sent": b"1", "deleted": b"1", "not downloaded": b"2"})
+    version = tree_of({"sent": b"22", "not downloaded": b"2"})
+    assert rebase(rows, parent, version) == {
+        "top/sent": Row(version["top/sent"].content, Signature(2, 0, 0), status=Status.CHANGED),
+        "top/deleted": None,
+    }
+
+
+@given(base=contents, ancestor=contents)
+def test_a_full_rebase_gives_the_rows_of_the_ancestor(base: Content, ancestor: Content) -> None:
+    rows = rows_of(base)
+    assert flat({**rows, **rebase(rows, None, tree_of(ancestor))}) == flat(tree_of(ancestor))
+
+
+def test_busy_paths_are_inherited_until_their_device_settles_them_or_they_expire() -> None:
+    other, expired, future = (
+        BusyPath("a", "other", 950),
+        BusyPath("b", "other", 900),
+        BusyPath("c", "other", 9000),
+    )
+    inherited = [other, expired, future, BusyPath("settled", "me", 990)]
+    busy = next_busy(inherited, {"log": 0, "shard": 999}, "me", now_ms=1000, timeout_ms=100)
+    assert busy == (other, BusyPath("shard", "me", 999))
+
+
+def test_busy_paths_always_fit_into_a_manifest() -> None:
+    busy = next_busy((), {str(number): number for number in range(500)}, "me", now_ms=500, timeout_ms=1000)
+    assert len(busy) == BUSY_PATHS_MAX
+    assert manifest_of("folder", tree_of({}), busy).busy == busy
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_mass_deletion"),
+    [
+        pytest.param({"a": 1}, {}, True, id="emptied folder"),
+        pytest.param({"a": 1000}, {"a": 0}, True, id="truncated file"),
+        pytest.param({"a": LARGE, "b": LARGE // 2}, {"b": LARGE // 2}, True, id="most bytes"),
+        pytest.param({"z": LARGE, **dict.fromkeys("abcdef", 1)}, {"z": LARGE}, True, id="most files"),
+        pytest.param(
+            {"step-1": LARGE, "config": 1}, {"step-2": LARGE + 1, "config": 1}, False, id="rotation"
+        ),
+        pytest.param({"a": 900, "b": 900, "c": 900}, {"a": 300}, False, id="editing a few notes"),
+    ],
+)
+def test_mass_deletion_compares_totals(
+    before: dict[str, int], after: dict[str, int], is_mass_deletion: bool
+) -> None:
+    old, new = (tree_of({path: bytes(size) for path, size in sizes.items()}) for sizes in (before, after))
+    assert bool(mass_deletion(old, new)) == is_mass_deletion
