@@ -49,6 +49,7 @@ campaign.nightly = $(BIN)/python -m chaos_tests.run canary && $(BIN)/python -m c
 campaign.soak = $(BIN)/python -m chaos_tests.run long --seconds 3600
 campaign.downloads = $(BIN)/python -m chaos_tests.downloads.campaign
 campaign.folders = $(BIN)/python -m chaos_tests.folders.campaign
+campaign.two-way = $(BIN)/python -m chaos_tests.folders.two_way
 campaign.year = $(BIN)/python -m chaos_tests.replication.year
 campaign.disasters = $(BIN)/python -m chaos_tests.replication.disasters
 campaign.fleet-rollout = $(BIN)/python -m chaos_tests.fleet_rollout

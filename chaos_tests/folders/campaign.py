@@ -35,6 +35,7 @@ from hypothesis.stateful import (
 
 import trimaran
 from chaos_tests.small_disks import SmallDisks, fill
+from peer.paths import original_of
 from testkit.peers.processes import Peer
 from testkit.trackers.processes import Trackers
 from trimaran.errors import TrimaranError
@@ -48,7 +49,7 @@ WAIT_SECONDS: Final = 120.0
 # Runs the CLI with short rescan intervals, to keep the test fast.
 _QUICK: Final = (
     "from peer import settings as s; "
-    "s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=0.5, conflict_recheck_seconds=0.5); "
+    "s.DEFAULT_TIMINGS = s.Timings(rescan_seconds=0.5); "
     "from trimaran_cli.cli.main import main; main()"
 )
 
@@ -129,7 +130,7 @@ class Folders(RuleBasedStateMachine):
         self.ana.groups.create(self.group)
         self.ben.groups.join(self.group)
         self.ana.members.accept(self.group, "ben", "member")
-        self.ben.sync.add(self.group, self.disk / "followed")
+        self.ben.sync.add(self.group, self.disk / "synced", mode="receive-only")
         self.publish()
         self.ben_catches_up()
 
@@ -142,10 +143,13 @@ class Folders(RuleBasedStateMachine):
 
     @property
     def synced_folder(self) -> Path:
-        return self.disk / "followed" / self.name
+        return self.disk / "synced" / self.name
 
     def publish(self) -> None:
-        self.version = self.ana.share(self.source, self.group, name=self.name, replace=True).version
+        shared = self.ana.share(
+            self.source, self.group, name=self.name, replace=True, allow_mass_deletion=True
+        )
+        self.version = shared.version
         self.published = contents(self.source)
 
     def clear(self, path: str) -> Path:
@@ -289,7 +293,7 @@ class Folders(RuleBasedStateMachine):
         on_disk = contents(self.synced_folder)
         for path in on_disk.keys() | self.published.keys():
             is_changed_by_ben = any(
-                are_related(path.replace(".conflict", ""), touched) for touched in self.touched
+                are_related(original_of(path) or path, touched) for touched in self.touched
             )
             if on_disk.get(path) != self.published.get(path) and not is_changed_by_ben:
                 return f"{path} differs"
