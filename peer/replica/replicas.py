@@ -83,6 +83,11 @@ class Replicas:
                 log.warning("cannot open the replica in %s: %s", config.folder, error.strerror)
 
     def start(self) -> None:
+        for group, replica in self._all.items():
+            if group.name not in self._tasks:
+                # The saved offers are wrong if the directory has changed or disappeared since the daemon last ran.
+                held_ids = self._context.agent.views.get(group).tracked
+                self._context.run_in_background(replica.inventory.announce(held_ids))
         for name, replica in self.by_group.items():
             if name not in self._tasks:
                 self._context.agent.join_group(name)

@@ -1,7 +1,7 @@
-"""The content-addressed read path: finds a group's content by hash in working copies, trash and staging
-folders.
+"""The content-addressed read path: finds a group's content by hash in working copies, the trash, staging
+folders and replicas.
 
-There is no separate blob store. Every chunk is verified when it is read, so a modified file or a swapped path
+Every chunk is verified when it is read, so a modified file or a swapped path
 cannot leak bytes that the group does not already know. Uploads, public links and deduplicating downloads all
 read through `Store`, from any thread.
 """
@@ -16,7 +16,7 @@ import threading
 from collections import OrderedDict, deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from peer.bitfield import PieceSet, full_mask, mask_of, without
 from peer.chunks import SMALL_BYTES_MAX, Chunk, ChunkList, ChunkListError, cut, hash_of, hash_of_list
@@ -67,6 +67,21 @@ class _LruCache(Generic[T]):
             return value
 
 
+class ObjectSource(Protocol):
+    """The objects of a group's replica on this device. Any thread may call these methods."""
+
+    def locate(
+        self, file_hashes: Iterable[bytes], *, for_reading: bool
+    ) -> Iterator[tuple[bytes, ContentLocation]]:
+        """Yield the hash and location of each object that counts as held, or `for_reading` that may be read now."""
+
+    def file_hashes(self) -> Iterable[bytes]:
+        """Return the hashes of all objects."""
+
+    def suspect(self, path: str) -> None:
+        """Have the file at this path verified, if it is one of the objects."""
+
+
 class Store:
     """Reads manifests, chunk lists and verified chunks.
 
@@ -86,6 +101,7 @@ class Store:
         self._home = home
         self._copies = copies
         self._on_suspect = on_suspect
+        self.replicas: dict[GroupKey, ObjectSource] = {}
         # The staging folders of unfinished downloads, and their groups.
         self.stagings: dict[str, GroupKey] = {}
         # By copy id: the file hashes whose chunk lists a running download needs. The sets are never modified.
@@ -118,8 +134,9 @@ class Store:
         return manifest
 
     def lists_of_downloads(self) -> set[bytes]:
-        """Return the file hashes whose chunk lists unfinished downloads need: those pinned, and those of staged files."""
+        """Return the file hashes whose chunk lists are needed without an index row: by downloads, and by replicas."""
         needed: set[bytes] = set().union(*list(self.pinned_lists.values()))
+        needed.update(*(replica.file_hashes() for replica in list(self.replicas.values())))
         for folder in list(self.stagings):
             with suppress(OSError):  # If the disk is unmounted, the download fetches its lists again.
                 names = os.listdir(folder)  # noqa: PTH208
@@ -149,6 +166,9 @@ class Store:
         """
         missing_hashes = {entry.file_hash for entry in manifest.files if entry.size_bytes}
         statuses = self.index.statuses(group, missing_hashes)
+        if (replica := self.replicas.get(group)) is not None:
+            for file_hash, place in replica.locate(missing_hashes, for_reading=False):
+                statuses[file_hash] = min(place.status, statuses.get(file_hash, place.status))
         if len(statuses) == len(missing_hashes) and set(statuses.values()) <= {Status.HELD}:
             return full_mask(manifest.pieces), True
         missing_hashes.difference_update(statuses, staged)
@@ -177,6 +197,9 @@ class Store:
                 if copy and place.status is Status.CHANGED and copy.staging:
                     path = f"{copy.folder}/{copy.staging}/{NEW_TREE}/{place.path}"
                     places.append(ContentLocation(None, path, Status.CHANGED))
+        if (replica := self.replicas.get(group)) is not None:
+            for file_hash, place in replica.locate(wanted, for_reading=True):
+                found.setdefault(file_hash, []).append(place)
         for folder, owner in list(self.stagings.items()):
             if owner == group:
                 for file_hash in wanted:
@@ -218,6 +241,9 @@ class Store:
                 break
             if copy is not None and place.status is Status.HELD:
                 self._on_suspect(copy.id, place.path)
+            elif place.status is Status.HELD:
+                for replica in list(self.replicas.values()):
+                    replica.suspect(path)
         return chunks
 
     def read_from_others(
