@@ -24,8 +24,8 @@ from typing import Final
 
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
 from peer.bitfield import indices_of
-from peer.home.records import Mode
-from peer.storage.plan import Plan, conflict_copy_path
+from peer.paths import original_of
+from peer.storage.plan import Plan, Policy
 from peer.storage.staging import Staging
 from testkit.peers.manifests import Content, Shared
 from testkit.peers.receiver import Killed, Receiver, before_each_call
@@ -50,7 +50,7 @@ class Run:
         rng = self._rng = random.Random(seed)
         self._receiver = receiver
         self._disk = UnreliableDisk(receiver.copy.folder, rng)
-        self._mode = rng.choice((Mode.FOLLOW, Mode.REPLACE))
+        self._policy = rng.choice((Policy.MERGE, Policy.REPLACE))
         self._paths = rng.choice((("",), _PATHS, _PATHS))
         self._versions_left = rng.randrange(VERSIONS_MAX)
         self._faults_left = rng.randrange(FAULTS_MAX)
@@ -73,9 +73,7 @@ class Run:
             offset = rng.randint(0, len(source))
             content[path] = source[:offset] + rng.randbytes(rng.choice((0, 9))) + source[offset:]
         self._shared = Shared(content)
-        self._allowed |= {
-            (name, data) for path, data in content.items() for name in (path, conflict_copy_path(path))
-        }
+        self._allowed |= set(content.items())
         self._synced: set[tuple[bytes, int]] = set()  # Chunks, as (file hash, chunk number).
         self._plan = None
 
@@ -125,7 +123,7 @@ class Run:
         """Download a few pieces, and apply the update if none is missing. Return whether the update is complete."""
         receiver, rng = self._receiver, self._rng
         if self._plan is None:
-            self._plan = receiver.plan(self._shared, self._mode)
+            self._plan = receiver.plan(self._shared, self._policy)
             receiver.prepare(self._shared, self._plan)
         assert receiver.staging is not None
         if self._synced & _missing_chunks(receiver.staging):
@@ -138,7 +136,7 @@ class Run:
             receiver.staging.sync()
             self._synced |= before - _missing_chunks(receiver.staging)
         is_complete = not receiver.staging.missing_bytes
-        if not is_complete and (self._mode is not Mode.FOLLOW or rng.random() < 0.8):
+        if not is_complete and (self._policy is not Policy.MERGE or rng.random() < 0.8):
             return False
         plan, self._plan = self._plan, None  # A stalled sync also applies the files that are complete.
         return not receiver.apply(plan).is_outdated and is_complete
@@ -180,10 +178,12 @@ class Run:
     def _check_files(self) -> None:
         found = self._receiver.content()
         for path, data in found.items():
-            if data is not None and (path, data) not in self._allowed:
+            if data is not None and (original_of(path) or path, data) not in self._allowed:
                 raise Violation(f"{path!r} has wrong bytes")
+        # The conflict copy of a share that is a single file is next to the working copy.
+        conflict_copies = [path.read_bytes() for path in self._receiver.copy.folder.rglob("*.conflict-*")]
         for path, data in self._user_files.items():
-            if found.get(path) != data and data not in self._receiver.trashed():
+            if found.get(path) != data and data not in (*conflict_copies, *self._receiver.trashed()):
                 raise Violation(f"the user's {path!r} was lost")
 
     def _check_version(self) -> None:
