@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import shutil
-import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Set
@@ -25,7 +24,7 @@ from cluster.client.errors import TrackerError
 from peer.chunks import hash_of
 from peer.download.context import DownloadContext
 from peer.download.download import Download
-from peer.download.room import free_disk_bytes
+from peer.download.space import free_disk_bytes, require_quota
 from peer.paths import staging_name
 from peer.replica import plain_files
 from peer.replica.inventory import Inventory
@@ -33,7 +32,7 @@ from peer.replica.objects import StoredShare
 from peer.storage.atomic import remove_tree
 from peer.storage.index import TrashRow, disk_bytes
 from state_machine import limits
-from trimaran.errors import NoSpaceError, TrimaranError
+from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -170,12 +169,10 @@ class ReplicaDownloads:
         swarm_count = context.agent.announcer.offered_count + len(self.jobs)
         if not is_offered and swarm_count >= limits.SWARM_ENTRIES_PER_PEER_MAX:
             return TOO_MANY_VERSIONS
-        if needed_bytes:
-            free_bytes = min(await asyncio.to_thread(self._free_bytes)) + await asyncio.to_thread(
-                self._evictable_bytes
-            )
-            if needed_bytes + self._reserved_bytes() > free_bytes:
-                return OVER_QUOTA
+        if needed_bytes and needed_bytes + self._reserved_bytes() > await asyncio.to_thread(
+            self._available_bytes
+        ):
+            return OVER_QUOTA
         return None
 
     def retry_now(self, share_id: int, manifest_id: str) -> None:
@@ -201,45 +198,38 @@ class ReplicaDownloads:
 
     def used_bytes(self) -> int:
         """Return the disk space of all shares and of the trash. Blocks."""
+        return self._share_bytes() + _total_bytes(self._context.trash.rows(self._inventory.folder))
+
+    def _share_bytes(self) -> int:
         shares = list(self._inventory.shares.values())
-        share_bytes = sum(share.object_bytes + share.record.plain.size_bytes for share in shares)
-        return share_bytes + sum(disk_bytes(row.size_bytes) for row in self._trash_rows())
+        return sum(share.object_bytes + share.record.plain.size_bytes for share in shares)
 
-    def _trash_rows(self) -> list[TrashRow]:
-        return self._context.trash.rows(self._inventory.folder)
-
-    def _free_bytes(self) -> tuple[int, int]:
-        """Return the free space on the disk, and within the quota. Blocks."""
-        disk_free = free_disk_bytes(shutil.disk_usage(self._inventory.folder), keeps_reserve=True)
-        return disk_free, self._quota_bytes - self.used_bytes() if self._quota_bytes else sys.maxsize
-
-    def _evictable_bytes(self) -> int:
-        """Return the size of the trash entries that may be deleted early. Blocks."""
-        return sum(
-            disk_bytes(row.size_bytes) for row in self._context.trash.evictable_rows(self._trash_rows())
-        )
+    def _available_bytes(self) -> int:
+        """Return the space that is free on the disk and within the quota, or that the trash can give up. Blocks."""
+        trash, folder = self._context.trash, self._inventory.folder
+        free_bytes = free_disk_bytes(shutil.disk_usage(folder), keeps_reserve=True)
+        if self._quota_bytes:
+            free_bytes = min(free_bytes, self._quota_bytes - self.used_bytes())
+        return free_bytes + _total_bytes(trash.evictable_rows(trash.rows(folder)))
 
     def _reserved_bytes(self) -> int:
         return sum(job.reserved_bytes for job in self.jobs.values() if not job.is_stalled)
 
     async def _reserve(self, job: Job, needed_bytes: int) -> None:
-        """Reserve space for a job, and evict trash if that makes it fit. Raises NoSpaceError if it exceeds the quota."""
-
-        def make_space(total_bytes: int) -> bool:
-            disk_free, quota_free = self._free_bytes()
-            shortage = total_bytes - min(disk_free, quota_free)
-            if 0 < shortage <= self._evictable_bytes():
-                self._context.trash.evict_old_versions(self._inventory.group, self._trash_rows(), shortage)
-                _, quota_free = self._free_bytes()
-            # The download checks the disk itself, because it knows how much it has allocated already.
-            return total_bytes <= quota_free
-
+        """Reserve a part of the quota for a job, evicting trash if necessary. Raises NoSpaceError."""
+        inventory = self._inventory
         async with self._quota_lock:
             job.reserved_bytes = 0
-            if needed_bytes and not await asyncio.to_thread(
-                make_space, needed_bytes + self._reserved_bytes()
-            ):
-                raise NoSpaceError(OVER_QUOTA.message, code=OVER_QUOTA.code)
+            if self._quota_bytes and needed_bytes:
+                total_bytes = self._share_bytes() + self._reserved_bytes() + needed_bytes
+                await asyncio.to_thread(
+                    require_quota,
+                    self._context,
+                    inventory.group,
+                    inventory.folder,
+                    self._quota_bytes,
+                    total_bytes,
+                )
             job.reserved_bytes = needed_bytes
 
     # --- Running ---
@@ -332,3 +322,7 @@ class ReplicaDownloads:
             file_hash: staging.path / file_hash.hex() for file_hash in file_hashes if staging.has(file_hash)
         }
         self._inventory.objects.add(share, staged)
+
+
+def _total_bytes(rows: Iterable[TrashRow]) -> int:
+    return sum(disk_bytes(row.size_bytes) for row in rows)

@@ -42,6 +42,7 @@ REQUESTED_PAUSE_FACTOR: Final = (
     4  # The same for a full round that an event requests. Any member can cause one.
 )
 RETRY_SECONDS: Final = 3.0  # The pause after a failed round.
+_NO_SOURCE_CODES: Final = ("no-peers", "missing-pieces", "unfinished")
 
 GROUP_REPLACED: Final = Problem(
     "group-replaced", "the group was deleted, and another group has its name. The files are kept"
@@ -347,9 +348,7 @@ class Replica:
                 if self._full_round_at != math.inf:
                     self.request_full_round()
             failure = downloads.failure_of(version)
-            if not version.seeders or (
-                failure is not None and failure.problem.code in ("no-peers", "unfinished")
-            ):
+            if not version.seeders or (failure is not None and failure.problem.code in _NO_SOURCE_CODES):
                 self._awaited.setdefault(version.manifest_id, {})[head.file_id] = name
 
         decision = decide(assignment, held)
