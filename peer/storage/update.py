@@ -1,13 +1,19 @@
 """Applies a `Plan` to a working copy, crash-safely, using a write-ahead journal.
 
-- First, the staged files are flushed to disk.
-- Then the journal is committed to the index: a pending row per changed path, and a row per entry to be
-  trashed.
-- Then each path changes by one rename, so after a crash it is entirely old or entirely new. `recover` tells
-  which from the stat signatures.
+A *working copy* is one share at one local path. The index has a *row* for each of its paths, with the content that was
+last synced and the stat *signature* that the file had then. New files wait in a hidden *staging* folder on the same
+file system, named by their hashes. The *trash* is a folder next to the working copy.
 
-Unchanged files and folders are not touched, and symlinks below the working copy's parent are never followed.
-No file is deleted: whatever is at a path at the moment of the rename goes to the trash or becomes a conflict copy.
+- First, the staged files are flushed to disk.
+- Then the journal is committed to the index: a pending row per changed path, and a row per entry to be trashed.
+- Then each path changes by renames, so after a crash its file is entirely old or entirely new. `recover` tells which
+  from the signatures. A replacement is one atomic exchange. During a conflict, or on a file system without exchange,
+  it takes two renames, and the path is empty in between.
+
+Unchanged files and folders are not touched, and symlinks below the working copy's parent are never followed. No file
+is deleted: whatever is at a path at the moment of the rename goes to the trash or becomes a conflict copy.
+
+The caller holds the working copy's lock, and marks its trash as busy. The user may change any file at any time.
 """
 
 from __future__ import annotations
@@ -123,8 +129,9 @@ class DiskInspector:
         if stat.S_ISLNK(status.st_mode):
             return Found(link_content(os.readlink(at.name, dir_fd=at.folder)), signature)
         row = self._rows.get(path)
-        if row and row.status is Status.HELD and not self._reads_all:
-            # Only the rows of published files record a ctime.
+        was_unmodified = row is not None and row.status is Status.HELD
+        if row and was_unmodified and not self._reads_all:
+            # A ctime of 0 means that the file was downloaded, and that none was recorded.
             has_same_ctime = row.ctime_ns in (0, status.st_ctime_ns)
             if row.signature == signature and has_same_ctime:
                 return Found(row.content, signature)
@@ -352,6 +359,7 @@ class Updater:
     def _trash_row(self, step: Step, old: Found) -> TrashRow:
         copy, row = self._copy, self._rows.get(step.path)
         is_change = step.reason is Reason.CHANGED
+        # Only the rows of files that were published from this device have a ctime.
         reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
         # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth
         # too.
@@ -382,6 +390,7 @@ class Updater:
         new, before = step.new, self._rows.get(step.path)
         if new.entry is not None and self._sets_executable_bit(step.path, executable=new.executable):
             _set_executable(tree.at(step.path), executable=new.executable)
+        # A local file that merely has the right hash stays private, because a member could guess a hash.
         listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN
         row = (
             FOLDER_ROW
@@ -400,6 +409,7 @@ class Updater:
         elif _is_as_planned(at, row):
             rename_in_use(at, At(trash, row.stored))
             self._outcome.trashed.append(row)
+        # An entry that was edited since planning stays. Without its row, the next scan reports it as a new local file.
         self._outcome.rows[step.path] = None
 
     def _put(self, step: Step, tree: Tree, trash: int, set_aside: _SetAside) -> None:
