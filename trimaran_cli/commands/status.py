@@ -103,14 +103,16 @@ def _sync(folders: list[SyncFolder]) -> list[str]:
         lines.append(folder_summary(folder) + behind)
         problems += [f"{folder.group}/{failure.name}: {failure.why}" for failure in folder.command_failures]
         problems += [
-            f"{folder.group}/{share.name} is skipped: {share.why}"
+            f"{folder.group}/{share.name}: {share.why}"
             for share in folder.skipped
-            if not share.is_intentional
+            if not share.is_intentional or share.code == "deleted-locally"
         ]
+        problems += [f"{conflict.path}: {conflict.why}" for conflict in folder.conflicts]
     return lines + abridged(problems, PROBLEMS_SHOWN_MAX, f"see: {command_line('sync list')}")
 
 
 def _transfers(rows: list[Transfer]) -> list[str]:
-    stalled = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason and not row.is_watched]
+    rows = [row for row in rows if row.sync_state is None]  # Synced folders have their own section.
+    stalled = [f"{row.group}/{row.name}: {row.reason}" for row in rows if row.reason]
     outdated = [new_version_line(row) for row in rows if row.has_new_version]
     return abridged(stalled + outdated, PROBLEMS_SHOWN_MAX, f"see: {command_line('transfer list')}")

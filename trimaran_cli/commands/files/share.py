@@ -42,8 +42,9 @@ def share(
     replace: Annotated[
         bool, Parameter(help="Replace different content that is shared under this name.")
     ] = False,
-    force: Annotated[
-        bool, Parameter(help="Replace it even if that undoes a newer version of another member.")
+    force: Annotated[bool, Parameter(help="Replace it even if that undoes a newer version.")] = False,
+    allow_mass_deletion: Annotated[
+        bool, Parameter(help="Replace it even if most of its content is gone.")
     ] = False,
     message: Annotated[
         str, Parameter(name=["--message", "-m"], help="One line about this version, for its history.")
@@ -87,7 +88,7 @@ def share(
     `--wait` needs a replica on another device. When it returns, you can switch this device off.
 
     `-` shares standard input, and saves it in `~/Trimaran/GROUP`. To publish each change automatically, use
-    `sync add --mode send-only`.
+    `sync add`.
 
     For example:
 
@@ -138,6 +139,7 @@ def share(
                         name=name,
                         replace=replace,
                         force=force,
+                        allow_mass_deletion=allow_mass_deletion,
                         message=message,
                         exclude=exclude,
                         # Naming one file is consent to share it, but several may come from the shell's `*`.

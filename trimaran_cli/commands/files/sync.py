@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from trimaran.formatting import format_count, format_size
+from trimaran.client import Client
+from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import command_line
 from trimaran.reports import SyncFolder, SyncMode
-from trimaran.values import parse_size
+from trimaran.values import parse_size, parse_time
 from trimaran_cli.client import CommandClient, show_each_cluster
-from trimaran_cli.commands.common.arguments import check_name
+from trimaran_cli.commands.common.arguments import Yes, check_name
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
 from trimaran_cli.progress import ProgressDisplay
 
 SHOWN_MAX = 10
+_PUBLISHING_MODES = ("two-way", "send-only")
 
 Synced = Annotated[
     str,
     Parameter(
         name="TARGET",
-        help="GROUP, or in send-only mode GROUP/NAME.",
+        help="GROUP for all of its shares, or GROUP/NAME for one.",
         validator=lambda kind, given: check_name(kind, given.partition("/")[0]),
     ),
 ]
@@ -38,8 +43,11 @@ def add(
     /,
     *,
     mode: Annotated[
-        SyncMode, Parameter(help="Which way changes flow. Defaults to receive-only.")
-    ] = "receive-only",
+        SyncMode | None,
+        Parameter(
+            help="Which way changes flow. Defaults to two-way, and to receive-only for readers and access keys."
+        ),
+    ] = None,
     include: Annotated[
         tuple[str, ...],
         Parameter(metavar="PATTERN", help="Sync only these files, as in a .gitignore. May be repeated."),
@@ -48,16 +56,32 @@ def add(
         tuple[str, ...],
         Parameter(metavar="PATTERN", help="Skip these files, as in a .gitignore. May be repeated."),
     ] = (),
-    max_size: Annotated[str, Parameter(metavar="SIZE", help="Skip files larger than this, like 20G.")] = "",
+    max_size: Annotated[str, Parameter(metavar="SIZE", help="Skip shares larger than this, like 20G.")] = "",
     quota: Annotated[str, Parameter(metavar="SIZE", help="Use at most this much space, like 50G.")] = "",
     from_now: Annotated[bool, Parameter(help="Skip what was shared before now.")] = False,
     command: Annotated[
-        str, Parameter(name="--exec", metavar="COMMAND", help="Run this after each version is complete.")
+        str,
+        Parameter(
+            name="--exec",
+            metavar="COMMAND",
+            help="Run this after each version, in receive-only and mirror mode.",
+        ),
     ] = "",
     allow_secret: Annotated[
         tuple[str, ...],
         Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
     ] = (),
+    allow_unsafe: Annotated[
+        tuple[str, ...],
+        Parameter(metavar="PATTERN", help="Receive these unsafe paths, such as .vscode. May be repeated."),
+    ] = (),
+    allow_mass_deletion: Annotated[
+        bool, Parameter(help="Publish even if most of the content is gone.")
+    ] = False,
+    busy_timeout: Annotated[
+        str,
+        Parameter(metavar="TIME", help="How long a file that keeps changing may delay hooks and mirrors."),
+    ] = "60s",
     dereference: Annotated[
         bool | None,
         Parameter(negative="--no-dereference", help="Send the targets of links that lead out of the folder."),
@@ -65,21 +89,25 @@ def add(
     foreground: Annotated[
         bool, Parameter(help="Run the daemon in this process. For containers and services.")
     ] = False,
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> int | Awaitable[None]:
-    """Keep a folder in sync with a group.
+    """Keep a folder in sync with a group, or with one share.
 
-    **receive-only** downloads each version of the group's shares, and changes only the files that differ. Replaced files
-    stay in the trash for 30 days, and count towards `--quota`. Local changes stay. If the group changes the same file, its
-    version is saved as `NAME.conflict.EXT`. A share that you delete locally stays deleted until you `get` it.
+    **two-way** publishes local changes and applies those of the group. If both change the same file, the group's version keeps
+    the name, and yours is published as `NAME.conflict-DEVICE-DATE.EXT`. An edit wins over a deletion. Every member who may
+    write can edit a share that two-way sync has created.
 
-    **mirror** also undoes local changes within a minute, and moves them to the trash. DIR must be new or empty, or contain
-    only the group's files.
+    **receive-only** applies the group's changes. Local changes stay on this device, if necessary as conflict copies.
 
-    **send-only** publishes DIR as the share GROUP/NAME, and again whenever a changed file has been quiet for 10 seconds.
-    If most of the content disappears, it waits until you run `share --replace`.
+    **mirror** applies the group's changes, and moves local changes to the trash, except the output of `--exec`. DIR must be
+    new or empty, or contain only the group's files.
 
-    Shares are skipped if they would fill the disk, or contain unsafe paths such as `.git` and `.vscode`.
+    **send-only** publishes local changes, and stops if the group has a newer version.
+
+    A file is published once it has been unchanged for 2 seconds. Files that look secret, and the loss of most of the content,
+    wait for an `--allow-` option. So do unsafe paths from the group, such as `.git` and `.vscode`. Replaced files stay in the
+    trash for 30 days, and count towards `--quota`. Deleting a whole share locally only stops syncing it on this device.
 
     The shell runs the `--exec` command in `/`, with `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH` set. It runs at
     least once for each version, including those already present, and the next update waits for it. If it fails or takes an
@@ -89,12 +117,16 @@ def add(
 
     For example:
 
-        trimaran sync add crew ~/Crew --exclude '*.iso'
+        trimaran sync add crew/campaign ~/Campaign
+        trimaran sync add crew ~/Crew --mode receive-only --exclude '*.iso'
         trimaran sync add prod /srv/models --mode mirror --exec /usr/local/bin/reload
-        trimaran sync add crew/campaign ~/Campaign --mode send-only
     """
     out = Output.of(common)
     max_size_bytes, quota_bytes = parse_size(max_size or "0"), parse_size(quota or "0")
+    busy_timeout_seconds = parse_time(busy_timeout, "--busy-timeout")
+    may_publish = mode in _PUBLISHING_MODES or (mode is None and not command)
+    if may_publish and folder and not yes and sys.stdin.isatty():
+        _confirm_publishing(shared, Path(folder).expanduser(), None if foreground else common)
 
     def begin() -> None:
         with CommandClient(common) as client, ProgressDisplay(out) as display:
@@ -109,10 +141,15 @@ def add(
                 from_now=from_now,
                 command=command,
                 allow_secrets=allow_secret,
+                allow_unsafe=allow_unsafe,
+                allow_mass_deletion=allow_mass_deletion,
+                busy_timeout_seconds=busy_timeout_seconds,
                 dereference=dereference,
                 on_progress=display.update,
             )
         out.result(report, lambda: _print_folders(out, [report]))
+        for warning in report.warnings:
+            out.note(warning)
 
     if not foreground:
         begin()
@@ -120,6 +157,30 @@ def add(
     from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
 
     return run_in_foreground(common, begin, out.note)
+
+
+def _confirm_publishing(shared: str, path: Path, common: CommonOptions | None) -> None:
+    """Ask before existing files are first published. Without `common`, no daemon is started to find out whether they will be."""
+    if not path.exists() or (path.is_dir() and not any(path.iterdir())):
+        return
+    group = shared.partition("/")[0]
+    if common is not None:
+        with CommandClient(common) as client:
+            if not _starts_publishing(client, group, path):
+                return
+    confirm(f"The files in {path} will be published to the members of {group}. Continue?", yes=False)
+
+
+def _starts_publishing(client: Client, group: str, path: Path) -> bool:
+    """Whether the user may write to the group, and does not publish `path` to it yet."""
+    for synced in client.sync.list():
+        if (
+            synced.group == group
+            and Path(synced.folder) == path.resolve()
+            and synced.mode in _PUBLISHING_MODES
+        ):
+            return False
+    return not any(own.name == group and own.role == "reader" for own in client.groups.list(own=True))
 
 
 @app.command
@@ -138,7 +199,7 @@ def remove(shared: Synced, /, *, common: CommonOptions = DEFAULTS) -> None:
 
 @app.command(name="list")
 def list_folders(*, common: CommonOptions = DEFAULTS) -> int:
-    """List the synced folders, with their conflicts and skipped shares.
+    """List the synced folders, with their state, unpublished changes, conflicts and skipped shares.
 
     For example:
 
@@ -152,16 +213,19 @@ def list_folders(*, common: CommonOptions = DEFAULTS) -> int:
 
 def folder_summary(report: SyncFolder) -> str:
     """Return one line with the location, mode and state of a synced folder."""
-    if report.mode == "send-only":
-        return f"{report.group}/{report.name} in {report.folder} (send-only): {report.reason or 'watching'}"
-    parts = [f"{format_count(report.here, 'share')} {'present' if report.reason else 'up to date'}"]
-    if report.coming:
-        parts.append(f"{report.coming} pending")
-    if report.skipped:
-        parts.append(f"{len(report.skipped)} skipped")
+    parts = [report.sync_state.value.replace("-", " ")]
     if report.reason:
-        parts.append(f"stalled: {report.reason}")
-    return f"{report.group} in {report.folder} ({report.mode}): {', '.join(parts)}"
+        parts[0] += f" ({report.reason})"
+    if not report.name:
+        parts.append(f"{format_count(report.here, 'share')} present")
+        if report.coming:
+            parts.append(f"{report.coming} in progress")
+        if report.skipped:
+            parts.append(f"{len(report.skipped)} skipped")
+    if report.conflicts:
+        parts.append(f"{format_count(len(report.conflicts), 'path')} to review")
+    target = f"{report.group}/{report.name}" if report.name else report.group
+    return f"{target} in {report.folder} ({report.mode}): {', '.join(parts)}"
 
 
 def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
@@ -173,6 +237,8 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
         if report.command:
             running = f" (running for {report.command_runs_for})" if report.command_runs_for else ""
             details.append(f"exec: {report.command}{running}")
+        if report.unpublished:
+            details.append(f"unpublished: {format_names(report.unpublished)}")
         if report.unlisted_reason:
             details.append(f"not listed by `rollout`: {report.unlisted_reason}")
         if report.old_versions:
@@ -180,7 +246,7 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
             details.append(f"trash: {format_count(report.old_versions, 'file')}, {size}")
         for problems in (
             [f"exec failed: {failure.name}: {failure.why}" for failure in report.command_failures],
-            [f"conflict: {conflict.path}: {conflict.why}" for conflict in report.conflicts],
+            [f"{conflict.code}: {conflict.path}: {conflict.why}" for conflict in report.conflicts],
             [f"skipped: {share.name}: {share.why}" for share in report.skipped],
         ):
             details += abridged(problems, SHOWN_MAX, "--json lists all")
