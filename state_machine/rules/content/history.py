@@ -6,7 +6,8 @@ merged into one floor for all new names.
 
 Versions are pruned only when a new version is published. Versions from a file watcher are reduced to hourly
 and then daily versions, much like `restic forget`. In a full history, a member can evict only the member's
-own expired versions. The file's owner and admins can also evict the expired versions of others.
+own expired versions. The file's owner and admins can also evict the expired versions of others. If none has
+expired, a version from a file watcher still gets in, at the cost of another version from a file watcher.
 """
 
 from __future__ import annotations
@@ -101,10 +102,29 @@ def plan_pruning(state: State, group: str, name: str, new: File, *, manages: boo
     if expired:
         _check_key_eviction_rate(state, group, own, new)
         return [min(expired, key=lambda version: (not version.is_watch, version.number))]
+    is_file_full = len(listed) >= limits.HISTORY_PER_FILE_MAX and not is_author_full
+    if new.is_watch and (evicted := _watch_version_to_evict(listed, author, of_any_author=is_file_full)):
+        _check_key_eviction_rate(state, group, own, new)
+        return [evicted]
     removable = [version for version in listed[:-1] if may_evict_others or version.shared_by == author]
     raise RuleError(
         Error.HISTORY_FULL, group=group, name=name, removable=removable[0].number if removable else 0
     )
+
+
+def _watch_version_to_evict(listed: list[File], author: str, *, of_any_author: bool) -> File | None:
+    """Return the oldest file watcher version of the member who has the most, so that two-way sync can go on.
+
+    This is max-min fairness: `author` evicts the versions of others only while they have more than `author`.
+    """
+    candidates = [
+        version
+        for version in listed[:-1]
+        if version.is_watch and (of_any_author or version.shared_by == author)
+    ]
+    counts = Counter(version.shared_by for version in candidates)
+    largest = max(counts, key=lambda member: (counts[member], member == author, member), default=None)
+    return next((version for version in candidates if version.shared_by == largest), None)
 
 
 def _is_below_all_limits(state: State, group: str, name: str) -> bool:
