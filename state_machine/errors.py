@@ -221,7 +221,8 @@ def read_only_hint(group: str, user: str) -> str:
 
 
 def _editors_hint(params: Any) -> str:
-    return f"The group's owner can let all members replace files: {command_line('group config', params.group, 'editors', 'all')}"
+    share = f"{params.group}/{params.name}"
+    return f"Its owner can let all members edit it: {command_line('editors', share, 'all')}"
 
 
 def _name_exists_hint(params: Any) -> str:

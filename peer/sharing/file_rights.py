@@ -1,6 +1,6 @@
-"""What the user may do with a file of a group. The page offers, and `share` advises, only what this allows.
+"""Predicts what the user may do with a share, so that the web UI and error hints suggest only what can work.
 
-The trackers decide (`state_machine/rules/content/versions.py`). What is not known here counts as allowed, and is left to them.
+The trackers make the real decision. Whatever is unknown here counts as allowed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ ASK_SECONDS_MAX: Final = 5.0
 
 
 class FileRights(Struct, frozen=True):
-    """Of one user in one group. `role` and `editors` are None if they are not known."""
+    """The permissions of one user in one group. `role` and the group's setting `editors` are None if unknown."""
 
     user: str
     role: str | None = None
@@ -61,6 +61,6 @@ class FileRights(Struct, frozen=True):
         return DeniedError(
             f"{file.group} already has a file {file.name}, and only {file.owner} or an admin may replace it. {outcome}",
             code="denied",
-            hint="Choose another name with --name. The group's owner can let all members replace files: "
-            + command_line("group config", file.group, "editors", "all"),
+            hint="Choose another name with --name. Its owner can let all members edit it: "
+            + command_line("editors", f"{file.group}/{file.name}", "all"),
         )

@@ -1,4 +1,4 @@
-"""RPC handlers for the version history of a share (rename, diff) and for the local trash."""
+"""RPC handlers for the version history of a share (rename, editors, diff) and for the local trash."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from peer.home.records import Selection
 from peer.manifest import Manifest
 from peer.paths import PathError, check_share_name
 from peer.rpc.host import Host, handles
-from peer.storage.index import TrashRow, is_file
+from peer.storage.index import Reason, TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.trash import ID_CHARS, Trash, location, may_hold_links
 from state_machine import commands as c
@@ -57,6 +58,14 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     return replace(msgspec.convert(answer.file, r.RenamedFile, from_attributes=True), renumbered=renumbered)
 
 
+@handles(Client.editors)
+async def set_editors(host: Host, shared: str, editors: Literal["owner", "all"] | None) -> t.FileView:
+    group, name = parse_shared_name(shared)
+    if editors is None:
+        return (await host.read(t.ShowFile(group, name))).file
+    return (await host.write(c.SetFileEditors(group, name, editors))).file
+
+
 async def _history(host: Host, group: str, name: str) -> list[t.FileView]:
     answer = await host.read(t.ListVersions(group, name))
     return sorted(answer.versions, key=lambda file: file.version)
@@ -80,8 +89,7 @@ async def compare(
     async def manifest_of(text: str, *, is_current: bool = False) -> Manifest:
         group, typed = parse_shared_name(text)
         name, version = split_version(typed)
-        file = await downloads.find_file(group, name, None if is_current else version)
-        assert file is not None
+        file = await downloads.find_version(group, name, None if is_current else version)
         if seconds_max is not None:
             return await engine.glances.manifest(file, seconds_max)
         return await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
@@ -144,7 +152,7 @@ async def _trash(host: Host, paths: tuple[Path, ...]) -> tuple[Trash, list[Trash
     def find() -> list[TrashRow]:
         real = [*paths, *(Path(os.path.realpath(path.parent), path.name) for path in paths)]
         real += [Path(os.path.realpath(path)) for path in paths if path.is_dir()]
-        rows = [row for row in trash.rows() if not row.reason.is_history]
+        rows = [row for row in trash.rows() if row.reason is not Reason.SNAPSHOT]
         return [row for row in rows if not paths or any(map(Path(row.folder, row.path).is_relative_to, real))]
 
     return trash, await asyncio.to_thread(find)
@@ -158,7 +166,7 @@ def _report(row: TrashRow, stored_at: Path | None = None) -> r.TrashEntry:
         version=row.version,
         path=str(Path(row.folder, row.path)),
         stored_at=str(stored_at or location(row)),
-        reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits the history of replicas.
+        reason=row.reason.value,  # type: ignore[arg-type]  # `_trash` omits snapshots.
         size_bytes=row.size_bytes,
         trashed_at=rfc3339(int(row.trashed_at * 1000)),
     )
