@@ -314,7 +314,9 @@ class Year:
                 GROUP, name, "file", size_bytes, pieces, 1 << 20, manifest_id, True, USER, self._ms, 0
             )
         )  # fmt: skip
-        version = self._versions[manifest_id] = Version(name, file["version"], manifest_id, size_bytes)
+        version = self._versions[manifest_id] = Version(
+            name, file["file"]["version"], manifest_id, size_bytes
+        )
         before = [device.working[name]] if name in device.working else []
         device.working[name], self._waits[version] = version, device
         self._announce(device, [*before, version])

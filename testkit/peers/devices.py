@@ -320,12 +320,13 @@ class Device(_AsyncView[Client]):
 
     async def until_cached(self, name: str, *, seeder: Device | None = None) -> None:
         """Wait until the daemon knows a share of `GROUP`, and this seeder of it, without asking a tracker."""
-        cache = self.internals.engine.agent.cache
+        agent = self.internals.engine.agent
 
         def is_cached() -> bool:
-            if (file := cache.file(GROUP, name)) is None:
+            view = agent.views.named(GROUP)
+            if view is None or (file := view.by_name(name)) is None:
                 return False
-            seeders = [peer.peer_id for peer in cache.peers(GROUP, file.manifest_id) if peer.complete]
+            seeders = [peer.peer_id for peer in agent.cache.peers(GROUP, file.manifest_id) if peer.complete]
             return seeder is None or seeder.peer_id in seeders
 
         await until(is_cached, what=f"{self.user} knows {name}")

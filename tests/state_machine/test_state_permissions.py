@@ -283,7 +283,8 @@ def test_registration_by_invitation(world: World) -> None:
 
 def test_the_same_content_again_changes_nothing(world: World) -> None:
     revision = world.machine.revision
-    assert world.ok(publish("f", M0, "two")) == {"manifest_id": M0, "changed": False, "version": 1}
+    unchanged = world.ok(publish("f", M0, "two"))["file"]
+    assert (unchanged["manifest_id"], unchanged["version"], unchanged["shared_by"]) == (M0, 1, "mem")
     assert world.machine.revision == revision
 
 

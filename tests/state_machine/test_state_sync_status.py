@@ -38,7 +38,7 @@ def test_done_needs_the_report_and_the_lease(fleet: Followers) -> None:
     assert fleet.stand(1) == ["done"], "there may be no room for its holding"
     fetches = c.Announcement(fleet.peer["two"], "two", (), (c.Fact("g", "f", M0, False),), False)
     fleet.ok(c.AnnouncePeers((fetches,), 9))
-    assert fleet.stand(1) == ["fetching"]
+    assert fleet.stand(1) == ["done"], "only the device knows whether it has all that it wants"
     fleet.has("two", M0)
     assert fleet.stand(1) == ["done"]
     fleet.replace(M1)

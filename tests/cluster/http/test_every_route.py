@@ -127,6 +127,7 @@ SAMPLES: dict[str, Sample] = {
     "show_file": Sample("/v1/groups/boats/files/hull.bin"),
     "publish_version": Sample("/v1/groups/boats/files/hull.bin", file_body()),
     "remove_file": Sample("/v1/groups/boats/files/hull.bin"),
+    "set_file_editors": Sample("/v1/groups/boats/files/hull.bin/editors", {"editors": "all"}),
     "rename_file": Sample("/v1/groups/boats/files/hull.bin/rename", {"new_name": "keel.bin"}),
     "list_versions": Sample("/v1/groups/boats/files/hull.bin/versions"),
     "revert_file": Sample("/v1/groups/boats/files/hull.bin/versions", {"version": 1}),
@@ -366,7 +367,7 @@ USER_ONLY_ROUTES = """
     logout change_password create_group delete_group accept_request promote_member demote_member set_role transfer_group
     kick_member leave_group update_group_settings list_join_requests request_join reject_all_requests withdraw_request
     reject_request create_invite list_invites revoke_invite
-    enter_group group_log remove_file rename_file
+    enter_group group_log remove_file rename_file set_file_editors
     remove_version put_replica accept_replica remove_replica list_assignments change_claims restore_file purge_file
     lift_ban list_unaware_peers remove_peer
 """

@@ -1,8 +1,7 @@
-"""The tracker cache stays small, and its costs do not grow with the number of files."""
+"""The tracker cache stays small, and evicts fairly."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,22 +17,6 @@ from peer.tracker.cache import TrackerCache
 
 def manifest_id(number: int) -> str:
     return f"{number:064x}"
-
-
-def file(name: str, number: int) -> t.FileView:
-    return t.FileView(
-        group="boats",
-        name=name,
-        kind="file",
-        size_bytes=1,
-        pieces=1,
-        piece_bytes=16_384,
-        manifest_id=manifest_id(number),
-        shared_by="ada",
-        shared_at="",
-        seeders=1,
-        leechers=0,
-    )
 
 
 def peer(name: str) -> t.SwarmPeer:
@@ -80,47 +63,13 @@ def test_departed_peer_is_still_tried_whatever_another_member_announces() -> Non
 
 
 def test_peers_of_replaced_versions_are_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peer.tracker.cache.FILES_MAX", 8)
+    monkeypatch.setattr("peer.tracker.cache.SWARMS_MAX", 8)
     cache = empty_cache()
     for version in range(100):
-        cache.put_file(file("log.tar", version))
         cache.set_peers("boats", manifest_id(version), [peer("ada"), peer("ben")])
     assert [cached.peer_id for cached in cache.peers("boats", manifest_id(99))] == ["ada", "ben"]
     known = [version for version in range(100) if cache.peers("no group", manifest_id(version))]
     assert known == list(range(92, 100))
-
-
-def test_the_cost_for_each_file_does_not_grow_with_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("peer.tracker.cache.FILES_MAX", 100)
-    cache, files = empty_cache(), [file(f"{number:04}", number) for number in range(1000)]
-    calls = 0
-
-    def count(*_: object) -> None:
-        nonlocal calls
-        calls += 1
-
-    sys.setprofile(count)
-    try:
-        cache.set_files("boats", files)
-        cache.remove_group("boats")
-    finally:
-        sys.setprofile(None)
-    assert calls < 20 * len(files)
-
-
-@pytest.mark.parametrize("is_listing", [False, True])
-def test_one_publisher_cannot_evict_the_files_of_others(
-    monkeypatch: pytest.MonkeyPatch, is_listing: bool
-) -> None:
-    monkeypatch.setattr("peer.tracker.cache.FILES_MAX", 4)
-    cache = empty_cache()
-    flood = [msgspec.structs.replace(file(f"junk{number}", number), shared_by="mal") for number in range(10)]
-    if is_listing:
-        cache.set_files("boats", [file("plan", 99), *flood])
-    else:
-        for view in (file("plan", 99), *flood):
-            cache.put_file(view)
-    assert {view.name for view in cache.files("boats")} == {"plan", "junk7", "junk8", "junk9"}
 
 
 def test_one_user_cannot_evict_the_seeders_of_others() -> None:
