@@ -156,6 +156,10 @@ class Arguments:
         numbers = [version.number for version in self.history()]
         return int(self.pick(numbers, numbers[-1:], range(4)))
 
+    def version_id(self) -> int:
+        version_ids = [version.revision for version in self.history()]
+        return int(self.pick(version_ids, version_ids[-1:], range(4)))
+
     def revision(self) -> int:
         """Return a revision. Epochs, file ids and run numbers are revisions too."""
         state = self.state
@@ -231,7 +235,8 @@ _SOURCES: Final[dict[str, Source]] = {
     "peer_id peer_ids": Arguments.peer_id,
     "name names new_name releases after": Arguments.name,
     "manifest_id": Arguments.manifest_id,
-    "version replaces": Arguments.version,
+    "version": Arguments.version,
+    "parent_id": Arguments.version_id,
     "epoch session_epoch after_revision seen_revision run later_run": Arguments.revision,
     "file_id first_file_id last_file_id": Arguments.revision,
     "secret_hash": Arguments.secret_hash,
