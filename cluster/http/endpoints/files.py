@@ -41,7 +41,7 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
     service.row_rate.admit(request)
     state = service.machine.state
     return [
-        replace(view, copies=copy_counter.count(view.name, row))
+        replace(view, copies=copy_counter.count(view.name, row, view.seeders))
         async for copy_counter, view in in_slices(service, request.group, views, payer=request)
         if (row := state.version(view.group, view.name, view.version)) is not None
     ]

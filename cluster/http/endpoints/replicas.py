@@ -33,8 +33,8 @@ ASSIGNMENT_ROWS_MAX: Final = 2_000
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
     copy_counter, state, name = service.copy_counter(args.group), service.machine.state, args.name
     version = find_version(state, args.group, name, args.version)
-    swarm = state.swarm_entries.rows(swarm_key(args.group, name, version.manifest_id))
-    service.row_rate.take(request, len(swarm))
+    key = swarm_key(args.group, name, version.manifest_id)
+    service.row_rate.take(request, len(state.swarm_entries.rows(key)))
     holders, cursor = paginate(
         service,
         request,
@@ -42,7 +42,8 @@ async def list_copies(service: Service, request: Request, args: t.ListCopies) ->
         key=lambda peer_id: (copy_counter.peer(peer_id).bound_revision, peer_id),
         view=lambda peer_id: copy_counter.holder_view(peer_id, name, version),
     )
-    return t.CopiesResponse(copies=copy_counter.count(name, version), holders=holders, next=cursor)
+    copies = copy_counter.count(name, version, state.swarm_count(key).seeders)
+    return t.CopiesResponse(copies=copies, holders=holders, next=cursor)
 
 
 @handler
