@@ -65,6 +65,7 @@ campaign: setup ## Run a long test: make campaign NAME=fuzz ARGS="--seed 13". Wi
 bench: $(VENV)/.test-tools ## Run the benchmarks (over 40 minutes; see docs/benchmarks.md). FULL=1 runs more rounds.
 	$(BIN)/python -m benchmarks.swarm $(if $(FULL),--full)
 	$(BIN)/python -m benchmarks.versions
+	$(BIN)/python -m benchmarks.two_way
 	$(BIN)/python -m benchmarks.reading
 	$(BIN)/python -m benchmarks.consensus $(if $(FULL),,--rounds 2 --trials 5)
 	$(BIN)/python -m benchmarks.commands

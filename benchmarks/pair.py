@@ -61,7 +61,7 @@ class Pair:
         run(self.receiver, "get", f"{GROUP}/{name}", "--output", str(self.arrivals), *options)
 
     def follow(self) -> None:
-        run(self.receiver, "sync", "add", GROUP, str(self.arrivals))
+        run(self.receiver, "sync", "add", GROUP, str(self.arrivals), "--mode", "receive-only")
 
     def counters(self) -> Counters:
         """Wait until the peers are idle, and return the counters. Work after a transfer counts towards its cost."""

@@ -28,11 +28,14 @@ from benchmarks import results
 from benchmarks.contenders.contender import Work
 from benchmarks.contenders.ssh import Rsync
 from benchmarks.pair import WAIT_SECONDS_MAX, Counters, check, started
+from peer.settings import DEFAULT_TIMINGS
 from testkit.network_namespaces import Unavailable
 from testkit.processes import ROOT, wait_until
 
 MB, MIB = 1_000_000, 1 << 20
-DEBOUNCE_SECONDS = 10.0  # How long the file watcher waits before it publishes a change.
+DEBOUNCE_SECONDS = (
+    DEFAULT_TIMINGS.settle_seconds
+)  # How long the file watcher waits before it publishes a change.
 WHEELS = ROOT / ".benchmarks" / "wheels"
 
 
@@ -230,7 +233,7 @@ def row_of(scenario: str, figure: Measurement) -> dict[str, Any]:
 
 
 def run_scenarios(module: str, about: str, scenarios: Scenarios) -> int:
-    """Parse the command line and run the selected scenarios. The reading benchmark uses this too."""
+    """Parse the command line and run the selected scenarios. Other benchmarks use this too."""
     parser = argparse.ArgumentParser(prog=f"python -m benchmarks.{module}", description=about.splitlines()[0])
     parser.add_argument("--only", default="", help=f"comma-separated subset of {','.join(scenarios)}")
     parser.add_argument("--scale", type=float, default=1.0)

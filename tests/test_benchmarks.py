@@ -58,6 +58,12 @@ def test_a_column_and_a_whole_file_are_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_two_way_sync_is_measured_beside_syncthing(tmp_path: Path) -> None:
+    output = output_of(tmp_path, "benchmarks.two_way --scale 0.01 --rounds 1 --keep=")
+    assert output.count("'verdict'") == 3
+
+
+@pytest.mark.long
 def test_the_same_peers_download_again(tmp_path: Path) -> None:
     assert "median" in output_of(tmp_path, "benchmarks.rounds --mib 1 --leechers 1 --rounds 2")
 

@@ -15,6 +15,7 @@ from typing import Any
 
 from benchmarks.contenders.contender import Contender, Run
 from testkit.network.ports import free_ports
+from testkit.network_namespaces import Host
 from testkit.processes import Process, wait_until
 
 _DISABLED_OPTIONS = (
@@ -37,24 +38,10 @@ class Syncthing(Contender):
         work = self.work
         hosts = [work.seeders[0], *work.leechers]
         self._homes = [work.folder / f"home-{number}" for number in range(len(hosts))]
-        urls = [
-            f"tcp://{host.address}:{port}" for host, port in zip(hosts, free_ports(len(hosts)), strict=True)
-        ]
-        ids = [_generate(home) for home in self._homes]
-        devices = "".join(
-            f'<device id="{device_id}"><address>{url}</address></device>'
-            for device_id, url in zip(ids, urls, strict=True)
-        )
         folders = [work.source.parent, *(target.parent for target in self.targets())]
-        for host, home, url, folder in zip(hosts, self._homes, urls, folders, strict=True):
-            (home / "config.xml").write_text(
-                f'<configuration version="36"><folder id="it" path="{folder}" type="sendonly" fsWatcherEnabled="false">'
-                f'{devices}</folder>{devices}<gui enabled="true"><address>{home}/api</address><apikey>key</apikey></gui>'
-                f"<options><listenAddress>{url}</listenAddress><urAccepted>-1</urAccepted><setLowPriority>false</setLowPriority>"
-                f"{''.join(f'<{name}>false</{name}>' for name in _DISABLED_OPTIONS)}</options></configuration>"
-            )
-            command = ["syncthing", "serve", f"--home={home}", "--no-browser", "--no-upgrade", "--no-restart"]
-            self.processes.append(Process(command, home / "log", prefix=host.prefix))
+        write_configs(self._homes, hosts, folders, 'type="sendonly" fsWatcherEnabled="false"')
+        for host, home in zip(hosts, self._homes, strict=True):
+            self.processes.append(serve(home, host))
             # Start the devices one by one, because simultaneous starts have stalled.
             self._wait(home, "globalBytes")
 
@@ -76,6 +63,32 @@ class Syncthing(Contender):
             return bool(status.get(field, 0) >= self.work.size_bytes and status["state"] == "idle")
 
         wait_until(has_all, self.work.seconds_max, f"Syncthing's {field}", self.processes)
+
+
+def write_configs(homes: list[Path], hosts: list[Host], folders: list[Path], folder_attributes: str) -> None:
+    """Configure a full mesh of devices that share one folder. `folder_attributes` are XML attributes of that folder."""
+    urls = [f"tcp://{host.address}:{port}" for host, port in zip(hosts, free_ports(len(hosts)), strict=True)]
+    devices = "".join(
+        f'<device id="{_generate(home)}"><address>{url}</address></device>'
+        for home, url in zip(homes, urls, strict=True)
+    )
+    for home, url, folder in zip(homes, urls, folders, strict=True):
+        (home / "config.xml").write_text(
+            f'<configuration version="36"><folder id="it" path="{folder}" {folder_attributes}>'
+            f'{devices}</folder>{devices}<gui enabled="true"><address>{home}/api</address><apikey>key</apikey></gui>'
+            f"<options><listenAddress>{url}</listenAddress><urAccepted>-1</urAccepted><setLowPriority>false</setLowPriority>"
+            f"{''.join(f'<{name}>false</{name}>' for name in _DISABLED_OPTIONS)}</options></configuration>"
+        )
+
+
+def serve(home: Path, host: Host) -> Process:
+    command = ["syncthing", "serve", f"--home={home}", "--no-browser", "--no-upgrade", "--no-restart"]
+    return Process(command, home / "log", prefix=host.prefix)
+
+
+def is_idle(home: Path) -> bool:
+    """Return whether a device has started, and is neither scanning nor downloading."""
+    return bool(_call_api(home, "db/status?folder=it").get("state") == "idle")
 
 
 def _generate(home: Path) -> str:
