@@ -14,8 +14,14 @@ from state_machine.schema.operations import ApiResponse, Done
 
 
 class CopyCount(Struct, frozen=True, kw_only=True):
-    """The devices that have all of a version: `all` of them, those that are `online`, and replicas that hold it (`kept`)
-    of those that should (`wanted`). It is `at_risk` unless two of them have been heard of within a day."""
+    """The number of devices that store a complete copy of a version.
+
+    - `all`: every such device, online or not.
+    - `online`: the devices that are online.
+    - `kept`: the devices that store the version as a replica.
+    - `wanted`: the number of replicas that should store it.
+    - `at_risk`: fewer than two of the devices were online within the last day.
+    """
 
     all: int
     online: int
@@ -25,96 +31,120 @@ class CopyCount(Struct, frozen=True, kw_only=True):
 
 
 class GroupView(Struct, frozen=True, kw_only=True):
+    """A group, as the caller sees it."""
+
     name: str
     owner: str
     members: int
-    role: ROLE | None  # the caller's; None when the caller is not a member
-    requested: bool = False  # the caller has asked to join
+    role: ROLE | None  # The caller's role, or None if the caller is not a member.
+    requested: bool = False  # The caller has a pending join request.
 
 
 class OwnPeerView(Struct, frozen=True, kw_only=True):
+    """One of the caller's own peers."""
+
     peer_id: str
-    since: str  # when it was bound to the user
+    since: str  # When the peer was bound to the user.
     running: bool
-    current: bool  # the request comes from the session of this peer
+    current: bool  # The request was sent with this peer's session.
     addresses: list[str]
-    name: str | None = None  # of its device; null until the peer signs in
-    copy_of: str | None = None  # the peer from whose home this one's was copied
-    added_by: str | None = None  # the id of the peer whose link added it, or added `added_through`
-    added_through: str | None = None  # the name of a removed device from which it came
+    name: str | None = None  # The device's name, or None until the peer signs in.
+    copy_of: str | None = None  # The id of the peer from whose home this peer's home was cloned.
+    added_by: str | None = (
+        None  # The id of the peer that invited this device, or that invited `added_through`.
+    )
+    added_through: str | None = None  # The name of the inviting device, if that device has been removed.
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
+    """A peer in the swarm of a version. It is a seeder if `complete` is true, and a leecher otherwise."""
+
     peer_id: str
     user: str
     addresses: list[str]
     complete: bool
     banned: bool = False
-    device: str = ""  # its name, in a sample, if `user` is an access key
+    device: str = ""  # The device's name. Set only in a swarm sample, and only if `user` is an access key.
 
 
 class BannedPeer(SwarmPeer, frozen=True, kw_only=True):
-    """`reporters` are the members whose reports caused the ban. Only admins see them."""
+    """A peer that was banned for sending corrupt pieces. Only admins see the `reporters` who caused the ban."""
 
     reporters: list[str] = []
 
 
 class UnconfirmedPeer(Struct, frozen=True, kw_only=True):
+    """A peer that has not acknowledged the latest revocation, and may therefore still accept revoked tokens."""
+
     peer_id: str
     user: str
     running: bool
 
 
 class DeviceView(Struct, frozen=True, kw_only=True):
-    """`machine` is the same for all peers on one device."""
+    """A peer and the device on which it runs. All peers on one device have the same `machine` id."""
 
     peer_id: str
     user: str
-    device: str  # its name
+    device: str  # The device's name.
     machine: str
     offline_since: str | None
 
 
 class HolderView(DeviceView, frozen=True, kw_only=True):
-    """A peer that has all of a version."""
+    """A peer that stores a complete copy of a version.
 
-    counts: bool  # false after a day of silence, while it is locked out, and in ban
-    kept: bool  # by a replica that counts
+    `counts` says whether the copy counts towards redundancy. It does not if the peer has been offline for a day,
+    can no longer sign in, or is banned. `kept` is true if the peer is a replica whose copy counts.
+    """
+
+    counts: bool
+    kept: bool
 
 
 class ReplicaView(DeviceView, frozen=True, kw_only=True):
-    """`counts` is false while it waits for an admin, after a day of silence, while it is locked out, and in ban."""
+    """A replica of a group.
+
+    `counts` says whether the replica counts towards redundancy. It does not until an admin has `accepted` it, nor
+    if the peer has been offline for a day, can no longer sign in, or is banned.
+    """
 
     accepted: bool
     counts: bool
-    full: bool
-    files: int  # that it has claimed
+    full: bool  # The replica has reached its quota.
+    files: int  # The number of files that are assigned to the replica.
 
 
 class SyncStatusView(DeviceView, frozen=True, kw_only=True):
-    """`why` is the follower's own text."""
+    """The state of one version on a syncing device. `why` is free text that the device itself reported."""
 
     sync_status: Literal["done", "fetching", "failed", "unwanted", "off"]
     why: str
 
 
 class MemberView(Struct, frozen=True, kw_only=True):
+    """A member of a group."""
+
     user: str
     role: ROLE
     since: str
 
 
 class JoinRequestView(Struct, frozen=True, kw_only=True):
+    """A pending request to join a group."""
+
     user: str
     requested_at: str
-    role: Literal["member", "reader"]  # the highest role with which the request can be accepted
+    role: Literal["member", "reader"]  # The highest role with which the request can be accepted.
 
 
 class LogView(Struct, frozen=True, kw_only=True):
+    """An entry in a group's audit log."""
+
     revision: int
     at: str
     actor: str
-    action: str  # a code, like kick or create_key
+    action: str  # A code, such as "kick" or "create_key".
     parameters: dict[str, str | int | bool]
 
 
