@@ -60,7 +60,7 @@ class MaliciousSeeder:
         return web.Response(status=204)
 
     def _corrupt_piece(self, index: int) -> web.Response:
-        start, end = self.manifest.stretch(index)
+        start, end = self.manifest.piece_range(index)
         table = msgspec.msgpack.encode([(start, end)])
         body = os.urandom(end - start) + table + len(table).to_bytes(4)
         return web.Response(body=body, headers={"Trimaran-Piece": str(index)})

@@ -129,7 +129,7 @@ def test_a_home_belongs_to_two_clusters(
 
 def test_invite_can_be_passed_on_stdin(invite_to_crew: str, tmp_path: Path) -> None:
     done = Person(tmp_path / "home").run("join", "--json", "--name", "cia", stdin=invite_to_crew[:-9] + "\n")
-    assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "That is not a whole link.")
+    assert (done.returncode, json.loads(done.stderr)["error"]["message"]) == (2, "The link is incomplete.")
 
 
 def test_invites_are_listed_and_revoked_without_their_secrets(ana: Person, invite_to_crew: str) -> None:
