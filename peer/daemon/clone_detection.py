@@ -4,6 +4,15 @@ Each run of a daemon claims its device key at the trackers and receives an incre
 token. Every announce response contains the latest number. A daemon that sees a later number than its own is evidently
 still alive, so it reclaims the key. The later run sees the reclaim, and concludes that it is the clone. After a
 restart, a move or a restore from backup, the earlier run is dead and nothing reclaims the key.
+
+A *home* is the directory with a device's private key and login, so a copy of it (a cloned disk or virtual
+machine) impersonates the original. A run number is the cluster revision at which the claim was committed,
+which is why it can be compared with a response's `revision`. In an announce response, `run` owns the key now,
+and the runs after it, up to and including `copy_run`, are known clones.
+
+The clone stages its new key, certificate and login in `Home.next_identity`. The login file is written last,
+because its presence commits the switch. A home that is logged in with an *access key* (a group's credential
+for unattended devices) reuses that key. A person's home issues a device invite to itself.
 """
 
 from __future__ import annotations
@@ -48,14 +57,16 @@ class CloneDetector:
         self._host = host
         self._run = 0  # This run's number, or 0 before the first claim.
         self._addresses: list[str] = []  # This peer's addresses at the time of the claim.
-        self._is_copy = False  # Whether this process has found that the home is a clone.
+        self._is_clone = False  # Whether this process has found that the home is a clone.
         self._task: asyncio.Task[None] | None = None
 
     def announced(self, answer: t.AnnounceResponse) -> None:
+        """Start a check of an announce response, unless one is running or the daemon has nothing to serve."""
         session = self._host.open_session
         if session is None or session.is_closing:
             return
-        if not session.is_serving and not (self._host.is_on_demand and session.has_work()):
+        keeps_running = session.is_serving or (self._host.is_on_demand and session.has_work())
+        if not keeps_running:
             return
         # A skipped response is harmless, because the next one repeats the information.
         if self._task is None or self._task.done():
@@ -71,7 +82,7 @@ class CloneDetector:
             log.warning("the check for a cloned home failed and will be retried: %s", error)
 
     async def _check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
-        if self._is_copy:  # The trackers may detect the duplicate node only later.
+        if self._is_clone:  # The trackers may detect the duplicate node only later.
             await set_aside_if_it_runs_twice(self._host.home.folder)
         if answer.revision < self._run or session.engine is None:
             return  # The tracker has not applied this run's claim yet.
@@ -86,7 +97,7 @@ class CloneDetector:
         elif 0 < self._run < answer.run:
             log.warning("a clone of this home is also running")
             await account.trackers.claim_run(peer_id, run=self._run, later_run=answer.run)
-        else:
+        else:  # This is the first claim, or the addresses have changed, or the trackers have lost the claim.
             self._run = (await account.trackers.claim_run(peer_id)).run
             self._addresses = addresses
 
@@ -94,7 +105,7 @@ class CloneDetector:
         """Register as a new device, and replace the key, password and session that were cloned from the original."""
         log.warning("this home is a clone of a running home, and is getting its own key")
         home = self._host.home
-        self._is_copy = True
+        self._is_clone = True
         await set_aside_if_it_runs_twice(home.folder)
         staging = home.next_identity
         login, certificate_pem = await self._register_new_device(session, account)
@@ -103,7 +114,7 @@ class CloneDetector:
         await asyncio.to_thread(
             write_durably, staging / SESSION_FILE, msgspec.json.encode(sign_in), mode=0o600
         )
-        self._run = 0
+        self._run = 0  # The new key has not been claimed yet.
         await session.use_next_identity()
 
     async def _register_new_device(

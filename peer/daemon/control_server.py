@@ -3,6 +3,11 @@
 Each connection carries one call as length-prefixed MessagePack. The server sends `Accepted`, any number of `Event`
 and `Data` messages, and then a `Result` or a `Failure`. A client cancels its call by closing the connection. The only
 access control is the socket's file mode, 0600.
+
+A *home* is the directory with one device's keys, settings and database, and has at most one daemon. `Host` is
+the daemon as RPC handlers see it. Each call carries the caller's options, which `Host.adopt` merges into the
+daemon's, and a build id: client and daemon must be the same build. `EXIT` skips that check, so that an
+upgraded client can stop an old daemon.
 """
 
 from __future__ import annotations
@@ -47,7 +52,10 @@ ANSWER_SECONDS_MAX: Final = 0.2  # How long a stopping server waits for running 
 
 
 class ControlServer:
-    """Dispatches calls to the handlers of `host`. `on_exit_request(if_idle)` handles `EXIT`. For the event loop only."""
+    """Dispatches calls to the handlers of `host`. For the event loop only.
+
+    `on_exit_request(if_idle)` handles `EXIT`, and returns whether the daemon will exit.
+    """
 
     def __init__(self, host: Host, on_exit_request: Callable[[bool], bool]) -> None:
         self._host = host
@@ -175,4 +183,5 @@ async def _wait_for_end(reader: asyncio.StreamReader) -> None:
 
 
 def failure_of(error: TrimaranError) -> Failure:
+    """Convert an error to the message that reports it to a client."""
     return Failure(**asdict(ErrorDocument.of(error)), exit_code=error.exit_code)

@@ -3,6 +3,17 @@
 A daemon runs the control socket, the web UI, the engine and the home's tracker, and holds the home's lock throughout.
 It accepts calls even without an account or a cluster. An on-demand daemon is spawned by a client and exits when idle,
 unless `start` has made it persistent. A foreground daemon runs until it is signalled.
+
+- The *home* is the directory with the device's keys, settings and database. It may contain an embedded
+  tracker, a Raft node that the daemon runs as a child process.
+- The *engine* transfers files for the logged-in user. `LocalSession` is the open home that owns the engine,
+  and is unrelated to the login session that the trackers issue.
+- An *access key* is a group's credential for unattended devices. It logs in as a pseudo-user (`is_key_user`).
+- Two marker files in the home outlive the process. `is_kept_running` tests the one that exists between
+  `start` and `stop`. `RESUME` exists if an on-demand daemon started its engine and did not exit idle.
+
+The base class `Host` documents `serve`, `resume`, `run_tracker` and `open_page`, and `SessionEvents` the
+callbacks.
 """
 
 from __future__ import annotations
@@ -56,15 +67,16 @@ class Daemon(Host):
     def __init__(self, options: HomeOptions, *, is_on_demand: bool = False) -> None:
         super().__init__(options, is_on_demand=is_on_demand)
         self.control = ControlServer(self, self._on_exit_request)
-        self.page = WebUiServer(self)
+        self.page = WebUiServer(self)  # The web UI.
         self.on_note: Callable[[str], None] = lambda text: print(text, file=sys.stderr)
-        self._copy_check = CloneDetector(self)
+        self._clone_detector = CloneDetector(self)
         self._signing_in: asyncio.Task[None] | None = None
         self._sign_in_at = 0.0  # The earliest `time.monotonic()` of the next automatic login.
         self._watching_groups: asyncio.Task[None] | None = None
         self._requests_changed = asyncio.Event()
         self._tracker = AsyncExitStack()
-        self._tracker_maps_port: bool | None = None  # None while the tracker is not running.
+        # The `map_port` setting with which the embedded tracker runs, or None while it is not running.
+        self._tracker_maps_port: bool | None = None
         self._starting = asyncio.Lock()
         self._must_exit = asyncio.Event()
         self._exit_error: TrimaranError | None = None
@@ -89,11 +101,12 @@ class Daemon(Host):
             await self.reconfigure(caller)
         elif set(caller.tracker_urls) <= {*own.tracker_urls, *discovered_trackers(home, own.tracker_urls)}:
             return
-        elif not own.trackers:
+        elif not own.trackers:  # The daemon has no cluster yet, and takes the caller's.
             await self.reconfigure(
                 replace(own, trackers=caller.trackers, ca=caller.ca, insecure=caller.insecure)
             )
         elif options_of_home(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
+            # The caller knows new addresses of the home's own cluster.
             urls = dict.fromkeys([*caller.tracker_urls, *own.tracker_urls])
             await self.reconfigure(replace(own, trackers=",".join(urls)))
         else:
@@ -173,6 +186,7 @@ class Daemon(Host):
             raise self._exit_error
 
     def _on_exit_request(self, if_idle: bool) -> bool:
+        """Begin to exit, and return whether so. Only an on-demand daemon exits on request."""
         if not self.is_on_demand or (if_idle and not self._is_idle()):
             return False
         if if_idle and self.running_engine is not None:
@@ -183,7 +197,7 @@ class Daemon(Host):
     def _is_idle(self) -> bool:
         is_used = self.control.calls or self.page.has_tabs or time.monotonic() < self.needed_until
         has_work = self.open_session is not None and self.open_session.has_work()
-        # The other members need the tracker even while its owner is logged out.
+        # The other members need the embedded tracker even while this home's user is logged out.
         keeps_tracker = self._tracker_maps_port is not None and is_kept_running(self.home.folder)
         return not (is_used or has_work or keeps_tracker or self.is_persistent)
 
@@ -193,7 +207,7 @@ class Daemon(Host):
 
     async def closing(self) -> None:
         await cancel_and_wait(self._signing_in, self._watching_groups)
-        await self._copy_check.stop()
+        await self._clone_detector.stop()
         await self.control.stop()
         await self.page.stop()
 
@@ -208,7 +222,7 @@ class Daemon(Host):
     # --- events of the session ------------------------------------------------------------------
 
     def announced(self, answer: AnnounceResponse) -> None:
-        self._copy_check.announced(answer)
+        self._clone_detector.announced(answer)
 
     def join_requests_changed(self) -> None:
         self._requests_changed.set()

@@ -2,6 +2,10 @@
 
 The process reads `HomeOptions` as JSON from stdin. Once it accepts calls or fails to start, it writes a `Result` or a
 `Failure` as JSON to stdout, and closes stdout.
+
+A *home* is the directory with one device's keys, settings and database. Its lock admits one daemon, so
+several clients may safely spawn one at the same time. The daemon exits when it is idle, unless `trimaran
+start` keeps it running.
 """
 
 from __future__ import annotations
@@ -51,6 +55,7 @@ async def _run(options: HomeOptions) -> None:
 
 
 def _report(outcome: Result | Failure) -> None:
+    """Send the outcome of the start to the client, and close the pipe. Later reports go to /dev/null."""
     with suppress(BrokenPipeError):  # The client has been killed.
         os.write(1, msgspec.json.encode(outcome))
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
