@@ -4,6 +4,10 @@ The clone's data folder is renamed ("set aside"), never deleted, so that the hom
 happens only when a tracker confirms that the node runs elsewhere, because the home may hold the cluster's only node.
 If both copies start at the same time, the check before the start misses the duplicate. The Raft layer then detects
 it, and keeps both from participating until one is set aside.
+
+A *home* is the directory with a device's keys and settings. It can contain the data folder of an embedded
+tracker, a Raft node that the daemon runs as a child process. Copying the home (a cloned disk or virtual
+machine) therefore copies the node's identity and log.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ ANSWER_SECONDS_MAX: Final = 2.0
 
 
 def set_aside_folder(home: Path) -> Path:
+    """Return where a cloned tracker's data folder is moved to. Later copies get "-next" appended."""
     return home / "tracker-copy"
 
 
@@ -78,8 +83,9 @@ def _open_lock(config: NodeConfig) -> TextIO:
 
 
 def _known_urls(config: NodeConfig) -> set[str]:
-    noted = config.folder.trackers
-    return {config.http, *(noted.read_text().split() if noted.exists() else ())}
+    """Return the node's own last URL, and the member URLs that it saved while it ran."""
+    saved_urls = config.folder.trackers
+    return {config.http, *(saved_urls.read_text().split() if saved_urls.exists() else ())}
 
 
 async def _ask(config: NodeConfig, urls: set[str]) -> list[StatusResponse]:

@@ -5,6 +5,12 @@ it to an existing cluster. The daemon runs the node in a child process, and rest
 
 The node tracks changes of the device's addresses itself. With `--map-port`, it also gets an external address through
 port forwarding on the router.
+
+The *home* is the directory with the device's keys and settings. A tracker is a Raft node that also stores the
+cluster's accounts and groups. The daemon and the node communicate through files in the node's data folder
+(`DataFolder`): the daemon writes `owner`, `outside` and `device`, and the node touches `reached` when a
+member contacts it. The *owner* is the user on whose device the node runs, and the *founder* is the node that
+created the cluster.
 """
 
 from __future__ import annotations
@@ -46,9 +52,9 @@ from trimaran.settings import HomeOptions
 log = logging.getLogger("trimaran.background")
 
 FIRST_PORT = 7000
-FOLDER_NOTE = "tracker-folder"
+FOLDER_NOTE = "tracker-folder"  # A file in the home that contains the path of a node's data folder.
 RESTART_SECONDS = 1.0
-ORPHAN_SECONDS_MAX = 10.0
+ORPHAN_SECONDS_MAX = 10.0  # How long to wait for the tracker of a killed daemon to release its lock.
 SILENCE = timedelta(minutes=2)  # An online peer contacts its tracker several times a minute.
 
 
@@ -154,7 +160,7 @@ def tracker_report(home: Path, *, is_alone: bool) -> str:
         sentences.append(
             f"It was moved from another device, so it does not contact members. If the move is permanent, send a member a new invite: {command_line('invite create', 'GROUP')}"
         )
-    elif folder.outside_url() == "":
+    elif folder.outside_url() == "":  # The router was asked and provided no port. None means not asked.
         sentences.append("The router forwards no port to it, so invites work only in this network.")
     elif is_alone and last is not None and datetime.now(UTC) - last > SILENCE:
         sentences.append(
@@ -164,9 +170,11 @@ def tracker_report(home: Path, *, is_alone: bool) -> str:
 
 
 def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
-    """Record the tracker's owner, which closes it to open registration.
+    """Write the file from which the node reports its owner to the cluster. The first such claim makes
+    registration invite-only.
 
-    At a founder's first start, the account does not exist yet, so its saved password serves as the account invite.
+    At a founder's first start, the account does not exist yet, so its saved password serves as the account
+    invite.
     """
     if config.folder.owner.exists():
         return
@@ -176,7 +184,7 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
         invite_hash = hash_of(account.password) if is_founder else None
     if user is None:
         raise not_signed_in()
-    claim = ClaimTracker(config.node_id, user, is_founder, invite_hash)
+    claim = ClaimTracker(node_id=config.node_id, user=user, is_founder=is_founder, invite_hash=invite_hash)
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
 
@@ -194,9 +202,9 @@ async def _start(home: Path) -> LocalCluster:
     """Start the home's tracker. Wait for a quorum only in a single-node cluster, because other nodes may be offline."""
     config = load_config(tracker_folder(home), environment={})
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
-    noted = config.folder.trackers  # This file lists the URLs of the current members.
+    member_urls = config.folder.trackers  # This file lists the URLs of the current members.
     is_alone = first_members == {config.node_id} and (
-        not noted.exists() or len(noted.read_text().split()) < 2
+        not member_urls.exists() or len(member_urls.read_text().split()) < 2
     )
     _write_claim(home, config, is_founder=first_members == {config.node_id})
     _note_device(config.folder)
@@ -234,7 +242,7 @@ async def _forwarded_port(home: Path) -> AsyncIterator[None]:
     config = load_config(tracker_folder(home), environment={})
 
     def note(address: str) -> None:
-        url = address and f"https://{address}"
+        url = f"https://{address}" if address else ""  # An empty file records that there is no mapping.
         with suppress(OSError):  # If the disk is full, the next renewal tries again.
             if url != config.folder.outside_url():
                 write_durably(config.folder.outside, url.encode())
