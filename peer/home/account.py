@@ -1,7 +1,11 @@
 """`Account`: the logged-in user together with an authenticated tracker client.
 
-RPC handlers get an account from their `Host`, which uses the running engine's client or else `signed_in`. Nothing
-here needs the home's lock.
+The trackers store accounts and groups. A login returns a *session* token, which is saved in the *home* (the
+directory with the device's keys, settings and database) and authenticates every later request.
+
+RPC handlers should use `Host.account`, which reuses the connections of a running daemon and converts tracker
+errors. `signed_in` opens a new client for any home, and leaves `TrackerError` to the caller. Nothing here
+needs the home's lock.
 """
 
 from __future__ import annotations
@@ -27,6 +31,8 @@ A = TypeVar("A")
 
 @dataclass(frozen=True, slots=True)
 class Account:
+    """A user name, and a tracker client that sends this user's session with each request."""
+
     user: str
     trackers: TrackerClient
     ca: Path | None  # The certificate of the cluster's CA.
@@ -66,7 +72,10 @@ async def signed_in(options: HomeOptions) -> AsyncIterator[Account]:
 async def tracker_client(
     options: HomeOptions, *, certificate: tuple[Path, Path] | None = None
 ) -> AsyncIterator[TrackerClient]:
-    """Yield a tracker client without a session. `certificate` is an operator's certificate file and key file."""
+    """Yield a tracker client without a session.
+
+    `certificate` is the certificate file and key file of an operator, who administers the cluster itself.
+    """
     settings = peer_settings(options)
     async with TrackerClient(
         settings.trackers,

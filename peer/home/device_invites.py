@@ -1,4 +1,9 @@
-"""Builds the request with which a new device, or a cloned home, redeems a device invite."""
+"""Builds the request with which a new device, or a cloned home, redeems a device invite.
+
+A *device invite* is a one-time secret that adds a device to an existing account. The new device chooses a
+random password of its own, so it never learns the account's password and can be revoked alone. The trackers
+receive only a fast hash of that password, so it must have at least 128 random bits.
+"""
 
 from __future__ import annotations
 

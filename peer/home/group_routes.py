@@ -1,4 +1,10 @@
-"""Records which group names belong to the home of a secondary cluster. Clients route calls by these names."""
+"""Records which group names refer to a secondary cluster. Clients route calls by these names.
+
+A *home* (the directory with a device's keys and settings) belongs to one tracker cluster. For each further
+cluster that the user joins, the primary home contains a nested home with its own daemon. `GROUPS_FILE` in a
+nested home lists the group names that it serves. All other names go to the primary home, which has no such
+file. A wrong entry would share files with another cluster's group of the same name.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +17,11 @@ from trimaran.home import GROUPS_FILE, groups_of
 
 
 def add_group_route(home: Path, group: str) -> None:
+    """Route a group name to the nested home `home`. Blocks. Raises `OSError`."""
     write_durably(home / GROUPS_FILE, msgspec.json.encode(sorted({*groups_of(home), group})))
 
 
 def forget_group(home: Path, group: str) -> None:
+    """Remove a group name from the routes to `home`, if it is there. Blocks. Raises `OSError`."""
     if group in (groups := groups_of(home)):
         write_durably(home / GROUPS_FILE, msgspec.json.encode([name for name in groups if name != group]))

@@ -14,6 +14,10 @@
     HOME/background.log     the standard error of an on-demand daemon
 
 Of these files, other local users can read only the certificate, whatever the mode of the folder.
+
+A *home* is the directory with the persistent state of one device, for one user in one tracker cluster. The
+user is either a person or an *access key*, a group's credential for unattended devices that acts as a
+pseudo-user (`is_key_user`). In this module, the *owner* of a home is that user, not the owner of a group.
 """
 
 from __future__ import annotations
@@ -63,7 +67,7 @@ class Home:
         self.next_identity = self.folder / "next-identity"
         self.state_file = self.folder / STATE_FILE
         self.manifests = self.folder / "manifests"
-        self._lock: int | None = None
+        self._lock: int | None = None  # The descriptor of the lock file, while it is locked.
         self._lock_count = 0
         try:
             # The user may have chosen an existing folder, so its mode is left unchanged.
@@ -102,6 +106,7 @@ class Home:
             unfinished.unlink(missing_ok=True)
 
     def unlock(self) -> None:
+        """Undo one call of `lock`. The last one releases the lock."""
         self._lock_count -= 1
         if self._lock is not None and not self._lock_count:
             os.close(self._lock)
@@ -191,7 +196,7 @@ def check_kind_of_home(home: Path, user: str) -> None:
     owner = user_of_home(home)
     if owner is not None:
         is_mixed = is_key_user(owner) != is_key_user(user)
-    else:
+    else:  # No login has completed, but a person may have begun to set up the home.
         has_account = any((home / name).exists() for name in (ACCOUNT_FILE, SESSION_FILE))
         is_mixed = is_key_user(user) and (has_account or has_tracker(home))
     if is_mixed:
@@ -216,6 +221,7 @@ def user_of_home(home: Path) -> str | None:
 
 
 def load_cluster(home: Path) -> HomeCluster | None:
+    """Return the content of `cluster.json`, or None if it is missing or corrupt. Blocks."""
     try:
         return msgspec.json.decode((home / _CLUSTER_FILE).read_bytes(), type=HomeCluster)
     except (OSError, msgspec.DecodeError):

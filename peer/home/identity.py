@@ -2,6 +2,13 @@
 
 `Identity` stores all three in the home, builds the engine's mutual TLS contexts, and computes when a renewal is due.
 The tracker agent requests the renewals. The peer id is derived from the public key.
+
+The *home* is the directory with the device's persistent state. The certificate, issued by the trackers,
+authenticates the device to other peers. The login (`SignIn`) holds the *session* token, which authenticates
+the user to the trackers. One tracker request renews both, so they share `renewal_in_seconds`. With
+`insecure`, there is no TLS and no certificate.
+
+A home that turns out to be a clone of another stages a new identity in `Home.next_identity`.
 """
 
 from __future__ import annotations

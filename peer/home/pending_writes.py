@@ -3,6 +3,10 @@
 `PendingWrites.once` saves a write's key in the state database until the outcome is known. If the user repeats a
 command after a crash or a timeout, the write reuses the key, and the trackers return the original response instead of
 applying the write again.
+
+This relies on the trackers' idempotency cache, which stores each write's result under its key. An error's
+`outcome` is "definite" if the write is known to have had no effect. Only then, or after a success, is the key
+deleted ("settled").
 """
 
 from __future__ import annotations
@@ -59,12 +63,15 @@ class PendingWrites:
 
     def _saved_key(self, intent: str, body: bytes) -> str | None:
         pending = self._database.pending(intent)
-        if pending is None or pending[1] != body:
+        if pending is None:
+            return None
+        key, saved_body = pending
+        if saved_body != body:
             return None
         # A UUIDv7 starts with a 48-bit Unix time in milliseconds (RFC 9562).
-        created_ms = uuid.UUID(pending[0]).int >> 80
+        created_ms = uuid.UUID(key).int >> 80
         age_seconds = time.time_ns() / 1e9 - created_ms / 1e3
-        return pending[0] if age_seconds < KEY_SECONDS_MAX else None
+        return key if age_seconds < KEY_SECONDS_MAX else None
 
     async def _write(self, intent: str, key: str, write: Callable[[str], Awaitable[A]]) -> A:
         try:

@@ -3,6 +3,10 @@
 The password is one of three things: a random account password that `start` or `join` generated, a password for this
 device only from a device invite, or an access key. `trimaran passwd` sets a password that the user chooses, and
 deletes the file.
+
+`HOME` is the directory with the device's keys and settings. A *device invite* adds a device to an existing
+account, and an *access key* is a group's credential for devices without an account. The file may hold the
+only copy of a password. Callers must send it only to the home's own cluster.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ def generate_credentials(home: Path, user: str) -> SavedCredentials:
 
 
 def save_credentials(home: Path, account: SavedCredentials) -> None:
+    """Write the credentials durably, replacing any earlier ones. Blocks. Raises `OSError`."""
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_durably(home / ACCOUNT_FILE, msgspec.json.encode(account), mode=0o600)
 
@@ -56,17 +61,17 @@ async def sign_in_if_needed(
 ) -> None:
     """Log in with the saved credentials if the home has never logged in, or if its session has expired.
 
-    Only the first login registers the account, so a deleted user stays deleted. A user who logged out stays logged
-    out.
+    The callbacks are `login(user, password)` and `register(user, password, invite)`. Only the first login
+    registers the account, so a deleted user stays deleted. A user who logged out stays logged out.
     """
     account, sign_in = saved_credentials(home), load_sign_in(home)
     if account is None:
         return
     if sign_in is None:
-        if has_signed_in(home):
+        if has_signed_in(home):  # There was a login and it is gone, so the user has logged out.
             return
     elif not sign_in.expires_at or datetime.fromisoformat(sign_in.expires_at) > datetime.now(UTC):
-        return
+        return  # The session is still valid. An empty `expires_at` means that it never expires.
     try:
         await login(account.user, account.password)
     except TrimaranError as error:

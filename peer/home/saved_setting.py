@@ -2,6 +2,9 @@
 
 The tracker cache, the saved tokens and the sync state use it. Changes are coalesced, and a write that fails on a full
 disk is retried later.
+
+The state database is the device's SQLite file, and a *setting* is one named blob in it. A crash loses the
+changes since the last write, so call `save` where a change must be durable, and at shutdown.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Writes a home's settings file, `config.toml`, preserving the user's formatting and comments."""
+"""Writes a home's settings file, `config.toml`, preserving the user's formatting and comments.
+
+A *home* is the directory with one device's keys and settings. `HomeOptions` are the settings in effect, which
+flags and environment variables may override. A home belongs to one tracker cluster, identified by its CA
+certificate. Three functions save tracker addresses: `save_trackers` only the first time, `replace_trackers`
+only later and without checking the cluster, and `save_new_addresses` after checking that the cluster is the
+same.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +45,9 @@ def save_trackers(options: HomeOptions) -> Path | None:
     """
     if not options.tracker_urls or "trackers" in saved_settings(options.home_folder):
         return None
-    ca, kept = options.ca_file, saved_ca_path(options.home_folder)
-    if ca is not None and ca != kept:
-        write_durably(kept, ca.read_bytes())
+    ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
+    if ca is not None and ca != saved_ca:
+        write_durably(saved_ca, ca.read_bytes())
     insecure = {"insecure": True} if options.insecure else {}
     return save_settings(options.home_folder, trackers=list(options.tracker_urls), **insecure)
 
@@ -54,8 +61,8 @@ def replace_trackers(options: HomeOptions) -> None:
 def save_new_addresses(options: HomeOptions) -> bool:
     """Add the addresses in `options` to the settings file if they are new and have the same CA. Return whether so."""
     saved = options_of_home(options.home_folder).tracker_urls
-    ca, kept = options.ca_file, saved_ca_path(options.home_folder)
-    is_same_cluster = ca is not None and kept.exists() and ca.read_bytes() == kept.read_bytes()
+    ca, saved_ca = options.ca_file, saved_ca_path(options.home_folder)
+    is_same_cluster = ca is not None and saved_ca.exists() and ca.read_bytes() == saved_ca.read_bytes()
     if not is_same_cluster or set(options.tracker_urls) <= set(saved):
         return False
     replace_trackers(replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, *saved]))))
