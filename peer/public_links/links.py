@@ -9,6 +9,11 @@ value that the trackers return for the file and that changes on revocation. Afte
 served only once the trackers have confirmed its grant.
 
 RPC handlers create, list and revoke links, and `PublicLinkServer` looks up the link of each request.
+
+The *home* is the directory with this device's state. A *share* is a named file or folder in a group, and its
+manifest id identifies one version. The *catalog* tracks the working copies of shares on this device. The
+grant also depends on the creator's login session, so a new login invalidates the links. A group's *token* is
+the trackers' signed, expiring proof of membership.
 """
 
 from __future__ import annotations
@@ -135,6 +140,7 @@ class PublicLinks:
         None can be temporary, for example while the grant is unconfirmed.
         """
         credentials, catalog = self._context.agent.credentials, self._context.catalog
+        # The id is unknown only without a token, which is rejected below.
         group = GroupKey(link.group, credentials.group_id(link.group) or 0)
         if self._links.get(link.secret) is not link or self._is_revoked(link):
             return None
@@ -154,6 +160,7 @@ class PublicLinks:
             or link.made_by != self._context.signed_in_as
             or self._context.agent.credentials.session_error is not None
             or link.group in catalog.lost_groups
+            # No working copy of the share still offers or holds the version.
             or not any(
                 catalog.knows((copy.group, link.manifest_id))
                 or (copy.version and copy.version.manifest_id == link.manifest_id)

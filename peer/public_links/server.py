@@ -8,6 +8,11 @@ The file URLs follow the web seed layout (BEP 19), and support range and conditi
 The server has its own port, separate from the peer protocol. It starts when the first link is created, or
 with the daemon if there are saved links. `PublicLinks` authorizes every request, and a running transfer is
 aborted as soon as its link may no longer be served.
+
+A *public link* is a secret URL for one version of a group's file or folder. `PublicLinks.find` returns None
+for a link that is permanently invalid (404), and `served` returns None for one that may only be suspended
+(503). The version's *manifest* lists its files. The data comes from the user's own files, which can change at
+any time, so it must be read through the store, which verifies hashes.
 """
 
 from __future__ import annotations
