@@ -35,7 +35,8 @@ class PortMapping:
         self._port = port
         self._on_address = on_address
         self._mapping: Mapping | None = None
-        self._protocol: Callable[[int, int, int], Mapping] = nat_pmp  # The protocol that created `_mapping`.
+        # The protocol that created `_mapping`. Its arguments are (port, external port, lease seconds).
+        self._protocol: Callable[[int, int, int], Mapping] = nat_pmp
         self.report = ""  # The result of the last attempt, shown to the user.
 
     async def renew(self) -> None:
@@ -76,5 +77,5 @@ class PortMapping:
     async def close(self) -> None:
         """Remove the mapping, ignoring errors."""
         if self._mapping is not None:
-            with suppress(OSError):
+            with suppress(OSError):  # A lease of 0 seconds removes a mapping.
                 await asyncio.to_thread(self._protocol, self._port, self._mapping.port, 0)

@@ -35,6 +35,7 @@ def nat_pmp(port: int, external_port: int, seconds: int) -> Mapping:
     """Request a mapping by NAT-PMP. The router may assign a different external port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
         router.connect((_gateway(), _NAT_PMP_PORT))
+        # Opcode 0 asks for the external address, and opcode 2 maps a TCP port.
         (host,) = _nat_pmp_request(router, bytes(2), "4s")
         request = struct.pack("!xB2xHHI", 2, port, external_port if seconds else 0, seconds)
         return Mapping(socket.inet_ntoa(host), *_nat_pmp_request(router, request, "2xHI"))
@@ -51,7 +52,7 @@ def _nat_pmp_request(router: socket.socket, request: bytes, fields: str) -> list
             operation, result, *values = struct.unpack(f"!xBH4x{fields}", router.recv(64))
             if result:
                 raise OSError(f"it rejected NAT-PMP with code {result}")
-            if operation == 128 + request[1]:
+            if operation == 128 + request[1]:  # A response's opcode is that of its request plus 128.
                 return values
     raise OSError("it does not answer NAT-PMP")
 
@@ -67,6 +68,7 @@ def _gateway() -> str:
     elif found := re.search(
         r"^\S+\t0{8}\t(?!0{8})(\w{8})", Path("/proc/net/route").read_text(), re.MULTILINE
     ):
+        # The columns are interface, destination (0 for the default route) and gateway, in hexadecimal.
         return socket.inet_ntoa(struct.pack("=I", int(found[1], 16)))
     raise OSError("this device has no default gateway")
 
