@@ -1,6 +1,11 @@
 """The RPC dispatcher, which validates a decoded call from a client or the web UI and runs its handler.
 
 Importing this module imports every handler module, and so registers the handlers.
+
+`RPC_METHODS` holds the client library's declarations, which supply parameter names and defaults. The
+handler's annotations supply the types. A parameter named `on_*` is a callback, whose calls are streamed to
+the client. The dispatcher does no access control: the control socket is private to the OS user, and the web
+UI applies its own restrictions before it calls `dispatch`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Converts any exception into the `TrimaranError` that the user sees, with its message, hint and exit code.
 
 The RPC dispatcher and the CLI both use `user_error`. An unexpected exception is written to a crash log.
+
+`home` is the directory with the device's keys and settings. The CLI also creates and runs tracker nodes, so
+their exceptions are converted here too. An error's `outcome` is "indefinite" if the operation may have taken
+effect.
 """
 
 from __future__ import annotations
@@ -41,14 +45,14 @@ def user_error(error: BaseException, home: Path) -> TrimaranError:
         return translate_tracker_error(error)
     if isinstance(error, UnicodeEncodeError):  # An argument could not be encoded for a tracker or a peer.
         return not_utf8(error)
-    if (of_node := _of_tracker_node(error)) is not None:
-        return of_node
+    if (node_error := _tracker_node_error(error)) is not None:
+        return node_error
     if isinstance(error, OSError) and (known := translate_system_error(error)) is not None:
         return known
     return _crashed(error, home)
 
 
-def _of_tracker_node(error: BaseException) -> TrimaranError | None:
+def _tracker_node_error(error: BaseException) -> TrimaranError | None:
     """Convert an exception from creating, joining or running a tracker node. Return None for any other exception."""
     message = sentence(str(error))
     if isinstance(error, CertificateError):

@@ -1,7 +1,15 @@
 """`Host`, the context that every RPC handler receives, and the decorator that registers a handler.
 
-Through the host, a handler reaches the home, the engine and the trackers. The daemon implements the abstract methods.
-A host belongs to the event loop and is not thread-safe.
+A host is the daemon as handlers see it. It belongs to the event loop, is not thread-safe, and provides:
+
+- The *home*: the directory with this device's keys, settings and database.
+- The *session* (`LocalSession`): the home while it is locked and open. This is not the login session.
+- The *engine*: the components that transfer files. `engine` starts it, and `running_engine` does not.
+- The *trackers*: the Raft cluster that stores accounts, groups, permissions and file versions.
+
+Use `write` for a change at the trackers, because it saves an idempotency key. Use `read` for one query,
+`account` for several queries or for a write that contains a secret, and `trackers` for requests that need no
+login. Only `trackers` leaves a `TrackerError` unconverted. The trackers authorize every request.
 """
 
 from __future__ import annotations
@@ -59,10 +67,11 @@ class Host(SessionEvents, ABC):
         """`is_on_demand` is true for a daemon that a client has spawned, and false for a foreground or embedded one."""
         self.options = options
         self.is_on_demand = is_on_demand
+        # The host of a send link replaces this factory before its session opens.
         self.make_session: Callable[[PeerSettings, Home, SessionEvents], LocalSession] = LocalSession
         self.open_session: LocalSession | None = None  # None until `session` is first called.
         self.needed_until = 0.0  # The daemon is not idle before this `time.monotonic()`.
-        self.key_sign_in_lock = asyncio.Lock()
+        self.key_sign_in_lock = asyncio.Lock()  # Serializes logins with an access key.
         self._opening = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -106,6 +115,7 @@ class Host(SessionEvents, ABC):
 
     @property
     def running_engine(self) -> Engine | None:
+        """The engine, or None if it is not running."""
         return self.open_session.engine if self.open_session is not None else None
 
     async def engine(self) -> Engine:
@@ -121,7 +131,7 @@ class Host(SessionEvents, ABC):
             if self.open_session is not None and (options.trackers or self.running_engine):
                 await self.open_session.reconfigure(peer_settings(options))
             self.options = options
-            with suppress(AttributeError):
+            with suppress(AttributeError):  # Clear the cached property, if it was computed.
                 del self.settings
 
     async def close(self) -> None:

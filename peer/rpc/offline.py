@@ -1,4 +1,10 @@
-"""Offline fallback for RPC handlers: serves groups and files from the local cache while no tracker is reachable."""
+"""Offline fallback for RPC handlers: serves groups and files from the local cache while no tracker is reachable.
+
+The trackers store the groups and their file lists. The *engine* (the daemon's transfer components) caches
+what it sees of them in the device's database, together with a *token* for each group, the trackers' signed
+proof of membership. A cached group is shown only while a token is saved for it, so losing access also hides
+the cache.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +43,7 @@ class CachedState(NamedTuple):
         return [file for file in files if file is not None]
 
     def file(self, group: str, name: str) -> FileInfo | None:
+        """Return a cached file, with the time of the last tracker contact as `as_of`, or None if unknown."""
         file, heard_at_ms = self.cache.file(group, name), self.rights.heard_at_ms(group)
         if file is None or heard_at_ms is None:
             return None
@@ -82,7 +89,8 @@ async def query_or_cached(
 ) -> A:
     """Return `ask()`, or `recall` of the cached state if the trackers are unreachable.
 
-    Raises `UnavailableError` if they are unreachable and the cache has nothing.
+    An empty result of `recall` counts as a cache miss. Raises `UnavailableError` if the trackers are
+    unreachable and the cache has nothing.
     """
     if await is_outage_confirmed(host) and (recalled := recall(await known(host))):
         return recalled

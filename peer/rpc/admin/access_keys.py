@@ -2,6 +2,13 @@
 
 An access key is a credential for unattended devices, such as servers, that is limited to one group. The key's text
 contains the tracker addresses and a pin of the cluster's CA, so a new home needs no other configuration.
+
+- A key is stored at the trackers as an invite of the type "key", and parses into an `InviteLink`. Its
+  `KeyGrant` says what it allows, and its `pin` is a hash of the CA certificate.
+- A device logs in with the key's text as the password. The user name `ANY_KEY` is a placeholder: the trackers
+  return the key's actual pseudo-user.
+- The *home* is the directory with the device's credentials. It belongs to one cluster, and to either a person
+  or access keys. The secret must be sent only to a tracker whose CA matches the pin.
 """
 
 from __future__ import annotations
@@ -98,6 +105,7 @@ async def _sign_in_again(host: Host, link: InviteLink) -> None:
 
 
 def _is_signed_in_with(home: Path, key: InviteLink) -> bool:
+    """Return whether the home has a session from this key that has neither expired nor been rejected."""
     account, sign_in = saved_credentials(home), load_sign_in(home)
     if account is None or sign_in is None or (account.user, account.password) != (sign_in.user, str(key)):
         return False
@@ -112,6 +120,7 @@ async def _sign_in_first(host: Host, key: InviteLink) -> None:
     home = host.options.home_folder
     urls = host.options.tracker_urls or (key.tracker, *key.others)
     link = key._replace(tracker=urls[0], others=urls[1:])
+    # An empty `ca` selects the home's own copy of the CA certificate, which is saved next.
     options: HomeOptions = replace(host.options, trackers=",".join(urls), ca="")
     await asyncio.to_thread(write_durably, saved_ca_path(home), await _ca_of(link))
     await host.reconfigure(options)

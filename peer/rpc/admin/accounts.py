@@ -2,6 +2,10 @@
 
 An account that `start` or `join` created has a random password, which is saved in the home. The handlers use the
 saved password when the caller passes none, and delete it once the user has a password of their own.
+
+The *home* is the directory with this device's credentials and settings. The trackers store the accounts, and
+may include a tracker that runs inside this home. `host.session()` is the open home, which performs the
+operations and restarts file transfers after a login. It is not the session token that a login returns.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ async def login(host: Host, user: str, password: str | None, on_note: OnNote) ->
     password = _given_or_saved(password, saved_password)
     await run_tracker_for_sign_in(host)
     report = await (await host.session()).login(user, password)
-    if saved_password not in (None, password):
+    if saved_password not in (None, password):  # The user knows a password, so the saved one is obsolete.
         delete_credentials(home)
     _save_cluster(host.options, on_note)
     await host.resume()  # Resuming may have failed earlier because there was no session.
@@ -62,6 +66,7 @@ async def run_tracker_for_sign_in(host: Host) -> None:
 
 @handles(Account._sign_in)
 async def sign_in(host: Host, user: str, password: str) -> LoginResult:
+    """Only log in. Unlike `login`, this changes neither the saved password nor the settings file."""
     return await (await host.session()).login(user, password)
 
 
@@ -117,6 +122,7 @@ def _given_or_saved(given: str | None, saved_password: str | None) -> str:
 
 
 def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
+    """Save the tracker addresses in the home after a successful login, and tell the user if they are new."""
     if (file := save_trackers(options)) is not None:
         on_note(f"Saved the tracker addresses in {file}.")
     elif save_new_addresses(options):
@@ -126,7 +132,8 @@ def _save_cluster(options: HomeOptions, on_note: OnNote) -> None:
 async def add_device_grant(options: HomeOptions, secret: str) -> str:
     """Register a tracker invite's secret as a device invite too, so that the new device logs in as this user.
 
-    Returns the user's name. Raises `TrimaranError` and `TrackerError`.
+    A tracker invite adds a node to the cluster, and a device invite adds a device to an account. Returns the
+    user's name. Raises `TrimaranError` and `TrackerError`.
     """
     async with signed_in(options) as account:
         peers = (await account.trackers.list_peers()).peers

@@ -1,4 +1,10 @@
-"""RPC handlers that show and change the settings of a home."""
+"""RPC handlers that show and change the settings of a home.
+
+A *home* is the directory with one device's keys and `config.toml`. Flags and environment variables take
+precedence over that file, and are held in `host.options.overrides`. A change is first applied as an override,
+so that an invalid value is never saved. `save` then writes it to the file and drops the override. Values are
+text, and "" resets a setting to its default. The *engine* is the part of the daemon that transfers files.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +26,7 @@ _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_
 @handles(Client._config)
 async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
     if key is not None:
-        find_setting(key)
+        find_setting(key)  # Rejects an unknown key.
         if value is not None:
             await _change(host, {key: value})
     entries = await asyncio.to_thread(host.options.entries)
@@ -39,7 +45,7 @@ async def _change(host: Host, changes: dict[str, str]) -> None:
     """Apply settings, and save them if that succeeds. Any setting but a rate limit restarts the engine."""
     entries = {key: ConfigEntry(key, text or SETTINGS[key].default, "flag") for key, text in changes.items()}
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
-    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)
+    peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)  # Only validates.
     if host.open_session is not None and changes.keys() <= _LIMIT_FIELDS.keys():
         rates = {_LIMIT_FIELDS[key]: rate for key, rate in values.items()}
         host.settings = msgspec.structs.replace(host.settings, **rates)

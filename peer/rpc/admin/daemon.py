@@ -1,6 +1,14 @@
 """RPC handlers for the daemon itself: `start`, `status`, and opening the web UI.
 
 On a new home, `start` also bootstraps a single-node tracker cluster and the user's account.
+
+- The *home* is the directory with this device's keys and settings. It may contain an embedded tracker, and a
+  nested home with its own daemon for each further cluster that the user has joined.
+- The trackers store accounts, groups and file versions. The *engine* is the part of the daemon that transfers
+  files.
+- An *on-demand* daemon was spawned by a client, and exits when idle unless the marker file `KEEP_RUNNING`
+  exists. The other kind runs in the foreground.
+- An *access key* is a group's credential for unattended devices. It logs in as a pseudo-user (`is_key_user`).
 """
 
 from __future__ import annotations
@@ -72,7 +80,8 @@ async def start(
     warn_unused_name(options, name, on_note)
     if host.is_on_demand and uses_cluster_of_home(options):
         await _start_other_clusters(home, on_note)
-    if load_sign_in(home) is None and saved_credentials(home) is None:
+    has_no_account = load_sign_in(home) is None and saved_credentials(home) is None
+    if has_no_account:
         options = _prepare_account(options, name, tracker_port)
     if host.is_on_demand and host.running_engine is None and not options.entries()["listen"].value:
         options = options.with_flags(listen=_choose_address(home))
@@ -113,7 +122,7 @@ def _choose_address(home: Path) -> str:
     Each home starts its search at a different port, because the port of a stopped daemon looks free.
     """
     first_port = FIRST_PEER_PORT
-    if home != home_folder(""):
+    if home != home_folder(""):  # This is not the default home.
         first_port = OTHER_HOMES_PORTS[zlib.crc32(bytes(home)) % len(OTHER_HOMES_PORTS)]
     address = f"0.0.0.0:{free_port(first_port)}"
     (home / CHOSEN_ADDRESS).write_text(address, encoding="utf-8")
@@ -144,12 +153,14 @@ def _prepare_account(options: HomeOptions, name: str | None, tracker_port: int |
 
 
 def name_needed(hint: str) -> TrimaranError:
+    """Return the error for a first start or join without a user name."""
     return usage_error(
         "This home has no account yet. A user name is needed to create one.", hint, code="name-needed"
     )
 
 
 def warn_unused_name(options: HomeOptions, name: str | None, on_note: OnNote) -> None:
+    """Tell the user that `--name` is ignored, if the home is logged in under another name."""
     sign_in = load_sign_in(options.home_folder)
     if name and sign_in is not None and sign_in.user != name:
         on_note(f"Ignoring --name: this home already has the account {sign_in.user}.")
@@ -163,9 +174,9 @@ async def status(host: Host) -> Status:
         hint = f"To use an invite, run `{command_line('join')}`. To create a cluster: {command_line('start')}"
         raise not_signed_in(None if host.options.tracker_urls else hint)
     own = await (await host.session()).status()
-    peer = lock_holder(home) if host.running_engine or host.is_persistent else None
+    process = lock_holder(home) if host.running_engine or host.is_persistent else None
     nodes: dict[str, bool] = {}  # Whether each tracker is reachable, by node id.
-    names = None
+    names = None  # The user's groups, or None if the trackers did not list them.
     requests = []
     is_signed_in = True
     redundancy = []
@@ -204,10 +215,13 @@ async def status(host: Host) -> Status:
         peer_id=own.peer_id,
         device=next((device.name for device in devices if device.peer_id == own.peer_id), None),
         copied_home=_describe_clones(home, own.peer_id, devices),
-        pid=peer.pid if peer else None,
-        since=datetime.fromtimestamp(round(peer.since_seconds)).astimezone().isoformat() if peer else None,
+        pid=process.pid if process else None,
+        since=datetime.fromtimestamp(round(process.since_seconds)).astimezone().isoformat()
+        if process
+        else None,
         listen=own.listen,
-        page=(await host.open_page()).partition("#")[0] if peer and own.listen else None,
+        # The fragment is a login code, which the status must not reveal.
+        page=(await host.open_page()).partition("#")[0] if process and own.listen else None,
         groups=names,
         reachable=own.reachable,
         reachability=own.reachability,

@@ -1,4 +1,10 @@
-"""RPC handlers for the devices on which the user is logged in."""
+"""RPC handlers for the devices on which the user is logged in.
+
+A *device* is one installation with its own key, which the tracker API calls a peer. Removing one revokes its
+access, but not everywhere at once. `residual_access` reports what remains: the peers that have not yet
+confirmed the revocation and may still upload to the device, and the user's trackers on other devices, since
+the removed device may run one.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +45,9 @@ async def residual_access(host: Host) -> r.ResidualAccess:
     async with host.account() as account:
         own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]
         trackers = (await account.trackers.list_peers()).trackers
-    here = await asyncio.to_thread(node_id_of, host.options.home_folder)
+    own_node_id = await asyncio.to_thread(node_id_of, host.options.home_folder)
     unaware = await members.unaware_peers_in(host, own_groups, account.user)
     return r.ResidualAccess(
         unaware=unaware,
-        trackers={node: url for node, url in trackers.items() if node != here},
+        trackers={node: url for node, url in trackers.items() if node != own_node_id},
     )

@@ -1,4 +1,12 @@
-"""RPC handlers for groups: creating, joining, leaving and deleting them, their settings, audit log and events."""
+"""RPC handlers for groups: creating, joining, leaving and deleting them, their settings, audit log and events.
+
+The trackers store the groups and enforce all permissions. `host.write` sends a command with a saved
+idempotency key, so a repeated call is applied once. The roles are owner, admin, member and reader (download
+only). A `role` of None means that the user is not a member, although a join request may be pending.
+
+Each cluster that the user has joined has its own *home* (state directory) and daemon. The home of a secondary
+cluster lists the group names that are routed to it (`groups_of`), and `forget_group` removes such a route.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +91,7 @@ async def list_or_cached(host: Host, own: bool) -> list[t.GroupView]:
 
 
 async def list_groups(host: Host, own: bool) -> list[t.GroupView]:
+    """Ask the trackers for all groups or, with `own`, for those that the user is in or has asked to join."""
     return (await host.read(t.ListGroups(own=own))).groups
 
 

@@ -3,6 +3,14 @@
 The impact is the invites and access keys that would be revoked, the replicas that would be removed, and the files
 that would lose their last copy. The CLI and the web UI show it before they ask for confirmation. The handlers change
 nothing, and must be kept consistent with the membership rules of the state machine.
+
+An *access key* is a group's credential for unattended devices, and a *replica* is a device that stores the
+group's files for redundancy. The result's field `links` counts invites. These rules are mirrored here:
+
+- A user who stops being an admin, or who removes a device, loses the invites and keys that they created.
+- Removing a member revokes all of the group's invites. Demoting one to reader revokes those that allow
+  writing.
+- A member who leaves, is removed or becomes a reader loses their replicas, and their copies no longer count.
 """
 
 from __future__ import annotations
@@ -38,30 +46,33 @@ async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, wh
     user = whom or (await accounts.saved(host)).user or ""
     role = next((member.role for member in listed.members if member.user == user), None)
     # The change revokes nothing if it is a no-op, or if the trackers will reject it.
-    if role is None or (act == "reader" and role != "member") or (act == "member" and role != "admin"):
+    is_invalid_demotion = (act == "reader" and role != "member") or (act == "member" and role != "admin")
+    if role is None or is_invalid_demotion:
         return _report()
-    links: list[t.InviteView] = []
+    group_invites: list[t.InviteView] = []
     keys: list[t.InviteView] = []
     if listed.role in ("owner", "admin"):  # Only admins can create invites and keys.
-        links, keys = await invites.list_invites(host, group, device=False), await _keys(host, group)
+        group_invites = await invites.list_invites(host, group, device=False)
+        keys = await _keys(host, group)
     if act == "delete":
-        return _report(links=len(links), keys=keys)
+        return _report(links=len(group_invites), keys=keys)
     keys = [key for key in keys if key.made_by == user]
-    own_links = sum(invite.made_by == user for invite in links)
+    own_invite_count = sum(invite.made_by == user for invite in group_invites)
     if act == "member":
-        return _report(links=own_links, keys=keys)
+        return _report(links=own_invite_count, keys=keys)
     replicas = [
         replica for replica in (await replication.replicas(host, group)).replicas if replica.user == user
     ]
     if act == "leave":
-        return _report(own_links, keys, replicas, await _last_copies(host, group, "all"))
+        return _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
-    revoked = sum(act == "kick" or not invite.read_only for invite in links)
+    revoked = sum(act == "kick" or not invite.read_only for invite in group_invites)
     return _report(revoked, keys, replicas, await _last_copies_of_member(host, group, user, replicas))
 
 
 @handles(Devices.impact)
 async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
+    """Return the impact of removing one of the user's devices. Without `peer_id`, no copies are counted."""
     user = (await accounts.saved(host)).user
     links, keys, last = 0, [], []
     for group in await groups.list_groups(host, own=True):
@@ -77,6 +88,7 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
 
 
 async def _keys(host: Host, group: str) -> list[t.InviteView]:
+    """Return the group's access keys that have not expired."""
     return [key for key in await access_keys.list_keys(host, group) if not key.is_expired]
 
 

@@ -1,6 +1,12 @@
 """RPC handlers that create, list and revoke group invites and device invites.
 
 The secret of an invite is generated on this device. The trackers store only its hash.
+
+A *grant* says what an invite allows: joining a group (`GroupGrant`), adding a device to the caller's account
+(`DeviceGrantBody`), or using a group without an account (`KeyGrant`, an access key). A `link` is an invite's
+text, with the secret, the tracker addresses and a hash of the cluster's CA. A `valid_seconds` of None selects
+the trackers' default for the grant. Invites are created through `host.account`, not `host.write`, which would
+save the request, including a password, on the disk.
 """
 
 from __future__ import annotations
@@ -62,7 +68,8 @@ async def create(
 ) -> r.Invite:
     grant: GroupGrant | t.DeviceGrantBody
     if _invite_type(group, device) == "group":
-        grant = GroupGrant(group, uses, uses > 1 if ask is None else ask, read_only)
+        # With `ask`, an admin must approve each use. That is the default for an invite with several uses.
+        grant = GroupGrant(group, uses=uses, ask=uses > 1 if ask is None else ask, read_only=read_only)
     elif uses != 1 or ask or read_only:
         raise usage_error("A device invite works once, and grants all permissions of your account.")
     else:

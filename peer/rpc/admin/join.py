@@ -1,8 +1,14 @@
 """The `join` RPC handler, which redeems a group invite, a device invite or a tracker invite.
 
-Each cluster has its own home. The primary home (`first`) serves the user's first cluster, and contains the homes of
+Each cluster has its own home. The primary home serves the user's first cluster, and contains the homes of
 the others. The handler picks the home whose CA matches the invite's pin, redeems the invite there, starts that home's
 daemon, and records which home the group's name routes to.
+
+A *home* is a directory with a device's keys and account, and has its own daemon. A group invite admits the
+user to a group, a device invite adds this device to an existing account, and a tracker invite adds a Raft
+node on this device. An `InviteLink` is a parsed invite: its `pin` is a hash of the cluster's CA certificate,
+and its `subject` is the group or the user. Group names are unique only within a cluster, so each name routes
+to one home, by default the primary one. `asked` means that the join awaits an admin's approval.
 """
 
 from __future__ import annotations
@@ -50,19 +56,19 @@ async def join(
         parsed = parse_link(link)
     except LinkError as error:
         raise usage_error(error.message, error.hint) from None
-    first = host.options
-    if (first_folder := primary_home(first.home_folder)) != first.home_folder:
-        first = options_of_home(first_folder)
+    primary = host.options
+    if (primary_folder := primary_home(primary.home_folder)) != primary.home_folder:
+        primary = options_of_home(primary_folder)
     # The primary home's tracker is needed to list the user's groups. A failure is ignored, because the invite may
     # fix its cause.
     with suppress(TrimaranError):
-        await asyncio.to_thread(restart_daemon, first)
-    options = await _home_for(first, parsed)
+        await asyncio.to_thread(restart_daemon, primary)
+    options = await _home_for(primary, parsed)
     home = options.home_folder
     if parsed.type == "tracker":
         _check_has_no_tracker(home)
-    elif parsed.type == "group" and home == first.home_folder and not takes_group_name:
-        await _check_name_is_free(first, parsed.subject)
+    elif parsed.type == "group" and home == primary.home_folder and not takes_group_name:
+        await _check_name_is_free(primary, parsed.subject)
     warn_unused_name(options, name, on_note)
     if parsed.type == "device" and home == host.home.folder:
         await run_tracker_for_sign_in(host)
@@ -72,28 +78,28 @@ async def join(
         tracker = await _wait_for_new_tracker(options)
         report = JoinResult(user=stored_sign_in(options).user)
         with suppress(TrackerError):  # The tracker was created even if the cluster is unreachable now.
-            report = await _report_device(options, first, on_note)
+            report = await _report_device(options, primary, on_note)
         return msgspec.structs.replace(report, tracker=tracker)
     if parsed.type == "device":
-        return await _report_device(options, first, on_note)
-    is_named = await _route_group_to(home, first, parsed.subject, on_note)
-    return await _report(options, parsed, asked=asked, home=None if is_named else str(home))
+        return await _report_device(options, primary, on_note)
+    is_routed = await _route_group_to(home, primary, parsed.subject, on_note)
+    return await _report(options, parsed, asked=asked, home=None if is_routed else str(home))
 
 
-async def _home_for(first: HomeOptions, link: InviteLink) -> HomeOptions:
+async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:
     """Return the options of the home that belongs to the invite's cluster, or of a new home if there is none."""
-    if not first.tracker_urls:
-        return first
-    homes = [first, *map(options_of_home, other_homes(first.home_folder))]
+    if not primary.tracker_urls:
+        return primary
+    homes = [primary, *map(options_of_home, other_homes(primary.home_folder))]
     if not any(matches_ca_pin(options, link) for options in homes):
         for options in homes:
             with suppress(TrackerError):
                 async with tracker_client(options) as client:
                     # This fetches the new CA after a rotation.
                     await client.within(TRACKER_SECONDS_MAX).status()
-    if not uses_cluster_of_home(first):
-        return first
-    new = options_of_home(first.home_folder / "clusters" / link.pin)
+    if not uses_cluster_of_home(primary):
+        return primary
+    new = options_of_home(primary.home_folder / "clusters" / link.pin)
     return next((options for options in homes if matches_ca_pin(options, link)), new)
 
 
@@ -106,10 +112,10 @@ async def _may_have_group(options: HomeOptions, group: str) -> bool:
     return True
 
 
-async def _check_name_is_free(first: HomeOptions, group: str) -> None:
+async def _check_name_is_free(primary: HomeOptions, group: str) -> None:
     """Raise `UsageError` if joining would reroute a name that belongs to a group in a secondary cluster."""
-    present = home_of_group(first.home_folder, group)
-    if present != first.home_folder and await _may_have_group(options_of_home(present), group):
+    routed_to = home_of_group(primary.home_folder, group)
+    if routed_to != primary.home_folder and await _may_have_group(options_of_home(routed_to), group):
         raise usage_error(
             f"You have a group {group} in another cluster, and this invite would take over its name.",
             f"Nothing was done. To confirm, run in a terminal: {command_line('join')}",
@@ -117,19 +123,19 @@ async def _check_name_is_free(first: HomeOptions, group: str) -> None:
         )
 
 
-async def _route_group_to(home: Path, first: HomeOptions, group: str, on_note: OnNote) -> bool:
+async def _route_group_to(home: Path, primary: HomeOptions, group: str, on_note: OnNote) -> bool:
     """Route the group's name to the home that joined it, if that is safe. Return whether the name now routes there.
 
     An invite never takes over a name without confirmation, because files would be shared with the wrong people.
     """
-    present = home_of_group(first.home_folder, group)
-    if present == home:
+    routed_to = home_of_group(primary.home_folder, group)
+    if routed_to == home:
         return True
-    if home == first.home_folder:
-        await asyncio.to_thread(forget_group, present, group)
-        on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', present)}")
+    if home == primary.home_folder:
+        await asyncio.to_thread(forget_group, routed_to, group)
+        on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', routed_to)}")
         return True
-    if present == first.home_folder and not await _may_have_group(first, group):
+    if routed_to == primary.home_folder and not await _may_have_group(primary, group):
         await asyncio.to_thread(add_group_route, home, group)
         return True
     on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")
@@ -137,6 +143,7 @@ async def _route_group_to(home: Path, first: HomeOptions, group: str, on_note: O
 
 
 async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: str | None) -> JoinResult:
+    """Describe the joined group. `home` is set if commands for the group need `--home`."""
     async with signed_in(options) as account:
         report = JoinResult(user=account.user, group=link.subject, asked=asked, home=home)
         if asked:
@@ -147,13 +154,14 @@ async def _report(options: HomeOptions, link: InviteLink, *, asked: bool, home: 
     return msgspec.structs.replace(report, role=shown.role, members=shown.member_count, files=files)
 
 
-async def _report_device(options: HomeOptions, first: HomeOptions, on_note: OnNote) -> JoinResult:
+async def _report_device(options: HomeOptions, primary: HomeOptions, on_note: OnNote) -> JoinResult:
+    """Describe the new device and the user's groups. In a secondary cluster, also route their names."""
     async with signed_in(options) as account:
         groups = [view.name for view in (await account.trackers.list_own_groups()).groups if view.role]
         peers = (await account.trackers.list_peers()).peers
-    if options.home_folder != first.home_folder:
+    if options.home_folder != primary.home_folder:
         for group in groups:
-            await _route_group_to(options.home_folder, first, group, on_note)
+            await _route_group_to(options.home_folder, primary, group, on_note)
     device = next((peer.name for peer in peers if peer.current), None)
     return JoinResult(user=account.user, device=device, groups=groups)
 

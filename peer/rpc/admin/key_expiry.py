@@ -1,4 +1,9 @@
-"""The warnings that `status` shows about access keys that have expired or expire soon."""
+"""The warnings that `status` shows about access keys that have expired or expire soon.
+
+An *access key* is a credential with which unattended devices use one group without an account. The trackers
+store it as an invite of the type "key". A key without `expires_at` never expires. `devices` counts the key's
+devices that were online within the last hour, and `running` those that are online now.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +28,16 @@ def expires_soon(made_at: str, expires_at: str) -> bool:
 
 
 def own_key_warnings(own: t.OwnPeersResponse) -> list[str]:
+    """Return a warning if this device is logged in with an access key that expires soon."""
     if own.key_made_at and own.key_expires_at and expires_soon(own.key_made_at, own.key_expires_at):
         return [f"The access key of this device expires on {format_time(own.key_expires_at)}. {NEW_KEY}"]
     return []
 
 
 async def admin_warnings(trackers: TrackerClient, groups: Iterable[str]) -> list[str]:
-    """Return warnings about the keys of these groups. An expired key is listed while the trackers know a device of
-    it.
+    """Return warnings about the keys of groups that the user administers.
+
+    An expired key is reported only while it has recently seen devices. Tracker errors are ignored.
     """
     keys: list[t.InviteView] = []
     with suppress(TrackerError):  # A missing warning must not fail the command.

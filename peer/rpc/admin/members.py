@@ -1,4 +1,13 @@
-"""RPC handlers for the members of a group: join requests, roles, removals and bans."""
+"""RPC handlers for the members of a group: join requests, roles, removals and bans.
+
+The trackers store the membership and enforce all permissions. `host.write` sends a command with a saved
+idempotency key, so a repeated call is applied once. The roles are owner, admin, member and reader.
+
+Removing a member (`KickMember`) revokes the tokens with which the member downloads. Peers verify tokens
+offline, so a peer may keep uploading until it has confirmed the revocation or the token expires. The tracker
+API calls such an unconfirmed peer "unaware". A *ban* is different: it excludes one device that sent corrupt
+pieces.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +67,11 @@ async def unconfirmed_peers(host: Host, group: str, user: str) -> r.UnconfirmedP
 
 
 async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnconfirmedPeers:
-    """Return the peers of these groups that have not confirmed the revocation of the user's tokens."""
+    """Return the peers of these groups that have not confirmed the revocation of the user's tokens.
+
+    This polls for a few seconds while any such peer is online. `until` is when the last revoked token
+    expires.
+    """
     answers: dict[str, t.UnawarePeersResponse] = {}
     async with host.account() as account:
         for pause_seconds in CONFIRM_PAUSES_SECONDS:
@@ -77,6 +90,7 @@ async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.Unconf
 
 @handles(Members.unban)
 async def unban(host: Host, group: str, user: str) -> t.Done:
+    """Lift the ban of one device if `user` is a peer id, and otherwise of all banned devices of that user."""
     # A peer id never matches a user, because a banned member could have chosen another device's id as a user name.
     if is_peer_id(user):
         return await host.write(c.LiftBan(group, user))

@@ -3,6 +3,14 @@
 Anyone can forge an invite, so its address, its CA and the new account are saved in the home only after the trackers
 have accepted it. Until the outcome is known, the credentials stay in the staging folder `HOME/joining-PIN`, from
 which a repeated command resumes. The password is thus only ever sent to the cluster whose CA matches the pin.
+
+- The *home* is the directory with this device's keys and account. The trackers store accounts and groups.
+- `link` is the parsed invite. A group invite admits a user to the group `subject`. A device invite adds this
+  device, with a password of its own, to the account `subject`. A tracker invite adds a Raft node in this
+  home.
+- The *pin* is a hash of the cluster's CA certificate.
+- `candidate` holds the options with the invite's address, which are not saved yet.
+- An error whose `outcome` is "definite" had no effect, so only then may the staged password be deleted.
 """
 
 from __future__ import annotations
@@ -67,19 +75,19 @@ async def redeem_invite(
             account = await _add_device(candidate, link, staging, on_note)
             candidate = options if account is None else candidate
         elif load_sign_in(home) is None:
-            candidate, account, asked = await _use_signed_out(
+            candidate, account, asked = await _redeem_signed_out(
                 options, candidate, link, name, port, staging, on_note
             )
-            _keep_in_home(home, staging, account)
+            _move_into_home(home, staging, account)
         elif link.type == "tracker":
             candidate = await join_as_tracker(candidate, link, None, port)
         else:
-            answer = await _enter(candidate, link)
+            answer = await _join_group(candidate, link)
             candidate = _drop_address_if_void(options, candidate, answer, on_note)
             asked = answer.asked
-        if save_trackers(candidate) is None:
+        if save_trackers(candidate) is None:  # The home already lists trackers.
             replace_trackers(candidate)
-        delete_credentials(staging)
+        delete_credentials(staging)  # This lets `_staging_folder` remove the folder.
     options = replace(options, trackers=candidate.trackers)
     if account is not None:
         await call_daemon(options, lambda client: client.account._sign_in(account.user, account.password))
@@ -142,7 +150,7 @@ async def _with_address_of(options: HomeOptions, link: InviteLink) -> HomeOption
     return replace(options, trackers=",".join(dict.fromkeys([link.tracker, *options.tracker_urls])))
 
 
-async def _enter(options: HomeOptions, link: InviteLink) -> GroupEntryResponse:
+async def _join_group(options: HomeOptions, link: InviteLink) -> GroupEntryResponse:
     """Join the group as the logged-in user."""
     async with signed_in(options) as account:
         return await account.write(
@@ -175,7 +183,7 @@ async def _add_device(
         on_note("This home is already logged in, so the invite was not used.")
         return None
     account = await _redeem_device_invite(options, link, staging)
-    _keep_in_home(home, staging, account)
+    _move_into_home(home, staging, account)
     return account
 
 
@@ -197,7 +205,7 @@ async def _redeem_device_invite(options: HomeOptions, link: InviteLink, staging:
     return account
 
 
-def _keep_in_home(home: Path, staging: Path, account: SavedCredentials) -> None:
+def _move_into_home(home: Path, staging: Path, account: SavedCredentials) -> None:
     """Move the staged device key and account into the home."""
     if (staging / KEY_FILE).exists() and not (home / KEY_FILE).exists():
         (staging / KEY_FILE).replace(home / KEY_FILE)
@@ -217,7 +225,7 @@ async def _is_signed_in(options: HomeOptions) -> bool:
     return True
 
 
-async def _use_signed_out(
+async def _redeem_signed_out(
     before: HomeOptions,
     options: HomeOptions,
     link: InviteLink,

@@ -2,6 +2,10 @@
 
 In a conflict, the local file stays in place and the group's file is stored next to it as a conflict copy. The web UI
 uses this module to let the user pick one. CLI users move or delete the files themselves.
+
+A *share* is a named file or folder in a group, and a `Copy` is the record of its working copy on this device.
+A *followed* group is one that is synced to a folder. In a *mirror*, the group's version always wins, so there
+is nothing to choose.
 """
 
 from __future__ import annotations

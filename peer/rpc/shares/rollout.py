@@ -1,6 +1,11 @@
 """The `rollout` RPC handler, which reports how many of the devices that sync a group have a version.
 
 With `wait`, it polls the trackers until all of them have the version, the rollout fails, or the timeout expires.
+
+Each syncing device reports its status to the trackers, which count the devices ("followers") that are `done`,
+`fetching`, `failed` or `off` (offline). `long_offline` is the part of `off` that has been offline for an
+hour, and is not waited for. `key` restricts the count to the devices of one access key, a group's credential
+for unattended devices; "" counts all devices.
 """
 
 from __future__ import annotations

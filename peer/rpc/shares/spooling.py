@@ -2,6 +2,9 @@
 
 The data is first spooled to a file in `~/Trimaran/GROUP`. That file is shared, and then replaces the earlier working
 copy. Downloads started from the web UI go to the same folder.
+
+A *share* is a named file or folder in a group. There is no separate blob store: other members download from
+the *working copy* on this device, so the spooled file must stay on disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""RPC handlers for synced folders. The receiving modes sync a whole group, and send-only mode watches one share."""
+"""RPC handlers for synced folders. The receiving modes sync a whole group, and send-only mode watches one share.
+
+A *share* is a named file or folder in a group. The argument `shared` is `GROUP` for the receiving modes,
+which the engine's `follower` implements, and `GROUP/NAME` for send-only mode, which is the flag `is_watched`
+of the share's working copy. In a *mirror*, local changes are moved to the trash.
+"""
 
 from __future__ import annotations
 

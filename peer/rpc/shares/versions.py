@@ -1,4 +1,10 @@
-"""RPC handlers for the version history of a share (restore, rename, diff) and for the local trash."""
+"""RPC handlers for the version history of a share (restore, rename, diff) and for the local trash.
+
+A *share* is a named file or folder in a group. The trackers store its numbered versions, each identified by
+the hash of its *manifest* (file list). A `Copy` is the record of a working copy on this device, and a
+*watched* copy publishes local changes automatically. The trash is local, and holds the files that updates
+replaced. Replicas store their history in it too, and those rows must never be listed or emptied here.
+"""
 
 from __future__ import annotations
 

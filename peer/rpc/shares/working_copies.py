@@ -1,4 +1,10 @@
-"""Queries about this device's working copies, which the web UI uses for status badges and to plan downloads."""
+"""Queries about this device's working copies, which the web UI uses for status badges and to plan downloads.
+
+A *working copy* (`Copy`) holds the files of one share, a named file or folder in a group. `kept` is set if it
+belongs to a replica rather than to the user, `is_source` if the user shared it from here, and `is_mixed` if
+it has files of several versions. `top` is its name on disk. The answers come from the database, not from the
+disk, so they can lag behind local edits.
+"""
 
 from __future__ import annotations
 
