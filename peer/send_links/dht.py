@@ -2,6 +2,9 @@
 
 This is a read-only node (BEP 43): it keeps no routing table and answers no queries. It uses the link's daily
 rendezvous key as the info hash, so the DHT learns this peer's address, but never the file's name or hash.
+
+A *send link* shares one file without a tracker. Its holders derive the rendezvous key from the link's secret.
+Addresses from the DHT are untrusted, and the caller verifies them with a TLS handshake.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ class Dht:
     async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
         pause_seconds = PAUSE_SECONDS
         while True:
+            # Without an address of its own, this peer only looks up others.
             port = next((host_and_port(url)[1] for url in own_addresses()), 0)
             families = (socket.AF_INET, socket.AF_INET6)
             counts = await asyncio.gather(

@@ -3,6 +3,11 @@
 A separate home gives the transfer its own key and certificates, apart from the user's groups. It also makes transfers
 resumable: sending the same path again gives the same link and port, and a repeated download fetches only what is
 missing.
+
+A *send link* shares one file or folder without a tracker, with anyone who has the link's secret. A *home* is
+a directory with a device key and a database; the argument `home` is the user's own. Locking a home rewrites
+its `lock` file, so that file's mtime is the time of the last use. The prefix of a folder's name is "sent",
+"received" or "read" (piped to a program).
 """
 
 from __future__ import annotations
@@ -101,6 +106,7 @@ def delete_unused_homes(home: Path) -> None:
 
 
 def _delete(folder: Path) -> None:
+    """Delete a link's home, if it exists. Raises `HomeInUseError` while a transfer uses it."""
     if folder.exists():
         home = Home(folder)
         home.lock()

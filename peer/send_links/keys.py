@@ -2,6 +2,10 @@
 
 Every holder of the link derives the same keys, and issues its own certificate and tokens. A peer without the link has
 no valid certificate, and fails the TLS handshake.
+
+A *send link* shares one file without a tracker. A *token* is what a peer presents with each piece request,
+and a *rendezvous key* is the name under which peers find each other in the DHT or the LAN. The salt, the
+labels and the CA's name are part of the protocol: changing one breaks existing links.
 """
 
 from __future__ import annotations
@@ -24,6 +28,8 @@ _END: Final = datetime(2999, 1, 1, tzinfo=UTC)
 
 
 class SendLinkKeys:
+    """The keys of one link. `authority` issues peer certificates, and `token_key` signs tokens."""
+
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
         # Deriving 16 extra bytes makes the modulo bias negligible (FIPS 186-5, A.2.1).

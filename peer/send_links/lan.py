@@ -2,6 +2,9 @@
 
 A peer's service name starts with the link's daily rendezvous key. The network learns that key, the peer's address,
 and that it runs Trimaran. This module needs the optional `lan` extra.
+
+A *send link* shares one file without a tracker. Its holders derive the rendezvous key from the link's secret.
+The addresses found are untrusted, and the caller verifies them with a TLS handshake.
 """
 
 from __future__ import annotations
@@ -76,7 +79,8 @@ def _service(prefix: str, own_url: str) -> AsyncServiceInfo:
     """Describe this peer's service. It uses the device's local addresses, because `own_url` may be a router's."""
     name = f"{prefix}-{secrets.token_hex(6)}"
     _, port = host_and_port(own_url)
-    hosts = [host for host, _ in map(host_and_port, LocalAddresses("https", "", port, list).urls())]
+    local_urls = LocalAddresses("https", host="", port=port, trackers=list).urls()  # The default routes.
+    hosts = [host for host, _ in map(host_and_port, local_urls)]
     return AsyncServiceInfo(
         SERVICE, f"{name}.{SERVICE}", port=port, parsed_addresses=hosts, server=f"{name}.local."
     )

@@ -3,6 +3,11 @@
 `CODE` is the unpadded base64url of a version byte, a MessagePack array (kind, size, manifest id, secret, the sender's
 addresses and discovery flags), and a 4-byte checksum that detects truncation. A link contains no shell
 metacharacters.
+
+A send link shares one file or folder without an account or a tracker. The secret grants access, and the
+manifest id (the hash of the file list) fixes the content, so a receiver need not trust the peers. `_Content`
+is encoded by position: add fields only at the end, with defaults. The checksum covers the name too, but is
+not a signature.
 """
 
 from __future__ import annotations
@@ -31,6 +36,8 @@ _COPY_AGAIN: Final = "Copy the whole link. If it is still rejected, ask the send
 
 
 class SendLink(Struct, frozen=True, kw_only=True):
+    """A parsed send link. `str` returns its text, which contains the secret."""
+
     name: str
     kind: Literal["file", "folder"]
     size_bytes: int

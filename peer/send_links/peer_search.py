@@ -1,6 +1,9 @@
 """Finds the other peers of a send link, at the link's addresses and through discovery (LAN, DHT).
 
 Each candidate address is probed with a TLS handshake, which proves that the peer has the link and reveals its id.
+
+A *send link* shares one file without a tracker. Only its holders can derive the CA that `context` trusts.
+`places` are the discovery methods.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ class PeerSearch:
     def __post_init__(self) -> None:
         self.own_addresses: list[str] = []
         self.peers: dict[str, SwarmPeer] = {}  # By peer id.
-        self.found = asyncio.Event()  # Set whenever a peer is found. The owner clears it.
+        self.found = asyncio.Event()  # Set whenever a peer is found. The consumer clears it.
         self._has_ever_found = asyncio.Event()
         # The peer id at each address, or None until a probe succeeds.
         self._peer_at: dict[str, str | None] = dict.fromkeys(self.link_addresses)
@@ -48,6 +51,7 @@ class PeerSearch:
         await cancel_and_wait(*self._probes.values(), *self._visits)
 
     def start_discovery(self) -> None:
+        """Start the discovery methods, unless they are running."""
         if not self._visits:
             self._visits = [
                 asyncio.create_task(place.visit(self.keys, lambda: self.own_addresses, self.add_addresses))
@@ -70,6 +74,7 @@ class PeerSearch:
             self._peer_at.update(dict.fromkeys(peer.addresses))
 
     def add_addresses(self, addresses: Iterable[str]) -> None:
+        """Add untrusted peer URLs, and start to probe all unverified ones."""
         for address in addresses:
             if address not in self.own_addresses:
                 self._peer_at.setdefault(address, None)
