@@ -1,6 +1,11 @@
-"""The account operations of a session: registration, login, logout and password changes.
+"""The account operations of an open home: registration, login, logout and password changes.
 
-They need only the home and the trackers. `LocalSession` extends `AccountSession` with the engine.
+A *home* is the directory with a device's key, login and database, and the trackers store the accounts.
+`AccountSession` is the open home; `LocalSession` extends it with file transfers, and overrides `_set_sign_in`
+to restart them. In the rest of this module, a *session* is the token that a login returns.
+
+An *access key* is a group's credential for unattended devices. It acts as a pseudo-user (`is_key_user`), and
+its text takes the place of the password. `PendingWrites.once` makes a write idempotent across crashes.
 """
 
 from __future__ import annotations
@@ -49,7 +54,7 @@ def _cluster_of(user: str, trackers: list[str], status: StatusResponse) -> HomeC
         user=user,
         trackers=tuple(trackers),
         node_keys=tuple(node.key_fingerprint for node in status.nodes if node.role != "removed"),
-        is_in_a_home=bool(status.addresses),
+        is_in_a_home=bool(status.addresses),  # Only a tracker on a member's device reports its addresses.
     )
 
 
@@ -89,6 +94,7 @@ class AccountSession:
         self._pending_writes = PendingWrites(self.database)
 
     def tracker_client(self) -> TrackerClient:
+        """Return the shared tracker client, which has no session. Derive one with `as_session`."""
         if self._client is None:
             with translated_errors():
                 self._client = TrackerClient(
@@ -120,6 +126,7 @@ class AccountSession:
         return self.identity.sign_in
 
     async def register(self, user: str, password: str, invite: str = "") -> LoginResult:
+        """Create an account, without logging in. `invite` is needed if registration is invite-only."""
         check_home_owner(self._home.folder, self._settings.trackers, user)
         with translated_errors():
             await self._pending_writes.once(
@@ -176,6 +183,7 @@ class AccountSession:
         await asyncio.to_thread(self.identity.set_sign_in, sign_in)
 
     async def logout(self) -> int:
+        """Revoke and delete the session. Return the cluster's revision, or 0 if nothing had to be revoked."""
         sign_in = self._require_sign_in()
         if is_key_user(sign_in.user):  # The key stays valid, so the trackers have nothing to revoke.
             await asyncio.to_thread(delete_credentials, self._home.folder)
@@ -195,6 +203,9 @@ class AccountSession:
         return revision
 
     async def whoami(self) -> LoginResult:
+        """Return the logged-in user. Raises if the session is rejected, but not if the trackers are
+        unreachable.
+        """
         sign_in = self._require_sign_in()
         try:
             trackers = self.tracker_client().within(WHOAMI_SECONDS_MAX)
@@ -206,6 +217,7 @@ class AccountSession:
         return LoginResult(user=user, peer_id=self.identity.peer_id)
 
     async def change_password(self, password: str, new_password: str) -> int:
+        """Change the password, log in with the new one, and return the cluster's revision of the change."""
         sign_in = self._require_sign_in()
         with translated_errors():
             trackers = self.tracker_client().as_session(sign_in.session)

@@ -2,6 +2,10 @@
 
 It runs the same engine as a group does, but gives it `SendLinkTrackers` instead of a tracker client, and a CA that is
 derived from the link's secret.
+
+A *send link* shares one file or folder with anyone who has its secret. The *engine* is the set of components
+that transfer files, and the base class `LocalSession` owns it. Each transfer has a temporary *home* (state
+directory). `places` are the ways to discover other peers (LAN, DHT).
 """
 
 from __future__ import annotations
@@ -55,6 +59,7 @@ class LinkSession(LocalSession):
         ca = home.folder / "ca.pem"
         write_durably(ca, keys.authority.pem.encode())
         super().__init__(replace(settings, ca=ca), home, events)
+        # The engine requires a login. This one exists only in memory, and its session is never sent.
         self.identity.sign_in = SignIn(user_of(self.identity.peer_id), session="")
 
         def context() -> ssl.SSLContext:
