@@ -2,6 +2,9 @@
 
 Operations are relative to open directory descriptors (the `openat` family), which prevents symlink races.
 System calls that Python does not expose are made through ctypes.
+
+The fallback of `rename_new` is weaker. Without an exclusive rename it uses a hard link, so a crash can leave
+both names. Without hard links it checks and then renames, and can overwrite a file that appears in between.
 """
 
 from __future__ import annotations

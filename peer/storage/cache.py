@@ -7,6 +7,10 @@ tier evicts in FIFO order and the disk tier in LRU order.
 
 The index exists only in memory, so the cache starts empty. It serves local reads and downloads, never other
 peers.
+
+A *chunk* is a hashed part of a file, and a *working copy* is a share's files in the user's own folders. A
+*version* is identified by its group and manifest id. Lookups are scoped to a group, because knowing a hash
+grants no access.
 """
 
 from __future__ import annotations

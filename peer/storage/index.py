@@ -8,6 +8,11 @@
 
 Content lookups are scoped to a group, because knowing a hash grants no access. Results are only hints:
 `Store` verifies every byte that it reads. If the disk is full, a write raises OSError and changes nothing.
+
+A *working copy* (`Copy`) holds the files of one share, a named file or folder in a group. Its paths are
+relative to its parent folder, so they start with its own name, `top`. A *replica* stores a group's files and
+their old versions for redundancy. A *chunk list* gives the length and hash of each content-defined chunk of a
+file.
 """
 
 from __future__ import annotations

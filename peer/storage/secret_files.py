@@ -3,6 +3,10 @@
 Trimaran's own keys can never be shared. A folder that holds them is recognized by marker files, and its other
 files can be shared individually. Other secrets are recognized by name or content, and the user must allow
 them explicitly.
+
+Trimaran's keys are in a *home* (a device's state directory), in a tracker's data folder, or in the folder of
+an *operator* (a cluster administrator). `_SECRET_FOLDERS` repeats their file names, and must follow changes
+to those layouts.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ them.
 Staged files are named by their hash, so a partial file can be resumed for another path or a newer version.
 Chunks are verified before they are written. Progress is not persisted: after a restart or a failed fsync, the
 staged files are rehashed. Several threads may write different pieces concurrently.
+
+A version's *manifest* lists its files. A *chunk* is a hashed part of one file, and the file's *chunk list*
+gives all their hashes. A *piece*, the unit of transfer, consists of the chunks that start in one range of the
+concatenated files. A *hole* is an all-zero chunk, which is never fetched or written.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ folders.
 There is no separate blob store. Every chunk is verified when it is read, so a modified file or a swapped path
 cannot leak bytes that the group does not already know. Uploads, public links and deduplicating downloads all
 read through `Store`, from any thread.
+
+A *working copy* (`Copy`) holds the files of a share in the user's own folders, and a *staging folder* those
+of an unfinished download. A version's *manifest* lists its files, and a file's *chunk list* gives the hash of
+each of its content-defined chunks. Callers must have authorized the request for the `group` that they pass.
 """
 
 from __future__ import annotations

@@ -8,6 +8,11 @@ A replica also stores its version history here. That history does not expire; on
 
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
 links, is therefore stored under its full path inside a wrapper folder (see `stored_path`).
+
+A *working copy* (`Copy`) holds the files of a share, a named file or folder in a group, and an *update*
+brings it to another version. A *replica* is a device that stores a group's files for redundancy. A row with
+empty `content` is a local change. Rows with a hash can still be served to the group, if their `listing`
+allows it.
 """
 
 from __future__ import annotations

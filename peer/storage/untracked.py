@@ -2,6 +2,10 @@
 
 Folder sync calls `differs` on each poll, and the planner moves untracked files to the trash. The functions
 block, read only metadata, and never follow symlinks.
+
+A *mirror* is a synced folder in which local changes are undone. A `Copy` is the record of one share in it,
+and the index has a `Row` for each path that was downloaded. Paths are relative to the mirror, so they start
+with `top`, the share's name on disk. The `Selector` applies the user's include and exclude patterns.
 """
 
 from __future__ import annotations
