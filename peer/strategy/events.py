@@ -16,6 +16,9 @@ The scheduler numbers its requests. A request ends with exactly one of the event
                  ->  PieceFailed(NOTHING_TO_CHOOSE)
 
 `PieceFailed` may occur at any point.
+
+A *piece* is the unit of transfer, and consists of separately hashed *chunks*. A *token* is the trackers'
+signed, expiring permission to download from a group, which each request carries.
 """
 
 from __future__ import annotations

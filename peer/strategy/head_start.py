@@ -7,6 +7,10 @@ piece, the manifest or the chunk lists.
 
 The delay grows with the number of downloaders, up to `SECONDS_MAX`, so little is lost if peers cannot reach
 each other or the first receiver forwards nothing. With at most two downloaders there is no delay.
+
+The *publisher* is the peer that shared a new version, and is at first its only seeder. The *manifest* and the
+*chunk lists* are the version's metadata, which a downloader needs before any piece. Times are monotonic
+seconds.
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@
 
 - A piece is in `PiecePicker.free` exactly while it is missing and has no open request.
 - `SourcePeer.in_flight` equals the number of that peer's open requests whose piece has not fully arrived.
+
+This module does no I/O: the *driver* executes the actions. A request normally names a piece. With
+`RequestNext`, the seeder chooses one, and `index` is None until it has. A request stays open while its piece
+is verified (`Stage.CHECKING`). Adding a peer to `PeerList.candidates` makes the planner consider it for
+another request.
 """
 
 from __future__ import annotations
@@ -56,13 +61,13 @@ class OpenRequests:
     def request_piece(self, source: SourcePeer, index: int, now: float) -> None:
         """Request one piece from a peer."""
         length = self.piece_length(index)
-        request = self._add(source, index, length, 0, now)
+        request = self._add(source, index, length, wanted=0, now=now)
         self._assign_piece(request, index)
         self._actions.append(ev.RequestPiece(request.number, source.peer_id, index, length))
 
     def request_next(self, source: SourcePeer, wanted: PieceSet, now: float) -> None:
         """Request a piece that the peer chooses from `wanted`."""
-        request = self._add(source, None, self._piece_bytes, wanted, now)
+        request = self._add(source, index=None, length_bytes=self._piece_bytes, wanted=wanted, now=now)
         self._actions.append(ev.RequestNext(request.number, source.peer_id, wanted))
 
     def peer_chose(self, request: Request, index: int) -> None:

@@ -3,6 +3,10 @@
 `PieceScheduler` forwards peer events to `PeerList`, which also keeps the piece picker's availability counts
 in sync with the open connections. The connection limits keep a flash crowd from forming a full mesh, or from
 piling onto the peers that arrived first.
+
+This module does no I/O: the *driver* executes the actions, and times are monotonic seconds. A peer is
+*listed* while a tracker or peer exchange (PEX) reports it, and *unverified* while only PEX does. A ban here
+applies only to this download. A report goes to the trackers, which decide on a ban from the group.
 """
 
 from __future__ import annotations
@@ -324,7 +328,7 @@ class PeerList:
         if source.contact is ConnectionState.CONNECTING:
             source.contact = ConnectionState.NONE
             self._connecting -= 1
-            self._schedule_connect(0.0)
+            self._schedule_connect(0.0)  # As soon as possible.
 
     def _disconnect(self, source: SourcePeer) -> None:
         if source.is_connected:

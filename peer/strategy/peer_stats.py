@@ -2,6 +2,9 @@
 
 `PeerList` holds one `SourcePeer` per peer. The measurements determine the request pipeline depth, the
 expected arrival time of a piece, and the stall timeouts. All times are monotonic seconds.
+
+With `RequestNext`, a seeder chooses which piece to send. A *token* is the trackers' signed permission to
+download, which each request carries.
 """
 
 from __future__ import annotations
@@ -48,9 +51,9 @@ class SourcePeer:
     contact: ConnectionState = ConnectionState.NONE
     connect_failures: int = 0  # Consecutive failures.
     connect_at: float = 0.0  # The earliest time to connect again.
-    is_leaving: bool = False
-    have: PieceSet = 0
-    is_complete: bool = False
+    is_leaving: bool = False  # The peer has said that it is leaving the swarm.
+    have: PieceSet = 0  # Empty while the peer is not connected.
+    is_complete: bool = False  # The peer is a seeder. Before it connects, this is only a hint.
     can_choose: bool = True  # Whether `RequestNext` may still yield a piece.
     rate: RateMeter = field(default_factory=RateMeter)
     delivery: Delivery = field(default_factory=Delivery)
@@ -63,7 +66,7 @@ class SourcePeer:
     failures: int = 0  # Failed requests since the last verified piece.
     is_rejecting: bool = False  # The peer rejected our token.
     available_at: float = 0.0  # The earliest time for the next request.
-    reported: set[Fault] = field(default_factory=set)
+    reported: set[Fault] = field(default_factory=set)  # The faults that were reported to the trackers.
     received_bytes: int = 0  # Counts only verified pieces.
 
     @property

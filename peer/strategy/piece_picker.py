@@ -9,6 +9,9 @@
 For streaming reads, the order given to `want` replaces rules 2 and 3.
 
 Availability counts are updated incrementally, so a pick does not loop over all pieces.
+
+A `PieceSet` is an integer bitmask of piece indices. After `want`, `have` also contains the pieces that are
+not wanted, so it no longer describes the disk.
 """
 
 from __future__ import annotations

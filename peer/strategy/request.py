@@ -1,4 +1,8 @@
-"""The state of one outstanding piece request. `OpenRequests` holds it, and the scheduler updates it."""
+"""The state of one outstanding piece request. `OpenRequests` holds it, and the scheduler updates it.
+
+A request normally names a piece. A `RequestNext` instead lets a seeder choose one. Times are monotonic
+seconds.
+"""
 
 from __future__ import annotations
 

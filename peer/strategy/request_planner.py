@@ -7,6 +7,10 @@ free slot.
 - Endgame: once every missing piece is requested, idle peers are asked for overdue pieces. The first copy
   wins, and the scheduler cancels the other requests.
 - Open requests are limited by the memory budget, the measured bandwidth and the local download limit.
+
+Only the peers in `PeerList.candidates` are considered for free pieces, and each run consumes that set. Code
+that frees a slot or a piece must therefore add the affected peers to it. A piece is *free* while it is
+missing and not requested. `PiecePicker.order` is set only for streaming reads.
 """
 
 from __future__ import annotations

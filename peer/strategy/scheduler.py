@@ -12,6 +12,10 @@ This module dispatches events and handles failures:
 
 `RequestPlanner` assigns pieces to peers, `OpenRequests` tracks the requests, `PeerList` manages the peers and
 connections, and `PiecePicker` tracks the pieces.
+
+Times are monotonic seconds. A *token* is the trackers' signed, expiring permission to download, without which
+no request is made. `picker.order` is set only for a *streaming read*, which wants specific pieces and never
+finishes. A request whose `index` is None lets the seeder choose the piece.
 """
 
 from __future__ import annotations
@@ -105,12 +109,12 @@ class PieceScheduler:
             ev.BytesArrived: self._on_bytes_arrived,
             ev.PieceArrived: self._on_piece_arrived,
             ev.PieceVerified: self._on_piece_verified,
-            ev.PieceCorrupt: self._on_piece_wrong,
+            ev.PieceCorrupt: self._on_piece_corrupt,
             ev.PieceFailed: self._on_piece_failed,
             ev.BudgetChanged: self._on_budget_changed,
             ev.Wanted: self._on_wanted,
-            ev.TrackersUnreachable: self._on_trackers_away,
-            ev.TrackersReachable: self._on_trackers_back,
+            ev.TrackersUnreachable: self._on_trackers_unreachable,
+            ev.TrackersReachable: self._on_trackers_reachable,
             ev.TokenExpired: self._on_token_expired,
             ev.TokenRenewed: self._on_token_renewed,
         }
@@ -258,7 +262,7 @@ class PieceScheduler:
             if request is not keep:
                 self.requests.cancel(request, now)
 
-    def _on_piece_wrong(self, event: ev.PieceCorrupt, now: float) -> None:
+    def _on_piece_corrupt(self, event: ev.PieceCorrupt, now: float) -> None:
         request = self.requests.get(event.request)
         if request is not None:
             source = self.peers[request.peer_id]
@@ -327,10 +331,10 @@ class PieceScheduler:
                 self.requests.cancel(request, now)
         self.peers.add_all_candidates()
 
-    def _on_trackers_away(self, event: ev.TrackersUnreachable, now: float) -> None:
+    def _on_trackers_unreachable(self, event: ev.TrackersUnreachable, now: float) -> None:
         self._has_tracker = False
 
-    def _on_trackers_back(self, event: ev.TrackersReachable, now: float) -> None:
+    def _on_trackers_reachable(self, event: ev.TrackersReachable, now: float) -> None:
         self._has_tracker = True
         self._find_peers_at = now
         self._find_peers_seconds = FIND_PEERS_SECONDS

@@ -6,8 +6,8 @@ and one slow reader does not block the others. Further requests wait in a round-
 full, the result is `Busy` with a retry estimate, except for a user who has no waiting request yet.
 
 Fairness is per user, so running more peers gains no bandwidth: while other users compete, all peers of a user
-share one slot. An access key represents a fleet of machines, and gets half of the slots. A user who took more
-slots while alone can be preempted; see `ticket_to_preempt`.
+share one slot. An access key (one credential for a whole fleet of servers) gets half of the slots. A user
+who took more slots while alone can be preempted; see `ticket_to_preempt`.
 """
 
 from __future__ import annotations
