@@ -3,6 +3,11 @@
 The piece server and the swarm connections call `Authorizer.check` for each token. It uses the signing keys,
 revocations and bans that this peer has learned from its watch on the trackers. A token stays valid until it
 expires or is revoked, even while the trackers are unreachable.
+
+A *token* states that a user's device (`peer_id`) may download from one group. It carries an *epoch*, a
+revision of the cluster's state. A *revocation* invalidates the tokens with a lower epoch, for a whole group,
+one user or one version of a file. A *ban* excludes one device that sent corrupt pieces. `check` does not wait
+for a hold, so callers that may have missed revocations must first await `wait_while_held`.
 """
 
 from __future__ import annotations
@@ -56,6 +61,7 @@ class Authorizer:
             held.set()
 
     def release_all(self) -> None:
+        """Release every `hold`, during a tracker outage. This does not affect `hold_until`."""
         for group in list(self._held):
             self.release(group)
 
@@ -64,6 +70,7 @@ class Authorizer:
         self._held_until[group] = done
 
     async def wait_while_held(self, group: str) -> None:
+        """Wait until the group's current `hold` and `hold_until`, if any, have ended."""
         for holds in (self._held, self._held_until):
             if (held := holds.get(group)) is not None:
                 await held.wait()

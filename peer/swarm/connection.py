@@ -2,6 +2,10 @@
 
 `SwarmConnections` creates one per peer and swarm. Sending only enqueues a frame, so a slow peer never blocks
 the caller.
+
+Control connections carry piece announcements and peer exchange, never piece data. `claims` is the verified
+content of the remote peer's token, the trackers' signed permission to download from a group.
+`SwarmConnections` replaces it on renewal, and closes the connection when it is no longer valid.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ over incoming ones, and the catalog closes them. Piece data travels separately, 
 Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
 with its group token and bitfield, and closes the connection if the other's token is invalid. Everything here
 runs on the event loop.
+
+A *token* is the trackers' signed, expiring permission for one peer to download from one group, and `Claims`
+is its verified content. A *swarm* is the set of peers that exchange one version of a file within one group.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 A piece body consists of the chunk data, a msgpack array of the byte ranges that this data covers in the
 concatenated files, and that array's length (4 bytes, big-endian). A peer can therefore send only the chunks
 that it has. The whole body may be compressed with zstd.
+
+A *manifest* lists the files of one version. Each file is split into hashed *chunks*, which its *chunk list*
+describes, and a piece consists of the chunks that start in one range of the concatenated files. `Store.read`
+verifies what is sent. `unpack` checks only the framing, so its caller must verify the hashes. The caller also
+authorizes each request.
 """
 
 from __future__ import annotations
@@ -92,8 +97,8 @@ def read_piece(
     if compresses and may_shrink(body):
         compressed = compress(body)
         if len(compressed) < len(body):
-            return Piece(compressed, True, lacks_chunks)
-    return Piece(body, False, lacks_chunks)
+            return Piece(compressed, is_compressed=True, lacks_chunks=lacks_chunks)
+    return Piece(body, is_compressed=False, lacks_chunks=lacks_chunks)
 
 
 def _chunk_runs(

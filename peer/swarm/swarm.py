@@ -4,6 +4,10 @@ A swarm is keyed by group and manifest id. Any member can publish any manifest i
 could leak content between groups.
 
 The piece server, the control connections and the downloads share this state. Use it only on the event loop.
+
+A *share* is a named file or folder in a group, and a *manifest id* is the hash of one version's file list.
+`Claims` is the verified content of a remote peer's token, which names its user and group. A swarm without
+`names` exists only for a local streaming read, and serves no one.
 """
 
 from __future__ import annotations
@@ -48,12 +52,13 @@ class Swarm:
         self.manifest_id = manifest_id
         self.pieces = pieces
         self.have: PieceSet = 0
-        self.is_whole = False  # This peer has every file of the version.
+        # This peer has every file unmodified. `is_complete` only means that it has some data of every piece.
+        self.is_whole = False
         self.all_pieces = full_mask(pieces)
         self.names: set[str] = set()
         # The share names under which the version is being streamed. They are not offered to other peers.
         self.read_names: Collection[str] = ()
-        self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, 0)
+        self.seed_picker = SeedPicker(peer_id, manifest_id, pieces, have=0)
         self.head_start = HeadStart()
         self.connections: dict[str, SwarmConnection] = {}  # By peer id.
         self.connect_failures: dict[str, str] = {}  # Why the latest attempt failed, by peer id.
