@@ -8,6 +8,9 @@ and report a crash.
 
 Data is staged in a hidden folder next to the target. No resume data is kept: after an interruption,
 libtorrent rehashes the existing files.
+
+The torrent chooses the target's name, so `reject_homes` keeps it from writing into a Trimaran *home*, the
+directory with the device's keys and settings.
 """
 
 from __future__ import annotations
@@ -104,7 +107,7 @@ class Downloader:
             remove_tree(self._staging)
             raise
         if self._params.ti.priv():
-            self._dht_start_time = math.inf
+            self._dht_start_time = math.inf  # A private torrent must not use the DHT (BEP 27).
         if os.path.lexists(target):
             self._close()
             remove_tree(self._staging)
