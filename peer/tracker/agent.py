@@ -8,6 +8,12 @@
 
 The agent also detects tracker outages. The engine starts and stops the agent, and sharing and downloads reach
 the components through it.
+
+Unlike BitTorrent trackers, these trackers also store accounts, groups and permissions. The *session*
+authenticates the user to them. A *token* is their signed, expiring permission to download from one group,
+which peers verify offline. The `Authorizer` *holds* (delays) a group's requests until this peer has fetched
+its revocations, or an outage is confirmed. `join_group` and `leave_group` change only what this peer tracks,
+not the user's membership.
 """
 
 from __future__ import annotations
@@ -75,10 +81,8 @@ class TrackerAgent:
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, events, self._on_tracker_response
         )
-        self._relayed_address = RelayClient(client, identity.peer_id, self.announcer, events)
-        self.reachability = Reachability(
-            client, identity.peer_id, self.announcer, clock, self._relayed_address
-        )
+        self._relay = RelayClient(client, identity.peer_id, self.announcer, events)
+        self.reachability = Reachability(client, identity.peer_id, self.announcer, clock, self._relay)
         self._watch = GroupWatch(
             client,
             user,
@@ -110,7 +114,7 @@ class TrackerAgent:
     async def stop(self, *, leaving: bool) -> None:
         """Stop all components and save their state. With `leaving`, also withdraw this peer from all swarms."""
         await cancel_and_wait(*self._tasks)
-        await self._relayed_address.stop()
+        await self._relay.stop()
         for setting in self._saved_settings:
             await setting.save()
         await self.announcer.stop(leaving=leaving)

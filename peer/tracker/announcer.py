@@ -7,6 +7,10 @@ peer's lease.
 
 Sharing and downloads call `announce` and `withdraw`. The engine and the relay set the addresses, and
 `TrackerAgent` runs the loop.
+
+A `ShareKey` names one version of a file or folder in a group, and a *fact* is the announcement of one such
+key. The *lease* is the time for which the trackers list a silent peer. Facts state the current condition
+rather than a difference, so repeating them is safe. A *replica* stores a group's files for redundancy.
 """
 
 from __future__ import annotations
@@ -67,12 +71,13 @@ class Announcer:
     ) -> None:
         self._client = client
         self._peer_id = peer_id
-        self.machine = machine_id()
+        self.machine = machine_id()  # Lets the trackers recognize several peers on one physical device.
         self._credentials = credentials
         self._events = events
         self._on_answer = on_answer
         self.own_addresses: list[str] = []  # URLs from the settings or from the local interfaces.
-        self._mapped_address: str | None = None  # The external URL of the router's port mapping.
+        # The external URL of the router's port mapping. None or "" if there is no mapping.
+        self._mapped_address: str | None = None
         # The URLs of the tracker that relays connections to this peer.
         self.relayed_addresses: list[str] = []
         self._local_addresses: LocalAddresses | None = None  # None if the settings specify the addresses.
@@ -253,7 +258,7 @@ class Announcer:
         An empty batch still renews the lease.
 
         A full list that needs several batches is sorted. Each batch then covers the key range from `after` to
-        `until`.
+        `until`, where "" means unbounded.
         """
         batch_size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
         if is_full_list and len(keys) > batch_size:

@@ -4,6 +4,11 @@ session.
 The peer presents a token to other peers to prove that it may download the group's pieces. A token is renewed
 halfway through its lifetime, or after `TOKEN_AGE_MS_MAX` if that is sooner. The certificate and the session
 are renewed together. `TrackerAgent` calls `renew_due` about once a second.
+
+The trackers issue all three. The certificate authenticates this device to other peers, and the session
+authenticates the user to the trackers. Tokens are persisted in `SavedPermissions` (`rights`), and peers
+verify them offline, so transfers continue during a tracker outage until they expire. A deleted group's name
+can be reused, so a token also carries a group id.
 """
 
 from __future__ import annotations
@@ -67,7 +72,7 @@ class Credentials:
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
         self._certify_seconds = timings.certify_seconds
-        self._is_session_due = False
+        self._is_session_due = False  # Renew the session even if it is not halfway through its lifetime.
         self.session_error: TrackerError | None = None  # Set once the session has expired or been revoked.
 
     # --- session --------------------------------------------------------------------------------
@@ -212,6 +217,7 @@ class Credentials:
         self._issued.clear()
 
     def forget_group(self, group: str) -> None:
+        """Delete the group's token, after the user has lost access."""
         self._rights.remove_token(group)
 
     # --- certificate ----------------------------------------------------------------------------

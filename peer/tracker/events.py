@@ -1,6 +1,11 @@
 """The callback interface through which the tracker agent notifies the rest of the peer.
 
 `Engine` implements it.
+
+The trackers store groups, their members and their *shares* (named files or folders, called files here). A
+*manifest id* identifies the content of one version. The *session* authenticates the user to the trackers, and
+a *token* lets this peer download from the other peers of one group. A *replica* is a device that stores a
+group's files for redundancy.
 """
 
 from __future__ import annotations
@@ -37,11 +42,14 @@ class TrackerEvents(Protocol):
     def token_expired(self, group: str) -> None:
         """This peer no longer has a valid token for the group."""
 
-    def file_published(self, file: t.FileView) -> None: ...
+    def file_published(self, file: t.FileView) -> None:
+        """A share was created, or has a new current version."""
+
     def files_listed(self, group: str, listed: t.FilesResponse) -> None:
         """`listed` is the group's complete file list, and replaces any earlier one."""
 
-    def file_removed(self, group: str, name: str) -> None: ...
+    def file_removed(self, group: str, name: str) -> None:
+        """A share was deleted from the group."""
 
     def file_renamed(self, file: t.FileView, old_name: str) -> None: ...
 

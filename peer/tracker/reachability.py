@@ -4,6 +4,9 @@ AutoNAT).
 A peer cannot detect by itself that a firewall or NAT blocks its inbound connections. The check runs
 periodically and whenever the peer's addresses change. While it fails, the peer uses a relay
 (`RelayClient`). `TrackerAgent` runs the check, and `ps` shows the result.
+
+The result for each address is "reached", "unreached", or "untried" if the tracker did not dial it. The
+response also carries the tracker's time, so the report includes a warning about a wrong clock.
 """
 
 from __future__ import annotations
@@ -43,13 +46,13 @@ class Reachability:
         peer_id: str,
         announcer: Announcer,
         clock: ClusterClock,
-        relayed_address: RelayClient,
+        relay: RelayClient,
     ) -> None:
         self._client = client.within(ANSWER_SECONDS_MAX)
         self._peer_id = peer_id
         self._announcer = announcer
         self._clock = clock
-        self._relayed_address = relayed_address
+        self._relay = relay
         self._checks: list[t.AddressCheck] | None = None  # The result for each address in the latest check.
         self._error: str | None = None  # Why the latest check could not be run.
 
@@ -59,7 +62,7 @@ class Reachability:
         if self._checks is None or self._error:
             return None
         results = {check.result for check in self._checks}
-        if self._relayed_address.url or "reached" in results:
+        if self._relay.url or "reached" in results:
             return True
         return None if results == {"untried"} else False
 
@@ -78,7 +81,7 @@ class Reachability:
     def _result(self) -> str:
         if self._error:
             return f"It is not known whether other peers can reach this one: {self._error.removesuffix('.')}."
-        return "" if self._checks is None else _describe(self._checks, self._relayed_address)
+        return "" if self._checks is None else _describe(self._checks, self._relay)
 
     async def keep_checking(self, timings: Timings) -> None:
         """Check until cancelled: after each address change, and otherwise at the recheck or retry interval."""
@@ -105,7 +108,7 @@ class Reachability:
         self._clock.compare(response.now_ms)
         before, self._checks, self._error = self._result, response.addresses, None
         is_reached = any(check.result == "reached" for check in response.addresses)
-        self._relayed_address.want(not is_reached)
+        self._relay.want(not is_reached)
         if self._result != before:
             log.log(logging.INFO if is_reached else logging.WARNING, "%s", self._result)
         return is_reached

@@ -6,6 +6,9 @@ presents the ticket, and serves the socket as if it had accepted it. If the trac
 another one.
 
 `Reachability` turns the relay on and off.
+
+The relay only forwards bytes. TLS runs end to end between the two peers, so a relayed connection is
+authenticated like a direct one.
 """
 
 from __future__ import annotations
@@ -52,6 +55,7 @@ class RelayClient:
 
     @property
     def url(self) -> str | None:
+        """The address at which the relay accepts connections for this peer, or None without a relay."""
         return next(iter(self._announcer.relayed_addresses), None)
 
     def want(self, is_wanted: bool) -> None:

@@ -3,6 +3,11 @@
 The state is one setting in the home's database. `Credentials` adds this peer's own tokens. `GroupWatch` adds
 signing keys, revocations and bans, which are also passed to the `Authorizer` so that it can verify other
 peers' tokens.
+
+A *token* is the trackers' signed, expiring permission to download from one group. A *revocation* invalidates
+the tokens whose *epoch* is lower than its own, for one user, one file version (`manifest_id`), or the whole
+group if both are "". Epochs are revisions of the cluster's state, so they can be compared with a `revision`.
+A *ban* excludes one device that sent corrupt pieces. Changes apply at once, but are saved in the background.
 """
 
 from __future__ import annotations
@@ -86,6 +91,7 @@ class SavedPermissions:
         return self._content.tokens
 
     def put_token(self, group: str, token: SavedToken) -> None:
+        """Save this peer's new token for a group, unless `end` has been called."""
         if self._has_ended:
             return
         self._content.tokens[group] = token
@@ -150,6 +156,7 @@ class SavedPermissions:
         self.setting.mark_changed()
 
     def set_banned(self, group: str, peer_ids: frozenset[str]) -> None:
+        """Replace the banned peers of a group."""
         self._content.banned[group] = self._authorizer.banned[group] = peer_ids
         self.setting.mark_changed()
 

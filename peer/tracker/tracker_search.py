@@ -6,6 +6,11 @@ requests the status there, accepts it only from a node whose key it already know
 that status.
 
 `LocalSession` runs the search next to the engine, and mounts its two routes on the piece server.
+
+An *embedded tracker* runs on a member's device, such as a laptop, instead of on a server (`is_in_a_home`).
+`HomeCluster` is this device's saved record of the cluster, and its `node_keys` are the fingerprints of the
+trackers' keys. The piece server requires a certificate from the cluster's CA, but no group token, for these
+routes.
 """
 
 from __future__ import annotations

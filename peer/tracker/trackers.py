@@ -2,6 +2,11 @@
 
 The engine and its components depend only on this interface. `TrackerClient` implements it for a cluster, and
 `SendLinkTrackers` implements it without a cluster, from the information in a send link.
+
+Besides swarms, the trackers store groups, file versions and permissions. They issue a certificate for each
+device (`put_peer`) and a token for each group (`issue_token`), which other peers verify offline with the
+signing keys, revocations and bans. A *send link* shares one file without any tracker. A new method needs both
+implementations.
 """
 
 from __future__ import annotations
@@ -18,8 +23,12 @@ class Trackers(Protocol):
     """See `TrackerClient` for the methods. They raise `TrackerError`."""
 
     @property
-    def trackers(self) -> list[str]: ...
-    def within(self, seconds: float) -> Self: ...
+    def trackers(self) -> list[str]:
+        """The URLs of the known trackers."""
+
+    def within(self, seconds: float) -> Self:
+        """Return a client whose calls each have a deadline of `seconds`."""
+
     def replace_session(self, session: str) -> None: ...
 
     async def put_peer(self, peer_id: str, csr_pem: str, name: str = "") -> t.PeerResponse: ...
