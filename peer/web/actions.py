@@ -4,6 +4,11 @@
 method that is marked for the web UI, or a handler that only the web UI has. This layer also enforces the
 limits of a web UI token: it cannot configure shell commands or mirrors, add a tracker, or write to an
 unsafe location.
+
+The web UI *token* is the browser tab's bearer token. It is easier to steal than access to the control socket,
+and `dispatch` itself restricts nothing, so every limit must be checked here first. Actions named `page.*`
+exist only in the web UI. `shared` is `GROUP/NAME`, a file or folder in a group. A *mirror* is a synced folder
+in which local changes go to the trash, and a tracker invite would make this device a node of the cluster.
 """
 
 from __future__ import annotations
@@ -135,7 +140,7 @@ class Actions:
             case "transfers.cancel":
                 return await self._downloads.cancel(_parse(arguments, FileArguments).shared)
             case "client.join":
-                _reject_tracker_link(_parse(arguments.get("link"), str))
+                _reject_tracker_invite(_parse(arguments.get("link"), str))
                 report = await self._call_rpc(action, arguments)
                 await self._other_clusters.read()
                 return report
@@ -215,7 +220,7 @@ class Actions:
             raise
 
 
-def _reject_tracker_link(link: str) -> None:
+def _reject_tracker_invite(link: str) -> None:
     with suppress(LinkError):  # `join` reports a malformed invite.
         if parse_link(link).type == "tracker":
             raise usage_error(

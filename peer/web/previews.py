@@ -8,6 +8,9 @@ these URLs too.
 The content comes from a group member but is served from the web UI's origin, so the browser must never
 treat it as a document, script or stylesheet. The media type comes from an allowlist of image, audio and
 video types, and MIME sniffing is disabled.
+
+A `_Grant` is the state of one such URL. An `Entry` names one file in one version of a share, and reading it
+fetches verified chunks from other peers on demand.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@
                                       blocked files) and their total `obstacle_count`.
 
 `WebUiServer` runs both polling loops while a tab is open.
+
+A *document* is a JSON value that the server streams to the browser. A *manifest id* identifies the content of
+one version, and a *replica* is background storage of a group's files for redundancy.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 UI.
 
 `trimaran ui` serves this page itself, because the daemon cannot start until the home has an account.
+
+The *home* is the directory with this device's keys and account. The secret in the URL's fragment serves as
+the bearer token, which the middleware of `create_app` checks together with the OS user and the origin.
 """
 
 from __future__ import annotations

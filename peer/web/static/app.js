@@ -3,6 +3,9 @@
 //
 // The daemon streams its state as JSON documents with keys such as "file/GROUP/NAME". This module caches
 // them, re-renders on every change, and passes the relevant documents to the views as props.
+//
+// Some kinds of document have short names: "followed" is a synced folder, and "elsewhere" lists the user's
+// groups in another cluster. Each cluster has its own daemon and web UI, identified by its `home` directory.
 
 import { html, render, useEffect, useMemo, useRef, useState } from "/preact.js";
 import { callAction, logIn, subscribe } from "/api.js";

@@ -1,4 +1,9 @@
 // The details dialog of a file: its preview, the devices that have it, its rollout, and its version history.
+//
+// A share (`file`) is a named file or folder in a group, with numbered versions. Equal `manifest_id`s mean
+// equal content. The rollout is the progress of a version on the devices that sync the group. The third
+// argument of `useQuery` triggers a refetch when it changes, and the fourth is the polling interval, where 0
+// disables polling.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";

@@ -1,4 +1,8 @@
 // Dialogs and lists for the credentials that give access to a group: invites, access keys and public links.
+//
+// An invite admits a person to the group. An access key lets servers use the group without an account. A
+// public link is an HTTP URL at which this device serves one file to anyone. The trackers store only a hash
+// of an invite or key, so it can be shown only once. `group.changes` is a counter that triggers a refetch.
 
 import { html, useState } from "/preact.js";
 import { callAction, withHints } from "/api.js";

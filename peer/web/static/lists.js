@@ -1,5 +1,9 @@
 // Building blocks for the lists of members, devices, invites and keys: a filterable table, a confirmation
 // dialog for destructive actions, and the display of an action's outcome.
+//
+// An `impact` is the result of a dry run: `links` counts the invites that an action revokes, `keys` and
+// `replicas` list the access keys and storage devices that it removes, and `last_copies` has warnings about
+// files that would be lost.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ErrorNote, Menu, highlightCommands, showPrompt, useAction } from "/components.js";

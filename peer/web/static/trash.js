@@ -1,5 +1,8 @@
 // Views for recovering files: the Trash tab (this device's trash, and the shares that were removed from the
 // group), the conflict list of a synced folder, and the "Show in folder" action.
+//
+// A share is a named file or folder in a group. A removed share can be restored only from a replica, a device
+// that stores the group's files and their history. An obstacle is a conflict or a skipped share.
 
 import { html, useEffect, useState } from "/preact.js";
 import { callAction } from "/api.js";
