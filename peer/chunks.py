@@ -29,6 +29,7 @@ LIST_BYTES_MAX: Final = 96 << 20
 
 # Pairs of (maximum file size, average chunk size). A file that grows into the next tier is chunked from
 # scratch, so there are few tiers and their limits are unusual sizes.
+# The sizes and `_LIST_DOMAIN` are part of the protocol: a change invalidates existing chunk lists.
 _SIZE_TIERS: Final = ((3 * 10**9, 64 << 10), (300 * 10**9, 512 << 10), (FILE_BYTES_MAX, 4 << 20))
 _SPREAD: Final = 4  # A chunk's length is within this factor of the average.
 _ROW: Final = struct.Struct(f">I{HASH_BYTES}s")
@@ -92,6 +93,7 @@ class ChunkList:
 
     @classmethod
     def of_small_file(cls, size_bytes: int, file_hash: bytes) -> ChunkList:
+        """Return a small file's implied list: one chunk with the file's hash, or none if it is empty."""
         return cls(_ROW.pack(size_bytes, file_hash) if size_bytes else b"")
 
     @classmethod

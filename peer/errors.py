@@ -3,6 +3,10 @@ hint.
 
 The peer and the RPC layer call it. It also classifies tracker errors for retry decisions, and builds the
 errors that several packages of the peer raise.
+
+Trackers store accounts, groups and permissions, so most user commands can fail with a tracker error. Its
+`outcome` is "definite" if the request had no effect, and "indefinite" if it may have been applied. A
+*session* is the signed credential that a login returns.
 """
 
 from __future__ import annotations
@@ -67,7 +71,7 @@ _HINT_BY_ADVICE: Final = {
 class ConsentError(ConflictError):
     """A download needs the user's confirmation before it continues."""
 
-    consent: str  # Pass this value as `Update.consent` to confirm.
+    consent: str  # Identifies what needs confirming. To confirm, repeat the download with this value.
 
 
 def translate_tracker_error(error: TrackerError) -> TrimaranError:
@@ -139,8 +143,9 @@ def is_outage(error: TrackerError) -> bool:
 
 
 def is_session_unknown(error: BaseException | None) -> bool:
-    """Whether the trackers do not know the token's signing key, as after a restore. The session was not
-    revoked.
+    """Whether the trackers do not know the key that signed the session (its `kid`), as after a restore.
+
+    Such a session was not revoked, so the daemon may log in again with its saved password.
     """
     return isinstance(error, ApiProblem) and (error.code, error.problem.field) == ("unauthenticated", "kid")
 

@@ -8,6 +8,10 @@ A manifest stores only *leaves* (files, links and empty folders). One leaf can i
 their paths together can be far larger than the manifest. A listing therefore holds four-byte *rows* instead
 of paths. A row is `leaf_number * _LENGTHS + length`, and stands for the first `length` characters of that
 leaf's path. Row 0 is the root.
+
+A *share* is a named file or folder in a group, and a *manifest* lists the contents of one of its versions.
+Manifests are immutable, so a cached listing is never stale. Rows are stored as signed 32-bit integers, so
+`FILES_MAX * _LENGTHS` must stay below 2**31.
 """
 
 from __future__ import annotations
@@ -214,7 +218,10 @@ class Tree:
         return leaf if isinstance(leaf := self._leaf(number), str) else leaf.path
 
     def _below(self, folder: str) -> Iterator[range]:
-        return self._between(folder + "/", folder + "0") if folder else self._between("", "\U0010ffff" * 257)
+        """Yield the ranges of the leaves below a folder, as `_between` does. "" is the root."""
+        if not folder:
+            return self._between("", "\U0010ffff" * 257)  # This sorts after every path of 1,024 bytes.
+        return self._between(folder + "/", folder + "0")
 
     def _between(self, start: str, end: str) -> Iterator[range]:
         """Yield three ranges of leaf numbers for the paths in [start, end): files, links and empty folders."""

@@ -6,6 +6,10 @@ system cannot store some of them, such as two that differ only in case, the rece
 conflicts.
 
 A path is relative, UTF-8 and "/"-separated. The length limits are those of common file systems.
+
+A *share* is a named file or folder in a group, and a *manifest* lists the contents of one of its versions.
+Every receiver validates manifests with these rules, so a stricter rule makes existing versions
+undownloadable.
 """
 
 from __future__ import annotations

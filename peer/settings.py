@@ -1,4 +1,10 @@
-"""The typed settings of the daemon, parsed from `HomeOptions`, and the sync options that it saves in the home."""
+"""The typed settings of the daemon, parsed from `HomeOptions`, and the sync options that it saves in the home.
+
+A *home* is the directory with one device's keys, settings and database. `HomeOptions` holds its settings as
+text, from flags, environment variables and `config.toml`. `peer_settings` parses them into `PeerSettings`,
+which is immutable: the daemon applies new settings, other than rate limits, by restarting its transfer
+engine.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +20,7 @@ from trimaran.reports import Limits
 from trimaran.settings import HomeOptions
 from trimaran.values import parse_urls
 
-ANY_ADDRESS: Final = "0.0.0.0:0"
+ANY_ADDRESS: Final = "0.0.0.0:0"  # All IPv4 interfaces, and a port that the kernel chooses.
 
 # Piece compression. "auto" compresses while the network is the bottleneck.
 Compress: TypeAlias = Literal["auto", "always", "never"]
@@ -41,7 +47,7 @@ class PublicLinkAddress(Struct, frozen=True, kw_only=True):
     listen: str = ""  # HOST:PORT. If empty, all addresses and a free port, which is then reused.
     url: str = ""  # The base URL of each link. If empty, this device's own address.
     certificate: str = ""  # The path of a PEM file. If empty, links use plain HTTP.
-    key: str = ""
+    key: str = ""  # The path of the private key. If empty, the certificate's file contains it.
 
 
 class Timings(Struct, frozen=True, kw_only=True):
@@ -75,17 +81,17 @@ DEFAULT_TIMINGS = Timings()  # Chaos tests replace it in the daemons that they s
 
 
 class PeerSettings(Struct, frozen=True, kw_only=True):
-    """The settings with which a session is opened."""
+    """The parsed settings of one home."""
 
     home: Path
     trackers: tuple[str, ...]  # URLs
-    ca: Path | None = None
-    insecure: bool = False
+    ca: Path | None = None  # The certificate of the cluster's CA.
+    insecure: bool = False  # Use plain HTTP, without certificates.
     listen: str = ANY_ADDRESS
     # The URLs at which other peers reach this peer. If empty, the local addresses that route to the trackers are
     # used.
     advertise: tuple[str, ...] = ()
-    up_bytes_per_second: int = 0
+    up_bytes_per_second: int = 0  # For both rates, 0 means unlimited.
     down_bytes_per_second: int = 0
     memory_bytes: int = 128 << 20
     compress: Compress = "auto"
