@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, versions, working_copies
+from peer.storage.trash import TRASH
 from peer.web import file_manager
 from peer.web.write_locations import check_share_path
 from trimaran.errors import NotFoundError
@@ -101,14 +102,15 @@ class LocalFiles:
 
     async def _restore(self, arguments: TrashedArguments) -> TrashEntry:
         row = await self._find_in_trash(arguments.id)
-        folder = Path(row.stored_at).parents[2]  # The folder that contains `.trimaran/trash`.
+        folder = _trash_of(row).parents[1]
         to = folder / f"restored-{row.id}" if arguments.beside else None
         await check_share_path(to or folder / Path(row.path).relative_to(folder).parts[0])
         return (await versions.restore(self._host, Path(row.id), to))[0]
 
     async def _show_trashed(self, arguments: TrashedArguments) -> file_manager.Shown:
-        stored = Path((await self._find_in_trash(arguments.id)).stored_at)
-        return await self._show(stored.parent, stored.name)
+        row = await self._find_in_trash(arguments.id)
+        trash = _trash_of(row)
+        return await self._show(trash, Path(row.stored_at).relative_to(trash).parts[0])
 
     async def _find_working_copy(self, arguments: PathArguments) -> tuple[Path, str] | None:
         """Find the newest working copy that has the path.
@@ -135,3 +137,8 @@ class LocalFiles:
     async def _show(self, folder: Path, path: str) -> file_manager.Shown:
         async with self._file_manager_lock:
             return await asyncio.to_thread(file_manager.show, folder, path)
+
+
+def _trash_of(entry: TrashEntry) -> Path:
+    """Return the trash directory of an entry. Links and folders are stored several levels below it."""
+    return next(parent for parent in Path(entry.stored_at).parents if parent.match(TRASH))

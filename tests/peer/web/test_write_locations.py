@@ -141,3 +141,21 @@ async def test_an_upload_is_not_saved_in_an_unsafe_location(web_ui: WebUiClient,
     (home_folder / "Trimaran/boats").symlink_to("../.ssh")
     _, response = await web_ui.ask("PUT", "/api/files/boats/authorized_keys", data=b"key")
     assert response.get("error", {}).get("code") == REJECTED
+
+
+async def test_a_symbolic_link_is_restored_from_the_trash(
+    devices: Devices, ana: Device, web_ui: WebUiClient, home_folder: Path, tmp_path: Path
+) -> None:
+    ben, source, target = await devices.add("ben"), tmp_path / "site", home_folder / "Documents"
+    source.mkdir()
+    (source / "index").write_text("ahoy")
+    await ben.share(source, "boats")
+    await ana.get("boats/site", target)
+    (target / "site/index").unlink()
+    (target / "site/index").symlink_to("elsewhere")
+    await ana.get("boats/site", target, replace=True)
+    _, response = await web_ui.ask("POST", "/api/do/page.trash", json={"group": "boats"})
+    (row,) = response["result"]["rows"]
+    status, _ = await web_ui.ask("POST", "/api/do/page.restore", json={"id": row["id"], "beside": True})
+    assert status == 200
+    assert any(path.is_symlink() for path in target.glob("restored-*/**/index"))
