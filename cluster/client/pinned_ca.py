@@ -67,6 +67,8 @@ async def fetch_ca(link: InviteLink) -> bytes:
             f"{link.tracker} does not answer",
             hint="Are you in the same network as the person who sent the link?",
         ) from error
+    if response.status == 429 or response.status >= 500:
+        raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")
     try:
         if response.status == 200 and pin_of(pem) == link.pin:
             # The pin covers only the first certificate, so any others are dropped.

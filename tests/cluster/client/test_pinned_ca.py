@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from cluster.api.invite_links import InviteLink, new_secret, pin_of
-from cluster.client.pinned_ca import fetch_ca
+from cluster.client.errors import Unavailable
+from cluster.client.pinned_ca import WrongClusterError, fetch_ca
 from cluster.node.certificates.authority import ClusterAuthority
 
 
@@ -19,3 +21,18 @@ async def test_extra_certificate_after_the_pinned_one_is_not_trusted() -> None:
     async with RawTestServer(answer) as server:
         link = InviteLink("group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), pin_of(real))
         assert await fetch_ca(link) == real.encode()
+
+
+@pytest.mark.parametrize(
+    ("status", "error"), [(429, Unavailable), (503, Unavailable), (404, WrongClusterError)]
+)
+async def test_a_busy_tracker_is_not_mistaken_for_another_cluster(
+    status: int, error: type[Exception]
+) -> None:
+    async def respond(request: web.BaseRequest) -> web.Response:
+        return web.Response(status=status)
+
+    pin = pin_of(ClusterAuthority.make("real").pem)
+    async with RawTestServer(respond) as server:
+        with pytest.raises(error):
+            await fetch_ca(InviteLink("group", "crew", f"http://127.0.0.1:{server.port}", new_secret(), pin))
