@@ -58,6 +58,11 @@ def prepare(
         )
     root = data_dir.expanduser().absolute()
     folders = [DataFolder(root / f"n{number}") for number in range(1, nodes + 1)]
+    if DataFolder(root / f"n{nodes + 1}").cluster.exists():
+        raise ConfigError(
+            f"{root} has a cluster of more than {nodes} nodes; start it with the same --nodes, or give another folder",
+            field="nodes",
+        )
     common = _common_settings(environment or {})
     if all(folder.cluster.exists() for folder in folders):
         return _load_existing(folders, base_port, insecure=insecure, environment=common)

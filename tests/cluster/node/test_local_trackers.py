@@ -93,3 +93,10 @@ async def test_a_folder_in_use_is_a_conflict(tmp_path: Path, port: int) -> None:
                 await second.start()
         finally:
             await second.stop()
+
+
+def test_an_existing_cluster_is_not_started_with_fewer_nodes(tmp_path: Path, port: int) -> None:
+    prepare(tmp_path, 3, port, insecure=True)
+    with pytest.raises(ConfigError) as rejected:
+        prepare(tmp_path, 1, port, insecure=True)
+    assert rejected.value.field == "nodes"
