@@ -60,7 +60,7 @@ def home_for_sending(home: Path, path: Path, *, new_link: bool) -> SendLinkHome:
     folder = _folder(home, "sent", _path_bytes(path))
     if new_link:
         _delete(folder)
-    with contextlib.suppress(OSError, msgspec.DecodeError):
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
         saved = msgspec.json.decode((folder / _FILE).read_bytes(), type=_Content)
         return SendLinkHome(folder=folder, secret=saved.secret, port=saved.port)
     made = SendLinkHome(folder=folder, secret=secrets.token_bytes(SECRET_BYTES))
