@@ -81,7 +81,7 @@ class Version(NamedTuple):
         def listing(tree: Tree) -> r.Listing:
             if tree.leaf(self._found(tree.row_at(self.path))) is not None:
                 raise usage_error(
-                    "Use `files.stat` instead.", "Describe it with `files.stat`.", code="not-a-folder"
+                    f"{self.path} is not a folder.", "Describe it with `files.stat`.", code="not-a-folder"
                 )
             rows = _LISTINGS.find(self.manifest, Order(self.path, recursive, sort, descending), search)
             window = rows[offset : None if limit is None else offset + limit]
