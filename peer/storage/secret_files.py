@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Collection, Mapping
+from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -30,7 +31,7 @@ from trimaran.values import pattern_of
 class _SecretFolder(Struct, frozen=True):
     description: str
     marker_files: frozenset[str]  # A folder is of this kind if it contains all of these files.
-    secrets: frozenset[str]  # The entries that must never be shared.
+    secrets: frozenset[str]  # Glob patterns of the entries that must never be shared.
 
 
 _SECRET_FOLDERS: Final = (
@@ -39,7 +40,7 @@ _SECRET_FOLDERS: Final = (
         frozenset({"peer.key", "state.db"}),
         frozenset(
             {"peer.key", "session.json", "account.json", "links", "manifests", "maps"}
-            | {"state.db", "state.db-wal", "state.db-shm", "next-identity"}
+            | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*"}
         ),
     ),
     _SecretFolder(
@@ -68,7 +69,8 @@ def secret_file(path: Path) -> str:
     for folder in path.parents:
         name = path.relative_to(folder).parts[0]
         for kind in _SECRET_FOLDERS:
-            if name in kind.secrets and all((folder / marker).exists() for marker in kind.marker_files):
+            is_secret = any(fnmatchcase(name, pattern) for pattern in kind.secrets)
+            if is_secret and all((folder / marker).exists() for marker in kind.marker_files):
                 return f"part of {kind.description}"
     return ""
 
