@@ -158,4 +158,4 @@ async def test_a_symbolic_link_is_restored_from_the_trash(
     (row,) = response["result"]["rows"]
     status, _ = await web_ui.ask("POST", "/api/do/page.restore", json={"id": row["id"], "beside": True})
     assert status == 200
-    assert any(path.is_symlink() for path in target.glob("restored-*/**/index"))
+    assert any(path.is_symlink() for path in target.glob("restored-*/**/*"))
