@@ -119,7 +119,7 @@ def damaged(description: str, corrupt: Callable[[Path, random.Random], bool]) ->
         if is_corrupted:
             copy = cluster.copy_damaged(node)
             problem = await cluster.start_rejected(node)
-            effect.had_effect, effect.detail = not problem, problem or "rejected to start"
+            effect.had_effect, effect.detail = not problem, problem or "refused to start"
             if problem:
                 effect.violation = f"{node} did not detect {description} in its journal: {problem}"
             else:

@@ -57,7 +57,7 @@ _POPULATION: Final[tuple[tuple[str, int, type[c.Command]], ...]] = (
     ("claims", 2, c.ChangeClaims),
 )
 _FOCUS_WEIGHT: Final = 15
-_ATTEMPTS: Final = 6  # SignInThrottle to find arguments with which a command changes the state.
+_ATTEMPTS: Final = 6  # Attempts to find arguments with which a command changes the state.
 _PAUSE_COMMANDS: Final = 40  # Commands to wait after a failed attempt to fill a table.
 
 

@@ -52,7 +52,7 @@ def _run_world(seed: int, seconds: float, corrections: Corrections) -> Result:
         healed = world.clock.now
         while world.clock.now < healed + SETTLE_SECONDS and not final_checks.agreed(world):
             world.clock.run_until(world.clock.now + 0.25)
-            world.network.connect_wanted()  # The real transport also redials after a rejected connection.
+            world.network.connect_wanted()  # The real transport also redials after a refused connection.
             world.clients.check()
         final_checks.check(world)
     except ViolationError:

@@ -115,7 +115,7 @@ def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
 
 
 def peer_request(key: ec.EllipticCurvePrivateKey) -> str:
-    """Return a peer's CSR, for `PeerBody.csr_pem`."""
+    """Return a peer's CSR, for `PutPeer.csr_pem`."""
     return make_request(key, peer_id_of_key(key.public_key()))
 
 

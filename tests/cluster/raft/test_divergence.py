@@ -55,7 +55,7 @@ class FaultyWorld(World):
         while self.clock.now < deadline and not is_done():
             self.clock.run_until(self.clock.now + 0.05)
             self.clients.check()
-            self.network.connect_wanted()  # The real transport also redials after a rejected connection.
+            self.network.connect_wanted()  # The real transport also redials after a refused connection.
 
     def settle(self) -> set[int]:
         """Stop all faults and check that the nodes converge. Return the set of their error counts."""

@@ -53,7 +53,7 @@ def empty_cache() -> TrackerCache:
             "boats", manifest_id(1), msgspec.structs.replace(peer("ben"), banned=True)
         ),
     ],
-    ids=["left", "in ban"],
+    ids=["left", "banned"],
 )
 async def test_departed_peer_is_not_in_the_saved_cache(
     tmp_path: Path, remove: Callable[[TrackerCache], None]
