@@ -25,10 +25,10 @@ _ID_FILES: Final = (Path("/etc/machine-id"), Path("/var/lib/dbus/machine-id"))
 
 
 def machine_id() -> str:
-    """Return this device's id as 32 hex digits, which is the same for all homes on the device.
+    """Return the machine id as 32 hex digits, which is the same for all homes on this machine.
 
     `TRIMARAN_MACHINE` overrides the system's machine id. The system id is confidential (see machine-id(5)),
-    so only a hash of it is returned. Clones of a disk image have the same id and count as one device.
+    so only a hash of it is returned. Clones of a disk image have the same id and count as one machine.
     """
     source = os.environ.get(VARIABLE) or _system_id()
     return hashlib.sha256(b"trimaran machine " + os.fsencode(source)).hexdigest()[:32]

@@ -88,7 +88,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     facts: tuple[Fact, ...]
     whole: bool = False  # A full announcement: the peer leaves every swarm that is not listed.
     leaving: bool = False  # The peer is shutting down, and gives up its lease.
-    machine: str = ""  # The device id, or "" if it is not given.
+    machine: str = ""  # The machine id, or "" if it is not given.
     # This is the last part of a full announcement that was split across commands.
     ends_list: bool = False
 

@@ -41,7 +41,7 @@ class StatusResponse(ApiResponse, frozen=True, kw_only=True):
     ca_pem: str = ""  # The cluster's CA certificate. Clients replace their copy with it after a rotation.
     names: list[str] = []  # Additional host names of this node, such as a load balancer's.
     addresses: list[str] = []  # The node's current URLs, if it tracks the network addresses of its device.
-    machine: str = ""  # A device id that is equal for all nodes of this cluster on the same device.
+    machine: str = ""  # An id that is equal for all nodes of this cluster on the same machine.
 
 
 @Route("GET", "/v1/status", Access.OPEN)

@@ -77,7 +77,7 @@ class AnnounceBody(Body, frozen=True, kw_only=True):
 
     With `whole`, `facts` is the complete list, and the peer leaves all other swarms. With `leaving`, the peer
     is shutting down and leaves all swarms, but its complete files still count as copies. `machine` is the
-    device id, in 32 hex digits.
+    machine id, in 32 hex digits.
 
     A list that is too long for one request is sorted by `GROUP/NAME/MANIFEST_ID` and sent in pages. Each page
     is complete for the keys above the query parameter `after`, up to and including `until`. The first page

@@ -24,9 +24,9 @@ _Result = TypeVar("_Result")
 
 
 def _device_id_in_cluster(service: Service) -> str:
-    """Return a device id that is specific to this cluster.
+    """Return a machine id that is specific to this cluster.
 
-    The status is public, so the id must not let anyone recognize the same device in another cluster.
+    The status is public, so the id must not let anyone recognize the same machine in another cluster.
     """
     return hashlib.sha256(f"{service.settings.cluster_id} {service.device_id}".encode()).hexdigest()[:32]
 
