@@ -161,9 +161,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
     assert await page.evaluate("localStorage.getItem('ran')") is None
     assert await ben.transfers.list() == []
     assert not (home_folder / "Trimaran").exists()
-    browser.faults = [
-        fault for fault in browser.faults if not fault.startswith("RuleRejection to apply style")
-    ]
+    browser.faults = [fault for fault in browser.faults if not fault.startswith("Refused to apply style")]
 
 
 @pytest.mark.slow

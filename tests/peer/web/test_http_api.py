@@ -194,9 +194,9 @@ def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
         *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
         *("invites.list", "invites.revoke", "links.revoke", "links.list"),
-        *("groups.config", "groups.consequences", "groups.delete", "groups.leave"),
+        *("groups.config", "groups.impact", "groups.delete", "groups.leave"),
         *("members.reject_all", "members.role", "members.unconfirmed_peers"),
-        *("devices.residual_access", "devices.consequences", "devices.list", "devices.remove"),
+        *("devices.residual_access", "devices.impact", "devices.list", "devices.remove"),
         *("keys.create", "keys.list", "keys.revoke"),
     }
 
