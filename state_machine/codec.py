@@ -1,6 +1,10 @@
 """Encodes and decodes Raft log entries: a command with its caller and request id, as MessagePack.
 
 The tracker service encodes the commands that it proposes, and `StateMachine` decodes the committed entries.
+
+An entry carries the cluster version that its command needs: the version of the log format, which is raised
+only after every node has been upgraded. `caller`, `request_id` and `request_hash` feed the idempotency cache,
+and an entry with an empty `request_id` bypasses that cache.
 """
 
 from __future__ import annotations
@@ -38,9 +42,9 @@ def decode(data: bytes) -> Entry | RuleRejection:
     try:
         entry = _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        if (
-            cluster_version := _cluster_version_in(data)
-        ) is not None and cluster_version > CLUSTER_VERSION_MAX:
+        # A command from a newer release looks malformed, but the nodes that know it will apply it.
+        cluster_version = _cluster_version_in(data)
+        if cluster_version is not None and cluster_version > CLUSTER_VERSION_MAX:
             raise UnsupportedClusterVersionError(cluster_version) from None
         return RuleRejection(Error.MALFORMED_COMMAND)
     if entry.cluster_version > CLUSTER_VERSION_MAX:

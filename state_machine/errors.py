@@ -6,6 +6,10 @@ can change without a new cluster version. The codes and the names of their param
 format.
 
 To add an error, add a member to `Error` and a template to `_DESCRIPTIONS`.
+
+A *rule* is the function that applies one type of command. In the messages, an *operator* administers the
+cluster, an *access key* lets servers use one group without an account, and a *replica* is a device that
+stores a group's files for redundancy. To "kick" is to remove another member.
 """
 
 from __future__ import annotations
@@ -216,6 +220,7 @@ def _render(text: _Text, parameters: Parameters) -> str:
 
 
 def read_only_hint(group: str, user: str) -> str:
+    """Return the hint that tells a reader, or a read-only access key, how to get write access."""
     if is_key_user(user):
         return f"Ask an admin for a key that writes: {command_line('key create', group, name='NAME', write=True)}"
     return f"An admin can change that: {command_line('member role', group, user, 'member')}"
@@ -232,6 +237,7 @@ def _name_exists_hint(params: Any) -> str:
 
 
 def _history_full_hint(params: Any) -> str:
+    # `removable` is the number of a version that could be removed, or 0 if there is none.
     if not params.removable:
         return "Share it under another name, or ask an admin to remove versions."
     version = f"{params.group}/{params.name}@{params.removable}"

@@ -1,6 +1,13 @@
 """The outcomes of commands. `StateMachine.apply` returns one for each command.
 
-A rejection is a value rather than an exception, because the idempotency cache stores it for repeated requests.
+A rejection is a value rather than an exception, because the idempotency cache stores it for repeated
+requests.
+
+A *rule* is the function that applies one type of command, and the *revision* counts the changes to the state.
+Outcomes are stored in snapshots as arrays, so new fields must be appended with a default.
+
+The other types describe announcements, in which a peer lists the versions that it has. Each item is a "fact",
+and can be dropped without rejecting the command.
 """
 
 from __future__ import annotations
@@ -31,7 +38,7 @@ class RuleRejection(msgspec.Struct, frozen=True, array_like=True, tag="rejected"
     error: Error
     parameters: dict[str, str | int | bool] = {}
     revision: int = 0
-    replayed: bool = False
+    replayed: bool = False  # The outcome comes from the idempotency cache.
 
     def describe(self) -> Description:
         return describe(self.error, self.parameters)

@@ -3,6 +3,11 @@
 The old cluster may have continued after the state was saved. The new cluster therefore skips ahead in
 revisions and version numbers, and revokes the old tokens. Node recovery calls these functions before the new
 cluster has a log, so they change the state directly rather than through commands.
+
+A *token* is a tracker's signed statement that a peer may download a group's files. It carries an *epoch*: the
+revision at which the membership began, or at which the user's tokens were last revoked. A revocation
+invalidates every token with a lower epoch. An *operator* is the holder of a certificate for administering the
+cluster.
 """
 
 from __future__ import annotations
@@ -58,7 +63,9 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
             state.removed_files.drop(group, revision)
         for revision, file in removed:
             state.removed_files.put(group, str(int(revision) + REVISIONS_AHEAD), file)
-        state.revocations.put(group, revocation_key("", ""), Revocation("", "", first_epoch, tokens_end_ms))
+        # Without a user and a manifest, a revocation covers the whole group.
+        revocation = Revocation(user="", manifest_id="", epoch=first_epoch, expires_ms=tokens_end_ms)
+        state.revocations.put(group, revocation_key("", ""), revocation)
     _skip_version_numbers(state, tokens_end_ms)
     # Every peer must send a full announcement again.
     for peer_id, peer in list(state.peers.items()):

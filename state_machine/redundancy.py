@@ -1,6 +1,11 @@
 """Read-only reports on a group's redundancy: its replicas, its files at risk, and its removed files.
 
 The tracker's HTTP handlers build their responses from these reports. `CopyCounter` does the counting.
+
+A *replica* is a peer that stores the group's files for redundancy. A *holder* is any peer that has all of a
+version, unless it is banned or belongs to a reader or an access key. A file is *at risk* if at most one
+device that counts has its current version. A version is *weak* if online replicas store it on fewer than two
+devices.
 """
 
 from __future__ import annotations
@@ -22,6 +27,7 @@ NAMES_SHOWN_MAX: Final = 5
 
 
 def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[ReplicaView]:
+    """Return a view of each replica of the group, including pending replicas."""
     return [
         ReplicaView(
             **copy_counter.device_fields(peer_id),
@@ -37,6 +43,7 @@ def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[R
 def removed_view(
     state: State, copy_counter: CopyCounter, group: str, key: str, row: RemovedFile, now_ms: int
 ) -> RemovedView:
+    """Return the view of a removed file. `key` is the row's key: the revision of the removal."""
     kept_until_ms = row.removed_ms + limits.REMOVED_KEPT_MS
     return RemovedView(
         name=row.name,
@@ -90,6 +97,7 @@ class RiskAssessment:
     _worst: _Severity = field(default_factory=_Severity)
 
     def add(self, copy_counter: CopyCounter, name: str, history: list[File]) -> None:
+        """Add one file to the report. `history` has its versions, oldest first."""
         *earlier, current = history
         self.files += 1
         if copy_counter.is_at_risk(name, current):
@@ -115,9 +123,8 @@ def _weak_versions(
     """Yield the weak versions of a file with their severity. `held` are the versions that some peer has."""
     # A missing current version is reported if nothing else is left, or if an earlier version is online to
     # revert to. Otherwise an offline earlier version is reported first.
-    if current not in held[-1:] and (
-        not held or any(copy_counter.is_online(name, version) for version in held)
-    ):
+    is_current_missing = current not in held[-1:]
+    if is_current_missing and (not held or any(copy_counter.is_online(name, version) for version in held)):
         yield _Severity(is_gone=True, is_current=True), current
     for version in reversed(held):
         if len(copy_counter.online_replica_devices(name, version)) < 2:
@@ -142,6 +149,7 @@ def _weak_view(
             last_held=last_held,
             is_claimed=copy_counter.is_offered(name, version),
         )
+    # `offline_ms` is 0 for an online peer, so online holders sort first and are not in `offline`.
     holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
     offline = sorted(
         filter(copy_counter.offline_ms, holders), key=lambda peer_id: peer_id not in copy_counter.replicas

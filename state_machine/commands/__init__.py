@@ -1,17 +1,23 @@
 """The commands of the replicated state machine, in one module per subject.
 
-Each command has one rule, which applies it. Rules must be deterministic, so the proposing node puts everything
-that depends on time or randomness into the command: timestamps, identifiers, salts and hashes. A command that
-clients send directly has a `Route`, and its docstring appears in the OpenAPI document.
+Each command has one rule, which applies it. Rules must be deterministic, so the proposing node puts
+everything that depends on time or randomness into the command: timestamps, identifiers, salts and hashes. A
+command that clients send directly has a `Route`, and its docstring appears in the OpenAPI document.
 
-Log entries outlive the code that wrote them. After a release, a command's tag and the order of its fields never change;
-new fields are appended with a default, and new commands get new tags. A golden file in the tests pins this format.
+Log entries outlive the code that wrote them. After a release, a command's tag and the order of its fields
+never change; new fields are appended with a default, and new commands get new tags. A golden file in the
+tests pins this format.
 
 These fields mean the same in every command:
 
 - `actor`: the user who sent the request. The rule checks that user's permissions.
 - `at_ms`: the proposer's clock, in milliseconds since the Unix epoch.
-- `token_expiry_ms`: when all tokens issued so far will have expired, not counting a group's own token lifetime.
+- `token_expiry_ms`: when all tokens issued so far will have expired, not counting a group's own token
+  lifetime.
+
+A token is what a member shows to other peers to download from a group. A command that revokes tokens needs
+`token_expiry_ms` to know how long to store the revocation. Some tags predate their class names, such as
+"level.raise" for `RaiseClusterVersion`, and must not be updated.
 """
 
 from __future__ import annotations

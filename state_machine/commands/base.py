@@ -1,4 +1,9 @@
-"""The base class of all commands."""
+"""The base class of all commands.
+
+A command is one change to the trackers' replicated state, as written to the Raft log. The cluster version is
+the version of the log format that all nodes support. A command that a later release adds must raise
+`min_cluster_version`, so that it is not proposed until every node has been upgraded.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +18,5 @@ from state_machine.cluster_version import FIRST_CLUSTER_VERSION
 class Command(msgspec.Struct, frozen=True, array_like=True):
     """A change to the replicated state. In the log it is an array of its tag and its fields."""
 
-    min_cluster_version: ClassVar[int] = (
-        FIRST_CLUSTER_VERSION  # The cluster version that introduced the command.
-    )
+    # The cluster version that introduced the command.
+    min_cluster_version: ClassVar[int] = FIRST_CLUSTER_VERSION

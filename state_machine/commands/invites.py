@@ -1,4 +1,12 @@
-"""Commands that create, revoke and redeem invites, and that bind the peers of access keys."""
+"""Commands that create, revoke and redeem invites, and that bind the peers of access keys.
+
+An invite is a bearer secret. Its *grant* says what it admits: a group member, a device, an account or a
+tracker node. An *access key* is a reusable invite with which servers use one group without an account. It
+acts under a generated user name. An *operator* administers the cluster with a client certificate.
+
+Only hashes of secrets and passwords may enter the Raft log. The log stores commands as arrays, so never
+change a tag or reorder fields. The package docstring explains `actor`, `at_ms` and `token_expiry_ms`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +30,8 @@ class CreateInvite(Command, tag="invite.create"):
     actor: str
     at_ms: Milliseconds
     issuer: Issuer | None = None
-    # The inviting device has proved that it stores the account's password.
+    # The inviting device has proved that it stores the account's password, so removing that device must
+    # revoke the password.
     keeps_account_password: bool = False
 
 
@@ -90,7 +99,7 @@ class RedeemDeviceInvite(Command, tag="device.add"):
     name: str
     password_hash: str  # A hex SHA-256, which is sufficient because the password is random.
     at_ms: Milliseconds
-    session_expiry_ms: Milliseconds  # See `RemovePeer`.
+    session_expiry_ms: Milliseconds  # When all sessions issued so far will have expired.
     token_expiry_ms: Milliseconds = 0
 
 

@@ -1,4 +1,13 @@
-"""Commands for peers, their leases and their swarms."""
+"""Commands for peers, their leases and their swarms.
+
+A peer is the daemon of one home directory, and its id is the hash of its public key. It is *bound* to one
+user or access key, and is online while it has a *lease*. A *swarm entry* records that a peer has all or part
+of a version. A revocation's *epoch* is the revision at which it was made.
+
+The Raft log stores commands as arrays, so never change a tag or reorder fields. The package docstring
+explains `actor`, `at_ms` and `token_expiry_ms`. The docstrings of routed commands appear in the HTTP API
+reference.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +71,7 @@ class ClaimRun(Command, Operation[RunResponse], tag="peer.run"):
     """
 
     peer_id: Annotated[str, InRequest(PeerId)]
+    # A run is identified by the revision at which it began. 0 means that the field is not given.
     run: Annotated[int, InRequest(Number)] = 0
     later_run: Annotated[int, InRequest(Number)] = 0
     actor: str = ""

@@ -1,4 +1,12 @@
-"""Commands for replicas, and for the sync status of devices."""
+"""Commands for replicas, and for the sync status of devices.
+
+A *replica* is a peer that stores a group's files for redundancy. Replicas divide the work themselves: each
+*claims* the files that lack copies, and deletes a file only after the trackers have granted its *release*.
+
+The Raft log stores commands as arrays, so never change a tag or reorder fields. The tracker fills in `actor`,
+`at_ms` and `stale_after_ms`. `own_peer` requires the caller's session to belong to the peer in the path. The
+docstrings of routed commands appear in the HTTP API reference.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +91,7 @@ class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
     peer_id: Annotated[str, InRequest(PeerId)]
     claims: Annotated[tuple[tuple[str, int], ...], InRequest(Claims)] = ()
     releases: Annotated[tuple[str, ...], InRequest(FileNames)] = ()
-    is_full: bool = False
+    is_full: bool = False  # The replica lacks the space for an under-replicated file.
     stale_after_ms: Milliseconds = 0  # Replicas that have been offline this long are stale, and do not count.
     actor: str = ""
     at_ms: Milliseconds = 0

@@ -1,4 +1,14 @@
-"""Commands for accounts, sessions and the cluster's policies."""
+"""Commands for accounts, sessions and the cluster's policies.
+
+A *session* authenticates a user to the trackers, and a *token* authenticates one of the user's peers to other
+peers. Both are signed rather than stored, so commands only revoke them. A session carries the user's *session
+epoch*, and incrementing that counter revokes all sessions at once. An *operator* administers the cluster with
+a client certificate.
+
+The Raft log stores commands as arrays, so never change a tag or reorder fields. `token_expiry_ms` is when the
+tokens issued so far expire. With its default of 0, the user's tokens are not revoked as a whole, so proposers
+must set it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The audit log of a group, which its admins can read. An entry is an action code with parameters, not text."""
+"""The audit log of a group, which its admins can read. An entry is an action code with parameters, not text.
+
+The log is replicated state. Rules append to it inside their own transaction, so a rejected command leaves no
+entry. An `actor` of "" means an operator or the cluster itself, and `draft` supplies the revision of the
+command that is being applied.
+"""
 
 from __future__ import annotations
 

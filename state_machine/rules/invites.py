@@ -1,7 +1,14 @@
 """Rules that create, revoke and prune invites of every type.
 
-A group's admins manage its invites and access keys, a user manages their own device invites, and operators manage account
-and tracker invites. Invites are also revoked when their creator loses that permission (see `revoke_grants`).
+A group's admins manage its invites and access keys, a user manages their own device invites, and operators
+manage account and tracker invites. Invites are also revoked when their creator loses that permission (see
+`revoke_grants`).
+
+An invite is a bearer secret, of which the state has only the hash. Its *grant* says what it admits, and its
+*scope* is the grant's type and *subject*: a group, a user, or "" for the cluster. An *access key* is a
+reusable invite with which servers use a group without an account. An *operator* administers the cluster.
+
+A rule that raises `RuleError` is rolled back, so these rules may write before they check a limit.
 """
 
 from __future__ import annotations
@@ -130,7 +137,9 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
         # Revoking a key adds a revocation and must never fail, so the limit applies to creating one.
         raise RuleError(Error.TOO_MANY_REVOKED_KEYS)
     role: Role = "member" if key.grant.write else "reader"
-    member = Member(role, key.made_ms, draft.revision, draft.revision, key_hash=key.secret_hash)
+    member = Member(
+        role, since_ms=key.made_ms, epoch=draft.revision, role_epoch=draft.revision, key_hash=key.secret_hash
+    )
     state.members.put(group, key.key_user, member)
     log_action(state, draft, group, key.made_ms, key.made_by, "create_key", name=name, role=role)
 
@@ -146,6 +155,7 @@ def _prepare_device_invite(
     others = state.invites_of(DeviceGrant, grant.user).values()
     if len(others) >= limits.DEVICE_INVITES_PER_USER_MAX:
         drop_invites(state, draft, [min(others, key=lambda other: (other.expires_ms, other.secret_hash))])
+    # One secret can admit both a device and its tracker node. The two invites then expire together.
     tracker_invite = state.invites_of(TrackerGrant).get(invite.secret_hash)
     if tracker_invite is None:
         return invite
@@ -156,19 +166,27 @@ def _prepare_device_invite(
 
 @rule
 def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
+    """Revoke all credentials of an account, and return a device invite with which its user gets back in."""
     user = find_user(state, command.user)
     if user.is_disabled:
         raise RuleError(Error.USER_DISABLED, user=command.user)
     replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
     lock_out_peers(state, command.user, command.at_ms)
     grant = DeviceGrant(command.user)
-    return _store(
-        state, Invite(command.secret_hash, grant, "", command.at_ms, command.expires_ms, draft.revision)
+    invite = Invite(
+        command.secret_hash,
+        grant,
+        made_by="",
+        made_ms=command.at_ms,
+        expires_ms=command.expires_ms,
+        revision=draft.revision,
     )
+    return _store(state, invite)
 
 
 @rule
 def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str, int]:
+    """Revoke one invite, or all invites of a scope, with the join requests that were made with them."""
     subject, wanted_id = subject_of(command.invite_type, command.group, command.actor), command.invite_id
     require_manager(state, command.invite_type, subject, command.actor)
     is_all = wanted_id == ALL and command.invite_type != "key"  # An access key may be named "all".

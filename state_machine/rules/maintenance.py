@@ -1,6 +1,13 @@
 """Maintenance rules: pruning expired rows, recording a new CA, and raising the cluster version.
 
 The nodes propose these commands themselves.
+
+Pruning is irreversible and trusts the leader's wall clock. `is_clock_new` means that this clock has recently
+jumped or the node has recently started, so only what is urgent is pruned. The tables are split into hash
+*partitions*, which bounds the work of one command.
+
+A *revocation* invalidates signed tokens, and is needed until they have expired. The CA is the cluster's
+certificate authority. The *cluster version* is the version of the log format that all nodes support.
 """
 
 from __future__ import annotations
@@ -91,6 +98,7 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
     )
     rejections = drop_expired(state.rejections, attrgetter("until_ms"), limits.REJECTIONS_PER_GROUP_MAX)
     pruned = len(sessions) + len(revocations) + len(rejections)
+    # In these two tables, the row itself is the expiry time.
     pruned += len(drop_expired(state.invited_readers, int))
     pruned += len(drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX))
     if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
@@ -130,6 +138,7 @@ def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions:
 
 @rule
 def record_ca(state: State, command: RecordCa, draft: Draft) -> None:
+    """Record the key of a rotated CA, so that a node that has missed the rotation can detect it."""
     check_hash(command.key, "key")
     if command.key not in state.new_cas:
         state.new_cas.put(command.key, command.at_ms)
@@ -137,6 +146,7 @@ def record_ca(state: State, command: RecordCa, draft: Draft) -> None:
 
 @rule
 def raise_cluster_version(state: State, command: RaiseClusterVersion, draft: Draft) -> None:
+    """Raise the cluster version. A node that does not support the new version stops instead."""
     if command.cluster_version > CLUSTER_VERSION_MAX:
         raise UnsupportedClusterVersionError(command.cluster_version)
     if command.cluster_version > state.cluster_version:

@@ -1,7 +1,12 @@
 """Rules that redeem group, device and tracker invites.
 
-`register_user` redeems account invites, and `put_key_peer` binds the devices of access keys. An invite that is used up,
-expired or revoked gets the same error as one that never existed, so the error reveals nothing about a group or user.
+`register_user` redeems account invites, and `put_key_peer` binds the devices of access keys. An invite that
+is used up, expired or revoked gets the same error as one that never existed, so the error reveals nothing
+about a group or user.
+
+An invite is a bearer secret, and its *grant* says what it admits. A group invite admits members, a device
+invite signs one more device in to an account, and a tracker invite adds a node to the cluster. A rule that
+raises `RuleError` is rolled back, so a failed redemption neither uses up the invite nor creates an account.
 """
 
 from __future__ import annotations
@@ -47,6 +52,7 @@ def _require_invite(
 
 @rule
 def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
+    """Redeem a group invite for an existing user. In the result, `asked` means that an admin must accept."""
     group, user = command.group, command.actor
     require_user(state, user)
     if state.members.get(group, user) is not None:
@@ -61,6 +67,7 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
 
 @rule
 def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft) -> Any:
+    """Create an account and redeem a group invite, if the invite's creator may bring in new users."""
     invite = _require_invite(state, GroupGrant, command.group, command.secret_hash, command.at_ms)
     if not may_invite_newcomers(state, invite.made_by):
         raise RuleError(Error.INVITE_NEEDS_ACCOUNT)
@@ -79,7 +86,13 @@ def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at
     else:
         drop_invites(state, draft, [invite])
     if grant.ask:
-        request = JoinRequest(at_ms, draft.revision, grant.read_only, invite.id, invite.made_by)
+        request = JoinRequest(
+            at_ms,
+            draft.revision,
+            is_read_only=grant.read_only,
+            invite_id=invite.id,
+            invited_by=invite.made_by,
+        )
         add_request(state, draft, group, user, request)
     else:
         if len(state.members.rows(group)) >= limits.MEMBERS_PER_GROUP_MAX:
@@ -102,8 +115,17 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
     if before is not None and before.user == user and before.session_id:
         # The row is about to lose this session id, so removing the device could not revoke the session later.
         end_session(state, draft, user, before.session_id, command.session_expiry_ms)
-    expiries_ms = command.session_expiry_ms, command.token_expiry_ms
-    put_peer(state, PutPeer(peer_id, user, command.at_ms, "", command.name, *expiries_ms), draft)
+    # The device has no session yet. It signs in with its new password afterwards.
+    binding = PutPeer(
+        peer_id,
+        user,
+        command.at_ms,
+        session_id="",
+        name=command.name,
+        session_expiry_ms=command.session_expiry_ms,
+        token_expiry_ms=command.token_expiry_ms,
+    )
+    put_peer(state, binding, draft)
     # The origin is read only now, because the new device may just have evicted the one that invited it.
     invite = state.invites_of(DeviceGrant, user)[command.secret_hash]
     peer, grant = find_own_peer(state, peer_id, user), invite.grant
@@ -121,6 +143,7 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     invite = _require_invite(state, TrackerGrant, "", command.secret_hash, command.at_ms)
     grant, node = invite.grant, command.node
     is_taken = grant.used_by is not None and grant.used_by.key_fingerprint != node.key_fingerprint
+    # The node receives the CA's private key, and an invite must not release the key of a later CA.
     if is_taken or grant.ca_pin != command.ca_pin:
         raise RuleError(Error.INVITE_INVALID)
     if grant.only_for is not None and grant.only_for != (node.node_id, node.raft):
@@ -129,10 +152,17 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         check_new_user(state, *command.account)
         add_user(state, draft, *command.account, command.at_ms)
     state.put_invite(replace(invite, grant=replace(grant, used_by=node), used=1))
+    # Record the join in the operator audit log, as an action that is already done.
     parameters = {"invite": invite.id, "invited_by": invite.made_by}
     who = f"node {node.node_id}"
     act = OperatorAction(
-        state.next_action_number, command.at_ms, who, "", command.address, "join_node", parameters
+        state.next_action_number,
+        command.at_ms,
+        who,
+        key="",
+        address=command.address,
+        action="join_node",
+        parameters=parameters,
     )
     add_operator_action(state, act)
     state.operator_action_results.put(str(act.number), True)

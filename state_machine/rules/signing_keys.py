@@ -2,6 +2,10 @@
 
 A node adds its key before it signs anything. The keys of a removed node are retired, and `prune` removes them
 later.
+
+A *session* authenticates a user to any tracker, and a *token* authenticates a peer to other peers. Peers
+learn of key changes from the events that these rules emit. Only nodes propose these commands, so the rules
+check no permissions.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ def _event_value(key_id: str, key: SigningKey) -> dict[str, Any]:
 
 @rule
 def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
+    """Publish a key. Repeating the command has no effect, but an id cannot be given to another key."""
     for field, text in (("key_id", command.key_id), ("node_id", command.node_id)):
         check_length(text, field, 1, KEY_ID_CHARS_MAX)
     check_length(command.public_key, "public_key", PUBLIC_KEY_BYTES, PUBLIC_KEY_BYTES)
@@ -54,6 +59,7 @@ def put_signing_key(state: State, command: PutSigningKey, draft: Draft) -> None:
 
 @rule
 def retire_signing_key(state: State, command: RetireSigningKey, draft: Draft) -> None:
+    """Set the time after which the key's signatures are invalid. A later command can change that time."""
     existing = state.signing_keys.get(command.key_id)
     if existing is None:
         raise RuleError(Error.SIGNING_KEY_NOT_FOUND, key_id=command.key_id)

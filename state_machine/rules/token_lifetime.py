@@ -2,6 +2,10 @@
 
 The tracker service uses the lifetime to issue tokens, and the rules use it to decide how long to store
 revocations. A group without its own lifetime uses the nodes' `token_seconds` setting.
+
+A *token* is a tracker's signed statement that a peer may download a group's files. Peers verify it offline,
+so a *revocation* must be stored until every token that it covers has expired. The times returned here may
+therefore be too late, but never too early. A *founder* is the user who created a self-hosted cluster.
 """
 
 from __future__ import annotations
@@ -19,6 +23,8 @@ def group_token_lifetime(state: State, group: str) -> int:
 
 def longest_token_lifetime_seconds(state: State) -> int:
     """Return an upper bound on the current and past token lifetimes of all groups."""
+    # The table has a row for each group that has ever changed its lifetime. A result of 0 means that only the
+    # nodes' setting applies.
     return TOKEN_LIFETIME_SECONDS_MAX if len(state.earlier_token_expiries) else _default_seconds(state)
 
 

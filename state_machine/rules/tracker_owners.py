@@ -4,6 +4,10 @@ A tracker that `trimaran start` or `trimaran join` created belongs to the user o
 such owners is *closed* unless an operator opens registration: only invites from the tracker owners and the
 admins that they appointed create accounts. A cluster that `trimaran tracker` created has no owners, and every
 group invite there can create accounts.
+
+The trackers store the accounts, so this module decides who can use someone's private tracker at all. A
+*tracker owner* is an ordinary user, and is distinct from the owner of a group and from an *operator*, who
+administers the cluster with a certificate. The *founder* is the tracker owner who created the cluster.
 """
 
 from __future__ import annotations
@@ -23,6 +27,10 @@ from .permissions import drop_invites
 
 @rule
 def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
+    """Record the owner of a node, once. The first claim closes registration unless an operator set a policy.
+
+    An owner without an account gets an account invite that never expires, in order to register.
+    """
     if command.node_id in state.tracker_owners:
         return
     has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_actions.items())
@@ -35,13 +43,21 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
             user = None
         else:
             state.put_invite(
-                Invite(command.invite_hash, AccountGrant(), command.user, 0, NEVER_MS, draft.revision)
+                Invite(
+                    command.invite_hash,
+                    AccountGrant(),
+                    made_by=command.user,
+                    made_ms=0,
+                    expires_ms=NEVER_MS,
+                    revision=draft.revision,
+                )
             )
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
 
 
 @rule
 def forget_node(state: State, command: ForgetNode, draft: Draft) -> None:
+    """Revoke the invites that a removed node issued. Only a founder stays an owner afterwards."""
     issued = [invite for node_id, invite in _invites_of_nodes(state) if node_id == command.node_id]
     drop_invites(state, draft, issued)
     owner = state.tracker_owners.get(command.node_id)
@@ -95,6 +111,7 @@ def may_see_group(state: State, user: str, group: str) -> bool:
 
 
 def sees_all_groups(state: State, user: str) -> bool:
+    """Return whether the user may list every group of the cluster."""
     is_key = is_key_user(user) and user not in state.users  # This includes revoked keys.
     return not is_key and not is_uninvited(state, user)
 
@@ -125,6 +142,8 @@ def _was_appointed(member: Member, by: Member) -> bool:
     The roles alone are not sufficient: any user can transfer a group to a tracker owner, and so become its
     admin.
     """
+    # `role_epoch` is the revision at which a role began. A promotion comes after the owner's role began,
+    # whereas a transfer changes both roles at the same revision.
     if (member.role, by.role) == ("admin", "owner"):
         return member.role_epoch > by.role_epoch
     return (member.role, by.role) == ("owner", "admin") and member.role_epoch == by.role_epoch

@@ -1,4 +1,9 @@
-"""Field types that several operations share, with the constraints that the API enforces."""
+"""Field types that several operations share, with the constraints that the API enforces.
+
+An *operation* is a struct that declares one request of the tracker's HTTP API. msgspec enforces the `Meta`
+constraints when it decodes the request, and they appear in the OpenAPI document. `extra_json_schema` is only
+documentation: the state machine's rules check the characters in names and messages.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +46,11 @@ FileName = Annotated[
 ]
 PASSWORD_CHARS_MIN = 8
 Password = Annotated[str, Meta(min_length=PASSWORD_CHARS_MIN, max_length=1024)]
+# The SHA-256 of a peer's public key, in base32.
 PeerId = Annotated[str, matching("[a-z2-7]{52}")]
+# Identifies the device on which a peer runs. "" if it is unknown.
 MachineId = Annotated[str, matching("([0-9a-f]{32})?")]
+# The SHA-256 of a version's manifest, which identifies its content.
 ManifestId = Annotated[str, matching("[0-9a-f]{64}")]
 NodeId = Annotated[str, matching("[a-z0-9][a-z0-9-]{0,62}")]
 Address = Annotated[str, Meta(min_length=1, max_length=limits.ADDRESS_CHARS_MAX)]
@@ -50,6 +58,7 @@ ValidSeconds = Annotated[int, Meta(ge=1, le=365 * 86_400)]
 VERSION_MAX = 10**18 - 1
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 Message = Annotated[str, Meta(max_length=limits.MESSAGE_CHARS_MAX, extra_json_schema=MESSAGE_SCHEMA)]
+# The number of changes to the replicated state so far.
 Revision = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Sha256 = Annotated[str, matching("[0-9a-f]{64}")]
 DeviceName = Annotated[
@@ -57,6 +66,7 @@ DeviceName = Annotated[
 ]
 InviteGroup = Annotated[str, Meta(description="The group, for the invite types `group` and `key`")]
 InviteSecret = Annotated[str, Meta(min_length=1, max_length=128)]
+# Who may replace a file: all members who can write, or the member who first shared it and the admins.
 EDITORS = Literal["all", "sharers"]
 ROLE = Literal["owner", "admin", "member", "reader"]
 KIND = Literal["file", "folder"]

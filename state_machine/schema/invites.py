@@ -3,6 +3,10 @@
 Every invite has a creator, an expiry and a typed grant, which defines what redeeming the invite does. An
 access key is a reusable invite. The trackers store only the SHA-256 of the secret. Log entries and snapshots
 contain these types, so new fields must be appended with a default.
+
+An access key lets servers use one group without an account. A device invite signs one more device in to an
+existing account. An *operator* administers the cluster with a certificate from its certificate authority
+(CA), and a CA's *pin* is a hash that identifies it.
 """
 
 from __future__ import annotations
@@ -95,9 +99,9 @@ class DeviceGrant(Grant, frozen=True, gc=False, tag="device"):
 
     user: str
     # These three fields are copied to the new device's `Peer` row.
-    added_by: str = ""
-    added_through: str = ""
-    copy_of: str = ""
+    added_by: str = ""  # The id of the inviting peer, or "" for an operator's account recovery.
+    added_through: str = ""  # The name of the inviting device, if that device has been removed since.
+    copy_of: str = ""  # The id of the peer whose home directory the new device has cloned, or "".
     # The invite shares its secret with a tracker invite, and is valid only while that invite is unused.
     needs_tracker_invite: bool = False
 

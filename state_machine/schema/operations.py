@@ -9,17 +9,22 @@
         actor: str = ""
         at_ms: Milliseconds = 0
 
-The request format, the access checks, the client method and the OpenAPI entry all derive from this declaration:
+The request format, the access checks, the client method and the OpenAPI entry all derive from this
+declaration:
 
 - The class name in snake case names the operation, and the first paragraph of the docstring is its summary.
 - The type argument of `Operation` is the response: an `ApiResponse`, or `bytes` if it is not JSON.
 - A field that the path names is a path parameter.
 - The tracker fills in the `SUPPLIED_FIELDS`. A client cannot send them.
-- The other fields are the query of a GET or DELETE, and otherwise the JSON body. If there is a field named `body`, it is
-  the whole JSON body, and the others are the query.
+- The other fields are the query of a GET or DELETE, and otherwise the JSON body. If there is a field named
+  `body`, it is the whole JSON body, and the others are the query.
 
-An operation that is also a `Command` is written to the log as it is, so it needs only a rule. Every other operation
-needs a handler.
+An operation that is also a `Command` is written to the log as it is, so it needs only a rule. Every other
+operation needs a handler.
+
+A *session* is the signed credential of a user or an *access key*, with which servers use one group without an
+account. An *operator* administers the cluster with a client certificate. A *rule* applies a command to the
+replicated state, and the *revision* counts the changes to that state.
 """
 
 from __future__ import annotations
@@ -48,6 +53,8 @@ from msgspec.structs import FieldInfo
 from .fields import InRequest, Number, matching
 
 BODY_BYTES_MAX: Final = 32 << 10  # The default. A route can raise it.
+# The caller's user name, the node's clock, when the tokens issued so far expire, and how long a replica may
+# be offline.
 SUPPLIED_FIELDS: Final = frozenset({"actor", "at_ms", "token_expiry_ms", "stale_after_ms"})
 
 

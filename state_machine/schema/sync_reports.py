@@ -1,6 +1,9 @@
 """The sync status that a device reports to the trackers for one group.
 
 Log entries and snapshots contain these types, so new fields must be appended with a default.
+
+The status of a file comes from the first of these that covers it: a note, a span, or `others`. A file id is
+the revision of the file's first version, and revisions count the changes to the trackers' state.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from typing import Literal
 
 from msgspec import Struct
 
+# "unwanted" means that the device does not sync the file.
 SyncStatus = Literal["done", "fetching", "failed", "unwanted"]
 
 

@@ -1,6 +1,10 @@
 """The response types in which rules and queries present the state to clients.
 
 Their docstrings appear in the HTTP API reference.
+
+A *replica* is a peer that stores a group's files for redundancy. An *access key* lets servers use a group
+without an account. A *home* is the directory with one peer's keys, and a *revision* counts the changes to the
+trackers' state. Field names are part of the wire format, and timestamps are RFC 3339 strings.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 `StateMachine` starts a digest once per round of `Prune` commands, which all nodes apply at the same log
 position. The digest reads a frozen snapshot, so commands continue meanwhile. It is a sum of row hashes, and
 therefore does not depend on the order of rows in memory.
+
+`Prune` is the leader's periodic command that removes expired rows. The digest is only reported, in the status
+and the metrics. It is local to the node, and never affects the replicated state.
 """
 
 from __future__ import annotations

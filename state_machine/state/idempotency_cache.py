@@ -9,6 +9,9 @@ After eviction, a retry looks like a new request. To stay safe, the cache keeps 
 the latest timestamp among the caller's evicted request ids, which are UUIDv7. A request at or below the
 watermark may have been executed, and is rejected as too old. Watermarks are per caller so that one user's
 fast clock cannot invalidate the requests of other users.
+
+The cache is replicated state, so eviction must be deterministic. The watermarks are in the table `forgotten`,
+and `floor_ms` is the one for all callers.
 """
 
 from __future__ import annotations

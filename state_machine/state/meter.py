@@ -1,10 +1,14 @@
 """Measures the work that is done on the state, in row accesses.
 
-The tables count each row that is read, and the undo log counts each table or index entry that is written. A new rule or
-query is therefore metered without any annotation. One access takes roughly half a microsecond.
+The tables count each row that is read, and the undo log counts each table or index entry that is written. A
+new rule or query is therefore metered without any annotation. One access takes roughly half a microsecond.
 
-The count depends on caches, on the order of rows and on the build, so it differs between nodes. It must never affect the
-outcome of a command. A rule that bounds its own work uses sizes in the state instead, through a `WorkBudget`.
+The count depends on caches, on the order of rows and on the build, so it differs between nodes. It must never
+affect the outcome of a command. A rule that bounds its own work uses sizes in the state instead, through a
+`WorkBudget`.
+
+The tracker service charges the count to the caller's rate limits. A *rule* is the function that applies a
+command to the replicated state. `METER` is shared by the whole process, and is not thread-safe.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """An undo log for the in-memory state, which makes each command a transaction.
 
-The log is physical: it records the previous value of each dict entry or attribute before that value changes. A
-rollback only restores those values and runs no other code. It is therefore correct wherever the command was
+The log is physical: it records the previous value of each dict entry or attribute before that value changes.
+A rollback only restores those values and runs no other code. It is therefore correct wherever the command was
 interrupted, even between a row and its index.
+
+Only changes that are made through this class are restored. A direct write to a table or an index would
+survive the rejection of its command.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Removing a file removes the swarms of all its versions. It also revokes the tokens for their manifests, unless
 another file in the group has the same content. If replicas store the file, it can be restored later.
+
+A file's *owner* is the member who first shared it. A *manifest id* identifies the content of a version, and a
+*token* is what a member shows to other peers to download. A *trusted* member is neither a reader nor an
+access key. A rule that raises `RuleError` is rolled back, together with the events that it added to `draft`.
 """
 
 from __future__ import annotations

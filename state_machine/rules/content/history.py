@@ -7,6 +7,10 @@ merged into one floor for all new names.
 Versions are pruned only when a new version is published. Versions from a file watcher are reduced to hourly
 and then daily versions, much like `restic forget`. In a full history, a member can evict only the member's
 own expired versions. The file's owner and admins can also evict the expired versions of others.
+
+A file's *owner* is the member who first shared it. An *access key* lets a server publish without an account.
+These helpers run inside a rule's transaction, so raising `RuleError` rolls back all changes of the command.
+Times come from the clocks of the nodes that proposed the versions, and may be out of order.
 """
 
 from __future__ import annotations

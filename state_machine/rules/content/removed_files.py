@@ -1,6 +1,10 @@
 """Rules for soft-deleted files: an admin can restore a removed file from the replicas, or purge it.
 
 `remove_file` creates the record of a removed file, and `prune` drops the record after 30 days.
+
+A *replica* is a peer that stores the group's files for redundancy. The trackers store only the record, whose
+key is the revision of the removal. A member's `epoch` is the revision at which the member joined, so the two
+can be compared. A rule that raises `RuleError` is rolled back.
 """
 
 from __future__ import annotations

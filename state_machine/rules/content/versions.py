@@ -1,4 +1,9 @@
-"""Rules that publish, revert to and remove a version, and rename a file with its history."""
+"""Rules that publish, revert to and remove a version, and rename a file with its history.
+
+A file's *owner* is the member who first shared it. An *access key* lets a server publish without an account.
+`require_writer` accepts keys with write access, whereas `require_trusted_member` accepts only people. A rule
+that raises `RuleError` is rolled back, together with the events that it added to `draft`.
+"""
 
 from __future__ import annotations
 

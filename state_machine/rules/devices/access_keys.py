@@ -3,6 +3,9 @@
 An access key is a member of one group under its own name (`Invite.key_user`). It has no account, so every
 rule that requires a user rejects it. Its peers are ephemeral: they are added at sign-in and removed after
 some time offline, without events.
+
+A key's *creator* is the admin who made it, and all keys of one creator share a peer limit. A peer is online
+while it has a lease. A rule that raises `RuleError` is rolled back, including any evictions.
 """
 
 from __future__ import annotations
@@ -46,7 +49,17 @@ def put_key_peer(state: State, command: PutKeyPeer, draft: Draft) -> None:
     if before is not None:
         _remove_key_peer(state, draft, peer_id)
     state.key_peers.put(peer_id, KeyPeer(key.grant.group, key.made_by))
-    state.peers.put(peer_id, Peer(user, (), False, command.at_ms, draft.revision, name=command.name))
+    state.peers.put(
+        peer_id,
+        Peer(
+            user,
+            addresses=(),
+            whole=False,
+            bound_ms=command.at_ms,
+            bound_revision=draft.revision,
+            name=command.name,
+        ),
+    )
 
 
 def eviction_candidates(state: State, user: str, peer_id: str = "") -> Collection[str] | None:
@@ -84,6 +97,7 @@ def _evict_peers(state: State, draft: Draft, candidates: Collection[str]) -> Non
 
 
 def _offline_since_ms(state: State, peer_id: str) -> int:
+    """Return when the peer's lease last ended, or when the peer was bound if no lease has ended yet."""
     peer = state.peers.get(peer_id)
     assert peer is not None
     return peer.offline_since_ms or peer.bound_ms
@@ -103,6 +117,7 @@ def is_due(state: State, peer_id: str, now_ms: int) -> bool:
 
 @rule
 def remove_key_peers(state: State, command: RemoveKeyPeers, draft: Draft) -> None:
+    """Remove the listed peers that are still due. A peer may have come online since the leader listed it."""
     for peer_id in command.peer_ids:
         if is_due(state, peer_id, command.at_ms):
             _remove_key_peer(state, draft, peer_id)

@@ -3,6 +3,16 @@
 `plan_announcement` is read-only, and returns the response and the changes. `announce_peers` applies the
 changes. A node also calls `plan_announcement` before it proposes a command, because an announcement without
 changes needs no log entry. Most of the logic enforces the quotas on swarm entries.
+
+The terms are:
+
+- A *fact* is one item of an announcement. It becomes a *swarm entry*: one peer in the swarm of one version.
+- A `whole` announcement is a full list rather than a delta. `Peer.whole` means that the trackers have
+  received a full list since the peer's *lease* began, which is how long the peer counts as online.
+- A *tombstoned* entry is logically deleted, and waits for a background sweep. A *hidden* entry belongs to a
+  peer that members have reported unreachable.
+- A *trusted* member is neither a reader nor an access key. A *replica* stores the group's files for
+  redundancy.
 """
 
 from __future__ import annotations
@@ -38,9 +48,8 @@ class Plan(Struct):
     addresses: tuple[str, ...] | None = None
     whole: bool | None = None
     machine: str | None = None
-    swarm_entries: dict[str, SwarmEntry] = field(
-        default_factory=dict
-    )  # New and changed entries, by swarm key.
+    # New and changed entries, by swarm key.
+    swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
 
     def __bool__(self) -> bool:
@@ -77,7 +86,7 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     if announcement.machine not in ("", peer.machine):
         plan.machine = announcement.machine
     _plan_swarm_entries(state, plan, announcement, dropped)
-    return AnnounceResult(True, not whole, tuple(dropped)), plan
+    return AnnounceResult(known=True, needs_full_announcement=not whole, dropped=tuple(dropped)), plan
 
 
 def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
@@ -93,7 +102,7 @@ def _plan_addresses(plan: Plan, peer: Peer, announcement: Announcement, dropped:
         return
     has_invalid_length = any(not 0 < len(address) <= limits.ADDRESS_CHARS_MAX for address in addresses)
     if len(addresses) > limits.ADDRESSES_PER_PEER_MAX or has_invalid_length:
-        dropped.append(FactDropped("", "", "", DropReason.INVALID_ADDRESSES))
+        dropped.append(FactDropped(group="", name="", manifest_id="", reason=DropReason.INVALID_ADDRESSES))
     else:
         plan.addresses = addresses
 
@@ -196,6 +205,7 @@ def _quota_drop_reason(
     # quarter of a quota is reserved for swarms with few peers.
     is_trusted = state.is_trusted_member(fact.group, announcement.user)
     file_quota = limits.SWARM_ENTRIES_PER_FILE_FREE // (1 if is_trusted else 2)
+    is_nearly_full = user_entries >= limits.SWARM_ENTRIES_PER_USER_FREE or 4 * file_entries >= 3 * file_quota
     if file_entries >= file_quota and not is_replica:
         reason = DropReason.FILE_QUOTA
     elif swarms >= limits.SWARM_ENTRIES_PER_PEER_MAX:
@@ -203,13 +213,14 @@ def _quota_drop_reason(
     elif user_entries >= limits.SWARM_ENTRIES_PER_USER_MAX:
         reason = DropReason.USER_QUOTA
     elif (
-        (user_entries >= limits.SWARM_ENTRIES_PER_USER_FREE or 4 * file_entries >= 3 * file_quota)
+        is_nearly_full
         and not is_replica
         and _has_enough_peers(state, key, budget, only_seeders=fact.complete)
     ):
         reason = DropReason.ENOUGH_PEERS
     else:
         return None
+    # The publisher's first seeder is exempt from these quotas, or a new version would have no source.
     if is_publisher and fact.complete and _lacks_seeder_of(state, key, announcement.user, budget):
         return None
     return reason
@@ -297,6 +308,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int
             machine=plan.machine or peer.machine,
         )
         state.peers.put(peer_id, peer)
+    # Begin or renew the lease. Its value is the revision of the latest renewal.
     state.leases.put(peer_id, draft.revision)
     for key in plan.left_swarms:
         state.swarm_entries.drop(key, peer_id)
@@ -304,6 +316,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int
     for key, planned in plan.swarm_entries.items():
         before = state.swarm_entries.get(key, peer_id)
         swarm_entry = planned
+        # Keep ignoring the members who last reported the peer, so that they cannot hide it again at once.
         if before is not None and before.ignored:
             swarm_entry = replace(planned, ignored=before.ignored, ignored_until_ms=before.ignored_until_ms)
         state.swarm_entries.put(key, peer_id, swarm_entry)

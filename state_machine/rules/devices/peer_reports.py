@@ -7,6 +7,9 @@
 
 Reports by the peer's own user, by readers, by access keys and by former members are ignored. After a peer is
 hidden or its ban is lifted, reports by the same members are ignored for `REPORTERS_IGNORED_MS`.
+
+Readers and access keys (credentials with which servers use a group without an account) are the members that
+are not *trusted*. An ignored report still succeeds.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from state_machine.state.state import State
 
 @rule
 def report_peer(state: State, command: ReportPeer, draft: Draft) -> Any:
+    """Record a report, and return whether the peer is now banned, and whether it is hidden or offline."""
     group, name, manifest_id = command.group, command.name, command.manifest_id
     require_member(state, group, command.actor)
     key = swarm_key(group, name, manifest_id)
@@ -52,7 +56,7 @@ def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
     group, peer_id, actor = command.group, command.peer_id, command.actor
     if state.bans.get(group, peer_id) is not None:
         return
-    before = state.reporters.get(group, peer_id) or Reporters(())
+    before = state.reporters.get(group, peer_id) or Reporters(users=())
     is_ignored = actor in before.ignored and command.at_ms < before.ignored_until_ms
     if is_ignored or not _report_counts(state, command, actor):
         return
@@ -70,6 +74,7 @@ def _record_bad_piece(state: State, command: ReportPeer, draft: Draft) -> None:
     draft.emit("peer.banned", f"/groups/{group}/bans/{peer_id}", {"peer_id": peer_id})
     for user in users:
         log_action(state, draft, group, command.at_ms, user, "report_bad_piece", peer_id=peer_id)
+    # The empty actor stands for the cluster itself.
     log_action(state, draft, group, command.at_ms, "", "ban", peer_id=peer_id)
 
 
@@ -107,6 +112,7 @@ def _trusted_among(state: State, group: str, users: tuple[str, ...]) -> tuple[st
 
 @rule
 def lift_ban(state: State, command: LiftBan, draft: Draft) -> None:
+    """Lift a ban, and ignore its reporters for a while so that they cannot renew it at once."""
     group, peer_id = command.group, command.peer_id
     require_admin(state, group, command.actor)
     ban = state.bans.get(group, peer_id)
@@ -115,6 +121,8 @@ def lift_ban(state: State, command: LiftBan, draft: Draft) -> None:
     state.bans.drop(group, peer_id)
     if ban.reporters:
         until_ms = command.at_ms + limits.REPORTERS_IGNORED_MS
-        state.reporters.put(group, peer_id, Reporters((), ban.reporters, until_ms))
+        state.reporters.put(
+            group, peer_id, Reporters(users=(), ignored=ban.reporters, ignored_until_ms=until_ms)
+        )
     draft.emit("peer.lifted", f"/groups/{group}/bans/{peer_id}", {"peer_id": peer_id})
     log_action(state, draft, group, command.at_ms, command.actor, "unban", peer_id=peer_id)

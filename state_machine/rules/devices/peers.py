@@ -7,6 +7,14 @@ for too long (`ExpirePeers`).
 A lease is stored as a renewal counter: the revision of the latest renewal. Revisions only increase, so a
 value never repeats, even across leases. `ExpirePeers` carries the value that the leader saw, like a
 compare-and-swap, and therefore cannot expire a lease that was renewed in the meantime.
+
+Removing a peer is how a user locks out a stolen device, so it revokes everything that the device has:
+
+- its *session*, which authenticates to the trackers, and the user's *tokens*, which authenticate to peers;
+- its own random device password (`password_hash`), and the account password if the device stores that;
+- its *clones*: peers whose home directory, with its credentials, was copied from this peer's (`copy_of`).
+
+A rule that raises `RuleError` is rolled back.
 """
 
 from __future__ import annotations
@@ -62,7 +70,18 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
         if unused is None:
             raise RuleError(Error.TOO_MANY_PEERS, user=user, limit=limits.PEERS_PER_USER_MAX)
         _evict_peer(state, draft, unused, command)
-    state.peers.put(peer_id, Peer(user, (), False, command.at_ms, draft.revision, session_id, name))
+    state.peers.put(
+        peer_id,
+        Peer(
+            user,
+            addresses=(),
+            whole=False,
+            bound_ms=command.at_ms,
+            bound_revision=draft.revision,
+            session_id=session_id,
+            name=name,
+        ),
+    )
 
 
 def _evict_peer(state: State, draft: Draft, peer_id: str, command: PutPeer) -> None:
@@ -103,6 +122,7 @@ def _unique_name(state: State, user: str, wanted: str) -> str:
 
 
 def find_own_peer(state: State, peer_id: str, user: str) -> Peer:
+    """Return a peer of the user. Raises `RuleError` if it is unknown or belongs to someone else."""
     peer = state.peers.get(peer_id)
     if peer is None or peer.user != user:
         raise RuleError(Error.PEER_NOT_FOUND, user=user, peer_id=peer_id)
@@ -134,6 +154,7 @@ def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: Remov
         if clone.copy_of != peer_id:
             continue
         if clone.session_id and clone.session_id == command.session_id:
+            # This clone is the caller's own device, so it stays.
             state.peers.put(clone_id, replace(clone, copy_of=""))
             continue
         if clone.session_id:
@@ -143,6 +164,7 @@ def _remove_with_clones(state: State, draft: Draft, peer_id: str, command: Remov
 
 @rule
 def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft: Draft) -> None:
+    """Record the latest revocation epoch (a revision) that a peer has stored. Invalid input is ignored."""
     peer = state.peers.get(command.peer_id)
     is_new = (state.acknowledged_epochs.get(command.peer_id) or 0) < command.epoch <= state.revision
     if is_new and peer is not None and peer.user == command.user:
@@ -151,11 +173,15 @@ def acknowledge_revocations(state: State, command: AcknowledgeRevocations, draft
 
 @rule
 def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
-    """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory."""
+    """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory.
+
+    A run is one lifetime of the daemon, and is identified by the revision at which it began.
+    """
     peer = find_own_peer(state, command.peer_id, command.actor)
-    if not command.run:
+    if not command.run:  # 0 asks for a new run.
         peer = replace(peer, run=draft.revision)
     elif command.run < command.later_run == peer.run:
+        # An earlier run is still alive, so the later run that took the key must be a clone.
         peer = replace(peer, run=command.run, copy_run=max(peer.copy_run, command.later_run))
     else:
         # The request is outdated, and its run may have ended.

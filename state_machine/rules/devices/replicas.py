@@ -3,6 +3,10 @@
 There is no central scheduler. Each replica claims the under-replicated files that it finds (see
 `CopyCounter`), and these rules grant only as many claims as are needed. The log also serializes releases,
 so two replicas can never both delete a file in reliance on the other's copy.
+
+A *replica* is a peer that stores a group's files for redundancy, and is *pending* until an admin accepts it.
+A *claim* commits it to store a file from one version on. A granted *release* lets it delete the file. A
+*trusted* member is neither a reader nor an access key. A rule that raises `RuleError` is rolled back.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ _ROWS_PER_VERSION: Final = 8
 
 @rule
 def put_replica(state: State, command: PutReplica, draft: Draft) -> None:
+    """Add the actor's peer as a replica. An admin's replica is accepted at once, and any other is pending."""
     group, peer_id, user = command.group, command.peer_id, command.actor
     is_admin = require_trusted_member(state, group, user).is_admin
     require_own_peer(state, peer_id, user)
@@ -69,6 +74,7 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
     ):
         raise RuleError(Error.TOO_MANY_REPLICAS, group=group, limit=limits.REPLICAS_PER_GROUP_MAX)
     state.replicas.put(group, command.peer_id, replace(replica, accepted_by=command.actor))
+    # 0 means that this is the group's first accepted replica.
     if not (row := group_row(state, group)).kept_since_ms:
         state.groups.put(group, replace(row, kept_since_ms=command.at_ms))
     emit_replicas_changed(draft, group)
@@ -77,6 +83,7 @@ def _accept(state: State, draft: Draft, command: PutReplica | AcceptReplica, rep
 
 @rule
 def remove_replica(state: State, command: RemoveReplica, draft: Draft) -> None:
+    """Remove a replica. Members may remove their own, and admins may remove any."""
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
     replica = _find_replica(state, group, peer_id)
@@ -121,7 +128,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         if (version := state.version(group, name, number)) is None:
             continue
         swarm = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id))
-        rows = _rows_of_history(state, group, name, 0) + len(copy_counter.replicas) + len(swarm)
+        rows = _rows_of_history(state, group, name, replica_count=0) + len(copy_counter.replicas) + len(swarm)
         if not reserve_or_defer(name, rows):
             continue
         before = copy_counter.claim(peer_id, name)
@@ -155,6 +162,7 @@ def _rows_of_history(state: State, group: str, name: str, replica_count: int) ->
 
 
 def require_own_peer(state: State, peer_id: str, user: str) -> None:
+    """Raise `RuleError` unless the peer is bound to the user."""
     if (peer := state.peers.get(peer_id)) is None or peer.user != user:
         raise RuleError(Error.NOT_YOUR_PEER, user=user, peer_id=peer_id)
 

@@ -3,6 +3,10 @@
 The announcement rule calls these functions. Every member receives the events, so their number must not grow
 with the swarm. Only the first few peers and the first few seeders cause an event, and progress and departures
 cause none. A download finds further peers in the tracker's random sample and by peer exchange.
+
+Events go to the peers that watch the tracker, and are not part of the replicated state, so they may differ
+between nodes. `draft` collects them until the command commits. A swarm key is "GROUP/NAME/MANIFEST_ID". A
+*hidden* peer was reported unreachable, and a *tombstoned* peer's entries are logically deleted.
 """
 
 from __future__ import annotations
@@ -38,7 +42,11 @@ def emit_peer_online_events(state: State, draft: Draft, peer_id: str) -> None:
 def emit_new_source_events(
     state: State, draft: Draft, peer_id: str, keys: Iterable[str], *, has_returned: bool = False
 ) -> None:
-    """Emit events for the swarms that a peer has just joined, or in which it has become a seeder."""
+    """Emit events for the swarms that a peer has just joined, or in which it has become a seeder.
+
+    `has_returned` means that the peer has come online or changed its addresses, which the events must then
+    include.
+    """
     if not draft.has_subscriber:
         return
     by_group: defaultdict[str, list[str]] = defaultdict(list)
