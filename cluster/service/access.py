@@ -2,6 +2,15 @@
 
 The dispatcher calls `authorize` before every handler to enforce the access rules that the `Route` declares.
 Handlers call the other functions for checks that depend on the request body, or that apply to a single route.
+
+The terms are:
+
+- A *session* is the caller's signed credential. A peer is *bound* to the session with which it signed in.
+- An *access key* lets servers use one group without an account. Each of its sessions names one peer.
+- A *barrier* waits until this node has applied every committed write.
+- A *replica* is a peer that stores a group's files for redundancy.
+- The *relay* forwards connections to peers behind NAT. On a tracker that a user hosts, it is denied to
+  *uninvited* users, who registered before registration was closed and share no group with a tracker's owner.
 """
 
 from __future__ import annotations
@@ -70,6 +79,8 @@ def _is_session_of(service: Service, request: Request, peer_id: str) -> bool:
     peer, session_id = service.machine.state.peers.get(peer_id), request.session.session_id
     if peer is None or peer.user != request.user:
         return False
+    # A session from a device password or an access key names its peer. One from the account password does
+    # not, and belongs to the peer that was last bound with it.
     session_peer_id = peer_of_session(session_id)
     if session_peer_id is not None:
         return session_peer_id == peer_id
@@ -90,9 +101,7 @@ def peer_not_bound_error(peer_id: str) -> ProblemError:
 
 
 def check_access_key(request: Request) -> None:
-    """Raise `ProblemError` unless the route allows access keys and any peer id in the path is the caller's
-    own.
-    """
+    """Raise `ProblemError` unless the route allows access keys, and any peer in the path is the caller's."""
     if not request.route.allows_keys:
         raise ProblemError(
             kinds.DENIED,

@@ -2,6 +2,10 @@
 
 The service and the HTTP handlers depend only on these protocols. The node package, which owns the keys and
 certificates on disk, provides the implementations.
+
+The CA certifies three kinds of client: tracker *nodes*, *peers* (users' devices, whose id is the hash of
+their key), and *operators*, who administer the cluster. A node that joins with an invite receives the CA's
+private key, so a leak is repaired by *rotating* to a new CA. A *pin* is a hash that identifies a CA.
 """
 
 from __future__ import annotations
@@ -54,16 +58,13 @@ class Authority(Protocol):
         """Return the additional host names under which clients reach this node."""
 
     def operator_of(self, connection: SSLInfo) -> Operator | None:
-        """Return the operator named in a verified client certificate, or None if the client is not an
-        operator.
+        """Return the operator named in a verified client certificate, or None for any other client.
 
         The caller must still check in the replicated state that the operator is registered and not revoked.
         """
 
     def node_key_of(self, connection: SSLInfo) -> str | None:
-        """Return the hex SHA-256 of the key in a verified node certificate, or None if the client is not a
-        node.
-        """
+        """Return the hex SHA-256 of the key in a verified node certificate, or None for any other client."""
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
         """Issue an operator certificate. Raises `AuthorityError`.
@@ -100,6 +101,4 @@ class CaRotation(Protocol):
         """
 
     async def use_ca(self, key_pem: str, *, publish: bool) -> None:
-        """Reissue this node's certificates from the given CA. With `publish`, tell clients to trust only that
-        CA.
-        """
+        """Reissue this node's certificates from the given CA. With `publish`, make clients trust only it."""

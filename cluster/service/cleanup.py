@@ -1,8 +1,12 @@
 """Background cleanup that isolates poison items, so that one bug cannot stall all garbage collection.
 
 A command that hits an internal error is rolled back as a whole, and would fail again in the next round.
-`BatchWriter` and `Sweeper` narrow the failure down to one peer, partition or sweep mark, and clean up
+`BatchWriter` and `Sweeper` narrow the failure down to one peer, partition or tombstone, and clean up
 everything else. A failed item is retried after a minute, so it is cleaned up once an upgrade fixes the bug.
+
+A *tombstone* hides the rows of a removed member, peer or group that were too many to delete in one command. A
+*partition* is a hash range of the tables that `Prune` scans for expired rows. All these commands are safe to
+repeat and to split.
 """
 
 from __future__ import annotations
@@ -80,7 +84,7 @@ class BatchWriter:
 
 
 class Sweeper:
-    """Garbage-collects the rows that kicks and deletions have orphaned, one small command at a time."""
+    """Garbage-collects the rows behind tombstones, one small command at a time."""
 
     def __init__(self, machine: StateMachine, write: Write, monotonic: Callable[[], float]) -> None:
         self._machine = machine

@@ -5,8 +5,13 @@ when it applies a command, whichever node proposed it, and a caller in debt must
 Debt alone would not stop a burst of concurrent requests, so a caller's commands are also queued and proposed
 one at a time, unless they are known to be cheap.
 
-Each command type has its own buckets and queues, so a kick, a key revocation or a password change never waits
-behind other kinds of request. This state is local to the node, and never affects the result of a command.
+Each command type has its own buckets and queues, so removing a member, revoking a key or changing a password
+never waits behind other kinds of request. This state is local to the node, and never affects the result of a
+command.
+
+A caller is a user or an *access key*, with which many servers use one group without an account. A key's
+*creator* is the admin who made it. An empty user name is neither queued nor charged. Costs are counted in
+accesses to the state's rows.
 """
 
 from __future__ import annotations
@@ -91,6 +96,7 @@ class CommandBudget:
         `WAIT_SECONDS_MAX`.
         """
         accounts = self._accounts(user, command_type) if user else []
+        # Owing 0 charges nothing, and returns the current debt in seconds.
         if is_small and not any(bucket.owe(account, 0) for account, bucket in accounts):
             yield
             return
@@ -111,7 +117,7 @@ class CommandBudget:
     def _accounts(self, user: str, command_type: type[c.Command]) -> list[tuple[str, RateLimit]]:
         """Return the name and bucket of each account to charge, in locking order: a key's own account first."""
         owner, prefix = quota_owner_of(self._machine.state, user), command_type.__name__
-        if owner == user:
+        if owner == user:  # Only an access key has a quota owner other than itself.
             return [(f"{prefix} {user}", self._per_user)]
         return [(f"{prefix} {user}", self._per_key), (f"{prefix} {owner}", self._per_creator)]
 

@@ -61,10 +61,12 @@ class Metrics:
         ProcessCollector(registry=self._registry)  # Exports memory, file descriptors and CPU time on Linux.
 
     def request(self, route: str, status: int, seconds: float) -> None:
+        """Record a finished HTTP request. `route` is the route's name, which keeps the label set small."""
         self._requests(route, status).inc()
         self._request_seconds(route).observe(seconds)
 
     def proposal(self, result: str) -> None:
+        """Count a Raft proposal. `result` is "applied", "rule_error", "rejected" or "unknown"."""
         self._proposals(result).inc()
 
     def internal_error(self) -> None:
@@ -86,6 +88,7 @@ class Metrics:
 
 
 def gauge(name: str, description: str, value: float) -> Metric:
+    """Return a gauge with a single sample and no labels."""
     return GaugeMetricFamily(name, description, value=value)
 
 

@@ -24,10 +24,10 @@ class PeriodicTasks:
         seconds: float,
         later_seconds: Callable[[], float] | None = None,
     ) -> None:
-        """Call `work` every `seconds`, starting after one interval. Exceptions are logged, and the task
-        continues.
+        """Call `work` every `seconds`, starting after one interval.
 
-        If `later_seconds` is given, it returns the interval for every round after the first.
+        Exceptions are logged, and the task continues. If `later_seconds` is given, it returns the interval
+        for every round after the first.
         """
 
         async def repeat() -> None:
@@ -45,4 +45,5 @@ class PeriodicTasks:
         self._tasks.append(asyncio.create_task(repeat(), name=f"trimaran {name}"))
 
     async def stop(self) -> None:
+        """Cancel all tasks, including any round in progress, and wait for them."""
         await cancel_and_wait(*self._tasks)

@@ -2,6 +2,10 @@
 
 Handlers and the service raise `ProblemError`, and the dispatcher sends it as a problem details response (RFC
 9457). The functions in this module translate the errors of the state machine and of Raft.
+
+A write can fail in three ways, which clients must be able to tell apart. A *rule* of the state machine
+rejected the committed command and rolled it back, or Raft rejected the proposal before it had any effect, or
+the outcome is unknown. A `Kind` defines the HTTP status, the outcome and whether clients retry.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
 """Rate limits (token buckets) and resource pools that share a node fairly between callers.
 
 Rates are limited per user, per access key, and for all keys of one creator together. Pools are divided
-between quota owners (see `quota_owner_of`), so creating more keys or devices does not increase a user's share.
+between quota owners (see `quota_owner_of`), so creating more keys or devices does not increase a user's
+share.
 
 All state is in memory and local to one node. Use these classes only on the event loop.
+
+An *access key* lets many servers use one group without an account, under one generated user name. Its
+*creator* is the admin who made it. A *row* is the unit of cost for reads: about the work of listing one file.
 """
 
 from __future__ import annotations
@@ -37,8 +41,8 @@ def quota_owner_of(state: State, user: str) -> str:
     All access keys of one creator share one owner. The creator is a separate owner, so that overloaded keys
     cannot prevent the creator from revoking them.
     """
-    maker = state.creator_of(user)
-    return user if maker == user else f"{maker}/keys"
+    creator = state.creator_of(user)  # For a person, this is the user itself.
+    return user if creator == user else f"{creator}/keys"
 
 
 class RateLimit:
@@ -108,7 +112,7 @@ class KeyRateLimit:
         monotonic: Callable[[], float],
     ) -> None:
         self._burst_max = burst_max
-        self._maker_of = creator_of
+        self._creator_of = creator_of
         self._per_key = RateLimit(f"{what} by this access key", burst_max, per_second, monotonic)
         self._per_creator = RateLimit(
             f"{what} by the access keys of this key's creator",
@@ -120,11 +124,11 @@ class KeyRateLimit:
     def take(self, user: str, times: int, kind: kinds.Kind) -> None:
         """Take tokens from the key's bucket and from its creator's bucket. See `RateLimit.take`."""
         self._per_key.take(user, times, kind)
-        self._per_creator.take(self._maker_of(user), min(times, self._burst_max), kind)
+        self._per_creator.take(self._creator_of(user), min(times, self._burst_max), kind)
 
     def owe(self, user: str, times: int) -> float:
         """Charge both buckets, and return the larger debt in seconds. See `RateLimit.owe`."""
-        creator_debt = self._per_creator.owe(self._maker_of(user), min(times, self._burst_max))
+        creator_debt = self._per_creator.owe(self._creator_of(user), min(times, self._burst_max))
         return max(creator_debt, self._per_key.owe(user, times))
 
 

@@ -1,4 +1,12 @@
-"""The per-request context that the dispatcher builds and passes to each handler, and Idempotency-Key checks."""
+"""The per-request context that the dispatcher builds and passes to each handler, and Idempotency-Key checks.
+
+A caller is a user with a *session* (a signed credential), an *access key* with a session (servers that use
+one group without an account), an *operator* with a client certificate, or unauthenticated. `NO_SESSION` and
+`NO_OPERATOR` stand for the credentials that the caller lacks, so `user` is "" without a session.
+
+Three names identify a caller in limits. From coarse to fine: `owner` merges all access keys of one creator,
+`caller` is one user or key, and `device` separates the peers of a key.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +27,7 @@ from state_machine.schema.names import uuid7_ms
 from state_machine.schema.operations import Route
 from state_machine.state.rows import peer_of_session
 
-NO_OPERATOR = Operator("", "")
+NO_OPERATOR = Operator(name="", key="")
 NO_SESSION = SessionClaims(user="", session_id="", epoch=0, issued_at_ms=0, expires_at_ms=0)
 
 
@@ -40,9 +48,8 @@ class Request:
     session: SessionClaims = NO_SESSION
     operator: Operator = NO_OPERATOR
     is_access_key: bool = False  # The session belongs to an access key.
-    is_session_inactive: bool = (
-        False  # The session is revoked or expired, but the route accepts such sessions.
-    )
+    # The session is revoked or expired, but the route accepts such sessions.
+    is_session_inactive: bool = False
     request_id: str = ""  # The Idempotency-Key. Empty on routes that do not need one.
     query: Any = None
     body: Any = None
@@ -76,8 +83,7 @@ class Request:
         )
 
     def request_hash(self, fields: dict[str, str] | None = None) -> bytes:
-        """Return the SHA-256 of the route, path, query and body, which the idempotency cache compares on a
-        retry.
+        """Return the SHA-256 of the route, path, query and body, for the idempotency cache to compare.
 
         `fields` overrides or adds body fields. The hash is written to the Raft log, so handlers must override
         a password with its argon2 hash. Otherwise the log would allow fast password guessing.

@@ -3,6 +3,10 @@
 A session is a signed bearer token that any node can verify, so the replicated state only has to record
 revocations. The dispatcher validates the session of each request with `Sessions`. The sign-in handlers use
 `Passwords` and `SignInThrottle`.
+
+A session authenticates to the trackers only. It is revoked individually, with the password that opened it, or
+by incrementing the user's *session epoch*, which it carries. An *access key* lets servers use one group
+without an account, and has sessions too. A *quota owner* is the name under which a caller's load is counted.
 """
 
 from __future__ import annotations
@@ -190,6 +194,7 @@ class Sessions:
         claims = self.read(authorization)
         if not self.is_valid(claims):
             user = self._machine.state.users.get(claims.user)
+            # This node may not yet know the account, the new password or the device behind the session.
             if user is None or user.session_epoch < claims.epoch or peer_of_session(claims.session_id):
                 revoked = session_ended(claims.user)
                 raise MaybeStaleError(revoked.kind, revoked.detail, hint=revoked.hint)
@@ -244,6 +249,7 @@ def session_ended(user: str) -> ProblemError:
 
 
 def key_inactive_error() -> ProblemError:
+    """Return the error for an access key that is unknown, revoked or expired."""
     return ProblemError(
         kinds.UNAUTHENTICATED,
         "This access key was revoked or has expired.",

@@ -8,6 +8,10 @@ Keys rotate with an overlap. A new key is published first, and starts signing `O
 every node and connected peer has received it. Only a node without a current key signs with a new key
 immediately. The old key is then retired: it stops signing, but stays valid for verification until everything
 that it signed has expired.
+
+A *session* authenticates a user to the trackers. A *token* authenticates a peer to other peers, which verify
+it offline with these public keys. The choice of the current key is not saved, so a restarted node signs with
+its newest active key at once.
 """
 
 from __future__ import annotations
@@ -105,9 +109,7 @@ class NodeKeys:
             self._create()
 
     async def update(self) -> None:
-        """Advance the rotation: publish new keys, select the signing key, retire old keys and create the
-        next.
-        """
+        """Advance the rotation: publish new keys, select the signing key, and retire or create keys."""
         now_ms = self._wall_ms()
         published = self._machine.state.signing_keys
         for key_id, private in list(self._private.items()):
@@ -138,6 +140,7 @@ class NodeKeys:
                 self._create()
 
     async def _retire_others(self, now_ms: int) -> None:
+        """Retire this node's other keys, and delete their files. Stops at the first failed proposal."""
         lifetime_seconds = max(
             self._settings.session_seconds, longest_token_lifetime_seconds(self._machine.state)
         )

@@ -4,8 +4,9 @@ A peer asks whether its announced addresses are reachable from outside, and this
 another peer would.
 
 The addresses are untrusted, so the check must not allow server-side request forgery or port scanning. The
-node connects only to the IP address that the request came from, every failure takes the same time, and the
-number of concurrent checks is limited.
+node connects only to the IP address that the request came from, or for a caller on the node's own host to
+another address of that host. Every failed connection takes the same time, and the number of concurrent checks
+is limited.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ class DialBack:
     ) -> list[t.AddressCheck]:
         """Try all `addresses` concurrently, and return one result for each.
 
-        `caller` is the source IP address of the request, and `owner` is its quota owner. Raises
-        `ProblemError` if too many checks are running.
+        `caller` is the source IP address of the request, and `owner` is the name under which the caller's
+        quotas are counted. Raises `ProblemError` if too many checks are running.
         """
         with self._running.hold(owner, {f"/{network_of(caller)}": RUNNING_PER_NETWORK_MAX}):
             context = await asyncio.to_thread(self._tls) if self._tls is not None else None

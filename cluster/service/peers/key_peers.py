@@ -5,6 +5,11 @@ periodically expires the leases of revoked keys and deletes the peers that have 
 
 The session id of such a peer contains its peer id and device name. The session stays valid after the peer was
 deleted, so the peer is simply bound again on its next request.
+
+An *access key* is a secret with which any number of devices use one group without an account. `user` is the
+generated name under which a key acts, and its *creator* is the admin who made it. To *bind* a peer is to add
+its row to the replicated state. A peer is online while it has a *lease*. Here, "locked out" means throttled
+by this node, and is unrelated to `Peer.is_locked_out`.
 """
 
 from __future__ import annotations
@@ -25,9 +30,8 @@ PEER_DELETION_SECONDS: Final = 30.0  # The interval between rounds that delete o
 _DELETIONS_PER_COMMAND_MAX: Final = 256
 # How long a rejected announcement proves that a peer is alive. Peers retry sooner.
 _LOCKOUT_MS: Final = 300_000
-_EVICTIONS_PER_SECOND: Final = (
-    5  # Per creator. A key at its peer limit scans all its peers for each eviction.
-)
+# Per creator. A key at its peer limit scans all its peers for each eviction.
+_EVICTIONS_PER_SECOND: Final = 5
 
 
 def session_id_of(peer_id: str, device_name: str) -> str:
@@ -52,13 +56,15 @@ class KeyPeers:
         self._write_for = write_for
         self._wall_ms = wall_ms
         rate = settings.key_changes_per_second
-        self._changes = KeyRateLimit("changes", CHANGES_BURST_SECONDS * rate, rate, self._maker_of, monotonic)
+        self._changes = KeyRateLimit(
+            "changes", CHANGES_BURST_SECONDS * rate, rate, self._creator_of, monotonic
+        )
         self._evictions = RateLimit(
             "new devices with this access key", _EVICTIONS_PER_SECOND, _EVICTIONS_PER_SECOND, monotonic
         )
         self._rejected_ms: dict[str, int] = {}  # The time of the last rejected announcement, by peer id.
 
-    def _maker_of(self, user: str) -> str:
+    def _creator_of(self, user: str) -> str:
         return self._machine.state.creator_of(user)
 
     def count_change(self, user: str) -> None:
@@ -79,6 +85,7 @@ class KeyPeers:
         return self._wall_ms() < self._rejected_ms.get(peer_id, 0) + _LOCKOUT_MS
 
     def prune_rejected(self) -> None:
+        """Forget the rejections that are too old to count."""
         self._rejected_ms = {
             peer_id: at_ms for peer_id, at_ms in self._rejected_ms.items() if self.is_locked_out(peer_id)
         }
@@ -93,7 +100,7 @@ class KeyPeers:
         if peer is None or peer.user != user:
             self.count_change(user)
             if eviction_candidates(self._machine.state, user, peer_id) is not None:
-                self._evictions.take(self._maker_of(user), kind=kinds.OVERLOADED)
+                self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)
             await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
 
     async def expire_leases(self) -> None:

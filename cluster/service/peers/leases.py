@@ -8,6 +8,9 @@ in the meantime.
 
 A new leader restarts all timers, so a failover never expires a lease early. Wall clocks are not used.
 `Service` calls `Renewals.renew` and `Expiry.round` every few seconds.
+
+The counter is the revision of the latest renewal, so a value never repeats, even across leases. `propose`
+writes a command to the Raft log, and returns False if it was not confirmed.
 """
 
 from __future__ import annotations
@@ -83,6 +86,7 @@ class LeaseTimer:
         self, counters: Iterable[tuple[str, int]], now: float, part: int = 0
     ) -> list[tuple[str, int]]:
         """Record all (peer id, counter) pairs of a shard, and return the pairs whose lease has timed out."""
+        # Observations from an earlier time as the leader are discarded, which restarts their timers.
         election, previous = self._seen.get(part, (0, {}))
         if election != self.elections:
             previous = {}

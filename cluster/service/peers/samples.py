@@ -6,6 +6,10 @@ from the cached list. The amortized cost of a sample is therefore independent of
 A malicious member could fill most samples with fake seeders (a Sybil attack). A download that reports itself
 as stuck therefore also gets the sharer's device and some replicas, which cannot be faked. Other downloads get
 these peers only by chance, so that a large fleet does not overload them.
+
+The *sharer* is the member who published the version. A *replica* is a peer that an admin has accepted to
+store the group's files. The cache is local to the node, and the caller checks that the downloader is a
+member.
 """
 
 from __future__ import annotations
@@ -124,6 +128,7 @@ class SwarmSamples:
         if version:
             for peer in by_user.get(version.shared_by, []):
                 row = state.peers.get(peer.peer_id)
+                # If the publishing device is unknown (""), every seeder of the sharer qualifies.
                 if row and version.publisher_device_id in ("", row.machine):
                     sharers.append(peer)
         cached = self._cache[key] = _CachedSwarm(

@@ -2,6 +2,10 @@
 
 `WatchHub` appends every change, and reads back the changes that a watcher has missed. As after a compaction
 in etcd, a client whose revision is no longer in the buffer must list the resources again.
+
+A `Change` has the events of one *revision*, the counter of changes to the replicated state. A *revocation* is
+an event that takes access away, and tells peers to stop uploading. Revocations are indexed separately, so
+that the hub can send them to a lagging watcher ahead of its backlog.
 """
 
 from __future__ import annotations
@@ -80,8 +84,10 @@ class WatchHistory:
         return changes, True
 
     def revocations_after(self, revision: int) -> list[Change]:
-        """Return the revocations after `revision`, one per change: user revocations first, each kind newest
-        first.
+        """Return the revocations after `revision`, one per change.
+
+        User revocations come first, and each kind is ordered newest first. Of the file revocations, only the
+        latest `_FILE_REVOCATIONS_MAX` are included.
         """
         changes = []
         for revocations in (self._user_revocations.values(), self._file_revocations):

@@ -22,6 +22,9 @@ The hub guarantees the following:
 - The total size of the send buffers is bounded. A slow stream is closed only if the client stops reading, the
   total is near its limit, or the history no longer has the stream's events.
 - An error during delivery closes streams, but never stops the node.
+
+A *revocation* is an event that takes access away, such as the removal of a member, and tells peers to stop
+uploading. A *quota owner* is a user, or all access keys (credentials for servers) that one user has created.
 """
 
 from __future__ import annotations
@@ -207,8 +210,7 @@ class WatchHub:
     def add(
         self, session: SessionClaims, prefixes: Collection[str], sink: Sink, since: int | None
     ) -> Watcher:
-        """Open a stream of the events after revision `since`, or after the current revision if `since` is
-        None.
+        """Open a stream of the events after revision `since`, which defaults to the current revision.
 
         The node must already have applied `since`. The first batch of missed events is written immediately,
         followed by an SSE id with the watcher's revision. Raises `HistoryGoneError` if `since` is older than
@@ -225,8 +227,8 @@ class WatchHub:
             quota_owner_of(self._machine.state, session.user),
             frozenset(prefixes),
             sink,
-            since,
-            since,
+            revision=since,
+            ahead_revision=since,
         )
         self._watchers.add(watcher)
         self._by_user.setdefault(watcher.user, set()).add(watcher)
@@ -435,11 +437,13 @@ class WatchHub:
                 watcher.revision = change.revision
         for event in change.events:
             if event.type in ("user.sessions_voided", "session.revoked"):
-                for watcher in list(self._by_user.get(event.path.split("/")[2], ())):
+                user = event.path.split("/")[2]  # The path is /users/{user}/sessions.
+                for watcher in list(self._by_user.get(user, ())):
                     if not self._is_valid(watcher.session):
                         self.cut(watcher, "session-ended")
 
     def _mark_lagging(self, watcher: Watcher, change: Change) -> None:
+        """Leave `change` and all later changes to `catch_up`. The watcher has everything before `change`."""
         self._synced.discard(watcher)
         watcher.revision = change.revision - 1
 

@@ -3,6 +3,9 @@
 Peers that download a file and leave keep its swarm small, so every arrival would be broadcast to all members.
 A member could cause this on purpose. Dropping an event only delays a waiting download, because downloads also
 poll the tracker.
+
+The hub streams events to the members of a group. `swarm.changed` announces a new source for one version, and
+`swarms.changed` a peer that offers many files at once. The limits are local to this node.
 """
 
 from __future__ import annotations
@@ -32,9 +35,8 @@ class SwarmEventLimiter:
         self._swarms = RateLimit("events", _SWARM_BURST_MAX, 1 / _SWARM_SECONDS, monotonic)
         self._swarm_users = RateLimit("events", _SWARM_USER_BURST_MAX, 1 / _SWARM_SECONDS, monotonic)
         self._group_users = RateLimit("events", _GROUP_USER_BURST_MAX, 1 / _GROUP_USER_SECONDS, monotonic)
-        self._counts = [
-            0
-        ] * _COUNTER_SLOTS  # Admitted events by the hash of their path. Collisions are harmless.
+        # Admitted events by the hash of their path. Collisions are harmless.
+        self._counts = [0] * _COUNTER_SLOTS
 
     def event_count(self, group: str, name: str) -> int:
         """Return a counter that increases whenever members are notified of a new source for the file.
@@ -64,7 +66,7 @@ class SwarmEventLimiter:
                 self._group_users.take(f"{path} {value['user']}")
             else:
                 return True
-        except ProblemError:
+        except ProblemError:  # A bucket is empty.
             return False
         self._counts[hash(path) % _COUNTER_SLOTS] += 1
         return True

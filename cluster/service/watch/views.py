@@ -13,6 +13,9 @@ The path of an event determines who may see it:
 A `View` holds only those permissions of a user that are relevant to a set of events (a `Scope`). The check
 depends on nothing but the view, so users with equal views see the same events and can share the encoded
 frames.
+
+A *revision* counts the changes to the replicated state, and a member's `epoch` is the revision at which the
+membership began. Replayed events are checked against the user's current role, not the role at the time.
 """
 
 from __future__ import annotations
@@ -112,6 +115,8 @@ class Scope:
             self._has_group_itself and sees_all_groups(state, user),
             groups,
             frozenset(
+                # All memberships that predate the events get the same revision, so that their views are
+                # equal.
                 _Membership(group, max(member.epoch, self._first_revision), member.is_admin)
                 for group in groups
                 if (member := state.members.get(group, user)) is not None
