@@ -7,6 +7,17 @@ A command without a handler is proposed to the Raft log unchanged.
 
 Errors are sent as problem details (RFC 9457). An unexpected exception is logged, and the client gets only a
 generic `internal` problem.
+
+The callers are:
+
+- users, with a *session*: a signed bearer credential from a sign-in;
+- *access keys*, with which many servers use one group without an account. They have sessions too;
+- *operators*, who administer the cluster with a client certificate;
+- unauthenticated clients, which are told apart by their network.
+
+`request.owner` is the *quota owner*, under which a caller's use of the node is counted. All keys that one
+admin has created share an owner. A *watch* is a long-lived stream of events, and a *barrier* waits until this
+node has applied every committed write.
 """
 
 from __future__ import annotations
@@ -175,6 +186,7 @@ class Dispatcher:
             return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
             if request.is_access_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
+                # The peer is alive, although it cannot renew its lease.
                 self._service.key_peers.note_rejected(request.params["peer_id"])
             raise
 
@@ -216,10 +228,8 @@ class Dispatcher:
         if request.route.access is Access.OPERATOR:
             handle = partial(operators.run_audited, handle, service, request)
         with self._hold_slot(request):
-            if (
-                request.is_access_key
-                and (peer_of_session(session.session_id) or "") not in service.machine.state.peers
-            ):
+            peer_id = peer_of_session(session.session_id) or ""
+            if request.is_access_key and peer_id not in service.machine.state.peers:
                 # The peer was deleted while it was offline, but its session is still valid.
                 await service.key_peers.bind(session.user, session.session_id)
             result = await handle()
@@ -239,6 +249,7 @@ class Dispatcher:
                 request, settings.user_watchers_max, settings.key_watchers_max, _KEY_PEER_WATCHES_MAX
             )
             return self._watches.hold(request.owner, quotas)
+        # `answer` is None for a response that is not JSON.
         if request.route.answer is None:  # The relay has its own quotas, and monitoring must always work.
             return nullcontext()
         quotas = _quotas(
@@ -310,6 +321,7 @@ class Dispatcher:
             else:
                 request.owner = quota_owner_of(service.machine.state, request.user)
                 self._on_authenticated(request)
+            # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
             if service.claim is not None and request.user != service.claim.user:
                 service.reached_ms = service.wall_ms()
             request.is_access_key = (

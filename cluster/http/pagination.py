@@ -5,6 +5,9 @@ between pages, so any node can serve the next page.
 
 The pages do not form a snapshot. Together they contain every row whose key did not change in the meantime,
 and a client can bring them up to date by watching from the first page's revision.
+
+The *revision* counts the changes to the replicated state. `service.row_rate` limits the rows that one caller
+reads per second, and `METER` counts the actual table accesses, so that expensive views are charged too.
 """
 
 from __future__ import annotations
@@ -71,6 +74,7 @@ def paginate(
         cursor = f"{number}.{name}"
     else:
         cursor = ""  # No limit was reached, so this is the last page.
+    # Charge what the views cost beyond the estimate. A negative amount is ignored.
     service.row_rate.owe(request, (METER.accesses - accesses_before) // ACCESSES_PER_ROW - cost)
     return views, cursor
 

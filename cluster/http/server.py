@@ -5,6 +5,10 @@ unauthenticated clients and for authenticated users. Unauthenticated clients the
 A full pool evicts a connection of its heaviest client network or quota owner (see `ConnectionSlots`).
 
 The port is shared with the `Relay`, which takes over the connections that are meant for a peer behind NAT.
+
+A *quota owner* is the name under which an authenticated caller's resources are counted, usually the user. A
+*session* is the signed credential that a user sends with each request. The slot of a connection affects only
+eviction and scheduling: the dispatcher authenticates every request again.
 """
 
 from __future__ import annotations
@@ -144,6 +148,7 @@ class _Server(web.Server):
             del self._sessions[connection]
             if self._users.release(connection):
                 self._close(self._unauthenticated.take(connection, network_of(http_request.remote or "")))
+        # User names cannot contain "/", so a network never collides with a quota owner.
         owner = self._users.owner_of(connection) or f"/{self._unauthenticated.owner_of(connection)}"
         return await self._dispatcher.handle(http_request, owner)
 
@@ -151,7 +156,7 @@ class _Server(web.Server):
         """Move a connection to the pool of user slots. The dispatcher calls this after authentication."""
         connection = request.http_request.protocol
         if self._unauthenticated.release(connection):
-            if request.user:
+            if request.user:  # An operator has a client certificate instead of a session.
                 self._sessions[connection] = request.session
             self._close(self._users.take(connection, request.owner))
 

@@ -2,6 +2,11 @@
 
 The operator's client calls `next_ca` on one node to generate the new CA, and then passes the key to each node
 with `use_ca`. The key never goes through the Raft log, because snapshots would then contain it.
+
+An *operator* administers the cluster with a client certificate, which the dispatcher has already checked.
+Rotation is the remedy for a leaked CA key. A *tracker invite* hands the CA's key to a joining node, so these
+invites are revoked before the new key exists. The other invites are revoked at the end, because the old key
+could have been used to impersonate a tracker and collect their secrets.
 """
 
 from __future__ import annotations
@@ -26,7 +31,7 @@ async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyRes
     """Revoke all tracker invites, then generate the new CA and return its private key."""
     with _rotation(service) as rotation:
         if service.machine.state.invites_of(TrackerGrant):
-            await service.write_idempotent(RevokeInvite("tracker", ALL))
+            await service.write_idempotent(RevokeInvite(invite_type="tracker", invite_id=ALL))
         return t.CaKeyResponse(key_pem=await rotation.next_ca())
 
 

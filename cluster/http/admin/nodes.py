@@ -1,4 +1,10 @@
-"""HTTP handlers for cluster administration: status, Raft membership, leadership transfer and snapshots."""
+"""HTTP handlers for cluster administration: status, Raft membership, leadership transfer and snapshots.
+
+The CA and /v1/status are public. The other routes are for *operators*, who administer the cluster with a
+client certificate. The dispatcher authenticates an operator, records a change in the audit log, and waits for
+a read barrier before a linearizable read, so the handlers do none of this. Each node has *signing keys* for
+the sessions and tokens that it issues. `service.authority` is None in a cluster without TLS.
+"""
 
 from __future__ import annotations
 
@@ -103,6 +109,7 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
     if node_id in service.members():
         deadline_seconds = service.settings.membership_seconds
         await _change_membership(service.consensus.remove_node(node_id, deadline_seconds=deadline_seconds))
+    # A former member that still has keys to retire is an interrupted removal, which continues below.
     elif not service.retirements(node_id):
         raise ProblemError(
             kinds.NOT_FOUND,
@@ -119,6 +126,7 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
 
 @handler
 async def transfer_leadership(service: Service, request: Request, args: t.TransferLeadership) -> t.Done:
+    """Ask Raft to make another node the leader."""
     await _change_membership(
         service.consensus.transfer_leadership(args.to, deadline_seconds=service.settings.membership_seconds)
     )

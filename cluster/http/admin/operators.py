@@ -6,6 +6,10 @@ For every operator route, the dispatcher calls `check_operator`, and then runs t
 An operator authenticates with a client certificate from the cluster's CA (mutual TLS), whose key must be
 registered in the replicated state. A member node may create an operator with its own node certificate, so the
 data directory of any member is enough to regain access to the cluster.
+
+Operators administer the cluster, and are separate from user accounts. A *barrier* waits until this node has
+applied every committed write. In an insecure cluster, which has no CA (`service.authority` is None), every
+local program is an operator. An `Operator` with an empty key is such a program or a member node.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ log = logging.getLogger("cluster.operators")
 
 _Result = TypeVar("_Result")
 
-LOCAL_PROGRAM = Operator("a program on this machine", "")
+LOCAL_PROGRAM = Operator("a program on this machine", key="")
 # The body fields that are copied to the audit log.
 _LOGGED_FIELDS = ("id", "to", "registration", "name", "value")
 
@@ -83,7 +87,7 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
     if key is not None and request.route.allows_nodes:
         for node in service.consensus.status().nodes:
             if node.info.key_fingerprint == key:
-                return Operator(f"node {node.info.node_id}", "", node.info.node_id)
+                return Operator(f"node {node.info.node_id}", key="", node_id=node.info.node_id)
         raise ProblemError(
             kinds.OPERATORS_ONLY,
             "This node is not a member of the cluster, so it has no permissions.",
@@ -175,6 +179,7 @@ async def create_operator(service: Service, request: Request, args: t.CreateOper
 
 @handler
 async def list_operators(service: Service, request: Request, _: t.ListOperators) -> t.OperatorsResponse:
+    """List all operators, including revoked ones."""
     return t.OperatorsResponse(
         operators=[
             t.OperatorView(
@@ -192,6 +197,7 @@ async def list_operators(service: Service, request: Request, _: t.ListOperators)
 
 @handler
 async def operators_log(service: Service, request: Request, args: t.OperatorsLog) -> t.OperatorsLogResponse:
+    """Return one page of the latest `limit` audit log entries, newest first."""
     state = service.machine.state
     entries, cursor = paginate(
         service,

@@ -1,4 +1,9 @@
-"""HTTP handlers for operators to administer users: password resets, listing, data export and quotas."""
+"""HTTP handlers for operators to administer users: password resets, listing, data export and quotas.
+
+An *operator* administers the cluster with a client certificate. The dispatcher has already authenticated the
+operator and made reads linearizable, so the handlers check no permissions. `request.owner` is the name under
+which the caller's use of the node's resources is counted, not the owner of a group or file.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +31,11 @@ async def reset_password(service: Service, request: Request, args: t.ResetPasswo
     password_hash = await service.passwords.hash(
         args.new_password, owner=request.owner, user=user, request_id=request.request_id
     )
+    # Without a `session_epoch`, the change is unconditional.
     command = ChangePassword(
         user, password_hash, service.wall_ms(), token_expiry_ms=service.token_expiry_ms()
     )
+    # The request hash is written to the Raft log, so it must not cover the plain password.
     request_hash = request.request_hash({"new_password": password_hash})
     outcome = await service.write(request, command, request_hash=request_hash)
     return t.Done(revision=outcome.revision)
@@ -66,7 +73,7 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
     return t.UserExportResponse(
         user=user,
-        peers=[view for _, view in queries.own_peers(state, name, "")] if is_first_page else [],
+        peers=[view for _, view in queries.own_peers(state, name, session_id="")] if is_first_page else [],
         asked_to_join=asked_to_join if is_first_page else [],
         files=[view for view in views if isinstance(view, t.FileView)],
         logs=[view for view in views if isinstance(view, t.GroupLogView)],
@@ -83,6 +90,7 @@ def _user(service: Service, name: str) -> t.UserView:
 
 @handler
 async def show_quotas(service: Service, request: Request, _: t.ShowQuotas) -> t.QuotasResponse:
+    """Return the effective quotas and the registration policy."""
     state = service.machine.state
     quotas = {name: state.quota(name) for name in get_args(Quota)}
     return t.QuotasResponse(quotas=quotas, registration=state.registration)

@@ -1,4 +1,10 @@
-"""HTTP handlers that list, show and publish the files of a group and their versions."""
+"""HTTP handlers that list, show and publish the files of a group and their versions.
+
+A "file" is a named file or folder with numbered versions. Before a read handler runs, the dispatcher has made
+the local state current and checked that the caller is a member. For a write, the command's rule in the state
+machine checks the permissions. The *revision* counts the changes to the state, and a file's id is the
+revision of its first version. `service.row_rate` limits how many rows a caller may read per second.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +23,7 @@ from state_machine.rules.content.files import file_view, find_file, find_version
 
 @handler
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
+    """Return one page of the group's files, oldest first. A client can watch from the returned revision."""
     state, group, revision = service.machine.state, args.group, service.machine.revision
     files, cursor = paginate(
         service,
@@ -46,6 +53,7 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
 
 @handler
 async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileResponse:
+    """Return one version of a file, and the value that authorizes the caller's public links to it, if any."""
     state, group, name = service.machine.state, args.group, args.name
     file = file_view(state, group, name, find_version(state, group, name, args.version))
     grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)
@@ -60,6 +68,7 @@ async def publish_version(service: Service, request: Request, args: c.PublishVer
     it.
     """
     state = service.machine.state
+    # Version numbers start at 1, so `replaces=0` means the same as no precondition.
     outcome = await service.write(request, replace(args, replaces=args.replaces or None))
     row = state.files.get(args.group, args.name)
     if row is None or row.manifest_id != args.manifest_id:
@@ -72,7 +81,8 @@ async def publish_version(service: Service, request: Request, args: c.PublishVer
 
 @handler
 async def list_versions(service: Service, request: Request, args: t.ListVersions) -> t.VersionsResponse:
-    find_file(service.machine.state, args.group, args.name)
+    """Return one page of a file's versions, oldest first."""
+    find_file(service.machine.state, args.group, args.name)  # Raises if the file does not exist.
     all_versions = queries.list_versions(service.machine.state, args.group, args.name)
     revision = service.machine.revision
     versions, cursor = paginate(

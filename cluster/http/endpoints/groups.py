@@ -1,6 +1,11 @@
 """HTTP handlers that read groups, their members, join requests and audit logs.
 
 Changes to groups need no handlers, because the dispatcher proposes those commands directly.
+
+The dispatcher also enforces the role that a route declares, such as admin for the audit log. Only the two
+handlers that non-members may call check visibility themselves. Access keys (credentials of servers) and
+uninvited users of a private cluster see only their own groups. `ListAllGroups` is the route for the cluster's
+operators.
 """
 
 from __future__ import annotations
@@ -62,6 +67,7 @@ async def show_group(
 async def show_group_settings(
     service: Service, request: Request, args: t.ShowGroupSettings
 ) -> t.GroupSettingsResponse:
+    """Return the group's settings, with the defaults filled in."""
     return t.GroupSettingsResponse(settings=service.group_settings(args.group))
 
 
@@ -71,6 +77,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
     The sort key is not stable: a member whose role changes between two pages may be listed twice or not at
     all.
     """
+    # The roles are declared from highest to lowest. `role_epoch` is the revision at which a role began.
     roles = get_args(t.ROLE)
     return paginate(
         service,
@@ -85,6 +92,7 @@ def _members_page(service: Service, request: Request) -> tuple[list[t.MemberView
 async def list_join_requests(
     service: Service, request: Request, args: t.ListJoinRequests
 ) -> t.JoinRequestsResponse:
+    """Return one page of the pending join requests, oldest first."""
     requests, cursor = paginate(
         service,
         request,
@@ -101,6 +109,7 @@ async def list_join_requests(
 
 @handler
 async def group_log(service: Service, request: Request, args: t.GroupLog) -> t.AuditLogResponse:
+    """Return one page of the group's audit log, oldest first."""
     rows = keyed_log(queries.group_log(service.machine.state, args.group))
     entries, cursor = paginate(
         service, request, rows, key=lambda row: row[0], view=lambda row: log_view(row[1])

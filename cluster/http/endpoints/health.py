@@ -1,4 +1,9 @@
-"""HTTP handlers for monitoring: liveness and readiness probes, Prometheus metrics and the OpenAPI document."""
+"""HTTP handlers for monitoring: liveness and readiness probes, Prometheus metrics and the OpenAPI document.
+
+All values describe this node's local state, without consulting the other nodes. The *revision* counts the
+changes to the replicated state. A *watch* is a client's stream of events, and an *operator* administers the
+cluster with a client certificate. The dashboards and alerts in `deploy/` depend on the metric names.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +30,20 @@ from state_machine import queries
 
 @handler
 async def health(service: Service, request: Request, _: t.Health) -> web.Response:
+    """Respond as long as the process runs, even without a quorum."""
     return web.Response(text="ok\n")
 
 
 @handler
 async def ready(service: Service, request: Request, _: t.Ready) -> web.Response:
+    """Respond with 200 if the node can serve all requests, and otherwise with 503 and the reason."""
     reason = service.unready_reason()
     return web.Response(text=f"{reason or 'ready'}\n", status=503 if reason else 200)
 
 
 @handler
 async def metrics(service: Service, request: Request, _: t.Metrics) -> web.Response:
+    """Return the node's counters and the current gauges in the Prometheus text format."""
     collector = _ServiceMetrics(service, await replication_metrics(service))
     return web.Response(
         body=await asyncio.to_thread(service.metrics.text) + generate_latest(collector),

@@ -3,6 +3,12 @@
 The client generates an invite's secret and sends only the hash, so the trackers do not see the secret until
 it is redeemed. The invite's grant determines what it gives access to: a group, an account, a new device or a
 new node.
+
+An *access key* is a reusable invite with which servers use one group without an account. Users manage group
+invites, access keys and device invites. *Operators*, who administer the cluster with a client certificate,
+manage account and tracker invites, and have the user name "". The state machine's rules check who may create
+or revoke an invite, so only the list handler checks that itself. A *barrier* waits until this node has
+applied every committed write.
 """
 
 from __future__ import annotations
@@ -55,7 +61,14 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         grant = args.grant
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
-    command = c.CreateInvite(grant, args.secret_hash, expires_ms, user, now_ms, None, keeps_account_password)
+    command = c.CreateInvite(
+        grant,
+        args.secret_hash,
+        expires_ms,
+        actor=user,
+        at_ms=now_ms,
+        keeps_account_password=keeps_account_password,
+    )
     # The request hash is written to the Raft log, so it must not depend on the password.
     outcome = await service.write(
         request, command, request_hash=request.request_hash({"load_saved_password": ""})
@@ -66,7 +79,9 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
 async def _is_account_password(service: Service, request: Request, password: str | None) -> bool:
     """Return whether the password that a device claims to store is the account's password.
 
-    The claim must be verified. Otherwise a stolen session could be used to revoke the user's chosen password.
+    Removing such a device also revokes the account's password, so the claim must be verified. Otherwise a
+    stolen session could be used to revoke the user's chosen password. A device's own random password is not
+    the account's.
     """
     state, user = service.machine.state, request.user
     if password is None or queries.peer_with_password(state, user, hash_of(password)) is not None:
@@ -91,12 +106,13 @@ async def create_cluster_invite(
     now_ms, operator = service.wall_ms(), request.operator
     issuer = Issuer(operator.name, operator.key or None, operator.node_id)
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
-    command = c.CreateInvite(grant, args.secret_hash, expires_ms, "", now_ms, issuer)
+    command = c.CreateInvite(grant, args.secret_hash, expires_ms, actor="", at_ms=now_ms, issuer=issuer)
     return _created(service, await service.write(request, command))
 
 
 @handler
 async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteResponse:
+    """Revoke all credentials of an account, as an operator, and create a device invite for its user."""
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(DeviceGrant(args.user), now_ms, args.valid_seconds)
     command = c.RecoverUser(args.user, args.secret_hash, expires_ms, now_ms, service.token_expiry_ms())
@@ -107,6 +123,7 @@ async def recover_user(service: Service, request: Request, args: t.RecoverUser) 
 async def list_invites(
     service: Service, request: Request, args: t.ListInvites | t.ListClusterInvites
 ) -> t.InvitesResponse:
+    """Return one page of the invites of one type that the caller manages, oldest first."""
     group = args.group if isinstance(args, t.ListInvites) else ""
     if group and request.query.consistency == "stale":
         await service.barrier()  # The caller's role must be up to date.

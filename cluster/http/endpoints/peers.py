@@ -1,4 +1,13 @@
-"""HTTP handlers for peers: certificates, announcements, swarms, reachability checks, the relay and bans."""
+"""HTTP handlers for peers: certificates, announcements, swarms, reachability checks, the relay and bans.
+
+A peer is a device's daemon, and its id is the hash of its public key. It is *bound* to one user, or to an
+*access key*, with which servers use one group without an account. A *session* authenticates to the trackers,
+and the peer's certificate authenticates to other peers.
+
+The dispatcher has checked the session and whatever else the route declares, but possibly on stale state. A
+handler that must not miss a revocation first calls `service.barrier`, which waits until this node has applied
+every committed write. `request.owner` is the name under which the caller's quotas are counted.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +54,7 @@ _SWARMS_PER_ROW = 100  # Comparing this many swarm keys is charged as one row.
 
 @handler
 async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t.SwarmResponse:
+    """Return a random sample of the peers that have a version, by default the current one."""
     group, name, state = args.group, args.name, service.machine.state
     manifest_id = args.manifest_id or find_file(state, group, name).manifest_id
     if state.version_with(group, name, manifest_id) is None:
@@ -80,6 +90,7 @@ async def certify(service: Service, peer_id: str, csr_pem: str) -> tuple[str, in
 async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.PeerResponse:
     """Bind a peer to the caller's session, issue its certificate, and renew the session."""
     peer_id = args.peer_id
+    # A session from the account password (None) may bind any peer. Other sessions name their peer.
     if peer_of_session(request.session.session_id) not in (None, peer_id):
         raise ProblemError(
             kinds.DENIED,
@@ -91,17 +102,23 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
     service.check_session(request)  # Check again after the barrier, because a certificate cannot be revoked.
     certificate_pem, expires_at_ms = await certify(service, peer_id, args.csr_pem)
     existing = service.machine.state.peers.get(peer_id)
-    revision = 0
+    revision = 0  # With 0, the response reports the node's current revision.
     session_id = request.session.session_id
     is_bound = existing is not None and (existing.user, existing.session_id) == (request.user, session_id)
     if request.is_access_key:
         await service.key_peers.bind(request.user, session_id)
     elif not is_bound or (args.name and existing and not existing.name):
-        expiries_ms = last_session_expiry_ms(service, request.user), service.token_expiry_ms()
-        outcome = await service.write_for(
-            request,
-            PutPeer(peer_id, request.user, service.wall_ms(), session_id, args.name, *expiries_ms),
+        # The expiries are needed to revoke the credentials of a peer that this one evicts.
+        command = PutPeer(
+            peer_id,
+            request.user,
+            service.wall_ms(),
+            session_id,
+            args.name,
+            session_expiry_ms=last_session_expiry_ms(service, request.user),
+            token_expiry_ms=service.token_expiry_ms(),
         )
+        outcome = await service.write_for(request, command)
         revision = outcome.revision
     # The renewed session keeps its id, so that signing out revokes all renewals together.
     renewed = signed_session(service, request.user, session_id, request.session.epoch)
@@ -117,6 +134,7 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
 
 @handler
 async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.OwnPeersResponse:
+    """Return one page of the caller's peers, and the tracker nodes that run on the caller's devices."""
     state, made_at, expires_at = service.machine.state, None, None
     owners = state.tracker_owners
     if (key := state.key_of(request.user)) and key.expires_ms != NEVER_MS:
@@ -143,6 +161,7 @@ async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.Ow
 
 @handler
 async def remove_peer(service: Service, request: Request, args: t.RemovePeer) -> t.Done:
+    """Remove another device of the caller, and revoke its credentials."""
     peer_id = args.peer_id
     await service.barrier()
     peer = service.machine.state.peers.get(peer_id)
@@ -167,6 +186,7 @@ async def remove_peer(service: Service, request: Request, args: t.RemovePeer) ->
 
 @handler
 async def claim_run(service: Service, request: Request, args: c.ClaimRun) -> t.RunResponse:
+    """Record which run of the daemon uses the peer's key, which detects a cloned home directory."""
     outcome = await service.write(request, args)
     return t.RunResponse(run=outcome.value, revision=outcome.revision)
 
@@ -192,6 +212,7 @@ def validate_addresses(service: Service, addresses: list[str]) -> tuple[str, ...
 
 @handler
 async def announce(service: Service, request: Request, args: t.Announce) -> t.AnnounceResponse:
+    """Process a peer's addresses and files, and renew the lease that keeps the peer listed as online."""
     peer_id = args.peer_id
     service.check_session(request)  # The session may have been revoked while the body was in transit.
     body = args.body
@@ -201,9 +222,10 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
         peer_id, request.user, addresses, facts, body.whole, body.leaving, body.machine
     )
     span = Span(args.after, args.until)
-    if body.whole or any(span):  # A complete list is compared with all of the peer's swarm entries.
+    has_span = any(span)  # The announcement is one page of the peer's complete list.
+    if body.whole or has_span:  # A complete list is compared with all of the peer's swarm entries.
         service.row_rate.take(request, len(service.machine.state.swarms_of(peer_id)) // _SWARMS_PER_ROW)
-    value = await service.announcer.announce(announcement, span if any(span) else None)
+    value = await service.announcer.announce(announcement, span if has_span else None)
     peer = service.machine.state.peers.get(peer_id)
     if not value.known or peer is None:
         raise peer_not_bound_error(peer_id)
@@ -219,6 +241,7 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
 
 @handler
 async def check_peer(service: Service, request: Request, args: t.CheckPeer) -> t.PeerCheckResponse:
+    """Connect back to the caller's peer, and report which of its addresses are reachable."""
     await service.barrier()
     await require_own_peer(service, request, args.peer_id)
     peer_id = args.peer_id
@@ -265,6 +288,7 @@ async def report_peer(service: Service, request: Request, args: c.ReportPeer) ->
 
 @handler
 async def list_bans(service: Service, request: Request, args: t.ListBans) -> t.BansResponse:
+    """Return one page of the group's banned peers. Only admins see who reported them."""
     membership = require_member(service, request)
     peers, cursor = paginate(
         service,

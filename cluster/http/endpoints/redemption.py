@@ -1,8 +1,12 @@
-"""HTTP handlers that redeem invites: to join a group, register, add a device, use an access key or add a
-node.
+"""HTTP handlers that redeem invites: to join a group, register, add a device or node, or use an access key.
 
 Every redemption needs a write or a linearizable read, so a node without a quorum grants nothing. Only the
 hash of an invite's secret is written to the Raft log.
+
+An invite is a bearer secret, and its *grant* says what it admits. An *access key* is a reusable invite with
+which servers use one group without an account. Except for an access key, the authoritative check of an invite
+is in the state machine's rule, which redeems it atomically. A *barrier* waits until this node has applied
+every committed write. `request.owner` is the name under which the caller's quotas are counted.
 """
 
 from __future__ import annotations
@@ -40,6 +44,7 @@ from state_machine.schema.invites import DeviceGrant, InvitedNode, KeyGrant, Tra
 
 @handler
 async def enter_group(service: Service, request: Request, args: t.EnterGroup) -> t.GroupEntryResponse:
+    """Redeem a group invite for the signed-in user."""
     secret_hash = hash_of(args.secret)
     command = EnterGroup(args.group, secret_hash, request.user, service.wall_ms())
     return await _redeem_group_invite(
@@ -51,6 +56,7 @@ async def enter_group(service: Service, request: Request, args: t.EnterGroup) ->
 async def register_with_invite(
     service: Service, request: Request, args: t.RegisterWithInvite
 ) -> t.GroupEntryResponse:
+    """Create an account and redeem a group invite in one command."""
     password_hash = await service.passwords.hash(
         args.password,
         owner=request.owner,
@@ -59,6 +65,7 @@ async def register_with_invite(
         is_registration=True,
     )
     secret_hash = hash_of(args.secret)
+    # A node on a user's device must record its owner first, which restricts who can create accounts.
     await service.claim_tracker()
     command = RegisterWithInvite(args.user, password_hash, args.group, secret_hash, service.wall_ms())
     request_hash = request.request_hash({"password": password_hash, "secret": secret_hash})
@@ -106,15 +113,19 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
     certificate_pem, _ = await certify(service, body.peer_id, body.csr_pem)
     session_id = session_id_of(body.peer_id, body.name)
     await service.key_peers.bind(user, session_id)
-    session = signed_session(service, user, session_id, 0)
+    # An access key has no session epoch. Its sessions are valid while the key exists.
+    session = signed_session(service, user, session_id, epoch=0)
     return t.KeySessionResponse(**asdict(session), certificate_pem=certificate_pem)
 
 
 @handler
 async def redeem_device_invite(service: Service, request: Request, args: t.RedeemDeviceInvite) -> t.Done:
+    """Add a device to an account. The device signs in afterwards, with the password whose hash it sends."""
     body = args.body
     secret_hash = hash_of(body.secret)
     await service.barrier()
+    # An unknown invite is still proposed: the rule rejects it, unless the request is a retry whose result is
+    # in the idempotency cache.
     if secret_hash in service.machine.state.invites_of(DeviceGrant, body.user):
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)

@@ -1,4 +1,13 @@
-"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files."""
+"""HTTP handlers for replication: replicas, their assignments, the copies of files, and removed files.
+
+A *replica* is a peer that stores a group's files for redundancy. It asks for its *assignments*, *claims* the
+files that lack copies, and *releases* those that have too many. A `CopyCounter` does the counting, and is
+valid only until the next `await`.
+
+The dispatcher has already checked the caller's membership on current state. `service.row_rate` limits the
+rows that a caller reads: `take` charges in advance, and `admit` followed by `owe` charges afterwards. A
+response's `era` is the group's `restored_floor`, which changes when the cluster is restored from a backup.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +40,7 @@ ASSIGNMENT_ROWS_MAX: Final = 2_000
 
 @handler
 async def list_copies(service: Service, request: Request, args: t.ListCopies) -> t.CopiesResponse:
+    """Return the copy counts of a version, and one page of the peers that have it."""
     copy_counter, state, name = service.copy_counter(args.group), service.machine.state, args.name
     version = find_version(state, args.group, name, args.version)
     swarm = state.swarm_entries.rows(swarm_key(args.group, name, version.manifest_id))
@@ -90,6 +100,7 @@ async def count_last_copies(
 
 @handler
 async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
+    """List the group's replicas. `copies` is the replication factor, and `wanted` is the achievable part."""
     copy_counter = service.copy_counter(args.group)
     replicas = redundancy.replica_views(service.machine.state, copy_counter, args.group)
     return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, replicas=replicas)
@@ -126,6 +137,7 @@ async def list_assignments(
 
 @handler
 async def change_claims(service: Service, request: Request, args: c.ChangeClaims) -> t.ClaimsResponse:
+    """Propose a replica's claims and releases. The state machine decides which are granted."""
     require_replica(service, request)  # Reject other peers before they cause a Raft log entry.
     response: t.ClaimsResponse = await execute_command(service, request, args)
     return response
@@ -136,6 +148,7 @@ async def change_claims(service: Service, request: Request, args: c.ChangeClaims
 
 @handler
 async def list_removed(service: Service, request: Request, args: t.ListRemoved) -> t.RemovedFilesResponse:
+    """Return one page of the removed files that the caller may see, in order of removal."""
     state, group, copy_counter = service.machine.state, args.group, service.copy_counter(args.group)
 
     def view(item: tuple[str, RemovedFile]) -> t.RemovedView | None:

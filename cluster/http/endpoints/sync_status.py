@@ -1,4 +1,9 @@
-"""HTTP handlers for sync status: devices report how far they have synced, and members query a rollout."""
+"""HTTP handlers for sync status: devices report how far they have synced, and members query a rollout.
+
+A *rollout* is the progress of one version across the devices that sync its group. The dispatcher has already
+enforced the access checks that the routes declare. Reports are ordered by *revision*, the counter of changes
+to the replicated state: a report is not accepted if the stored one is newer than its `after_revision`.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +30,7 @@ async def put_sync_report(service: Service, request: Request, args: t.PutSyncRep
     report = msgspec.convert(args.report, SyncReport | None, from_attributes=True)
     stored = service.machine.state.sync_reports.get(args.group, peer_id)
     stored_report = stored.report if stored else None
+    # `is_repeated` promises that no earlier report is in flight, which could still overwrite the stored one.
     if args.is_repeated and report == stored_report:
         return t.SyncReportResponse(accepted=True)
     command = c.PutSyncReport(args.group, peer_id, report, args.after_revision, request.user)
@@ -36,6 +42,7 @@ async def put_sync_report(service: Service, request: Request, args: t.PutSyncRep
 async def show_rollout(service: Service, request: Request, args: t.ShowRollout) -> t.RolloutResponse:
     """Summarize which of the syncing devices have a version of a file."""
     state, group, name = service.machine.state, args.group, args.name
+    # Version 0 means the current version.
     version = find_version(state, group, name, args.version or None)
     service.row_rate.take(request, len(state.sync_reports.rows(group)) // COPIES_PER_ROW)
     return rollout.summarize(

@@ -1,7 +1,14 @@
 """HTTP handlers for access tokens, their revocations, and the public keys that verify them.
 
 A token is a signed statement that a peer belongs to a member of a group. Other peers verify it without
-contacting a tracker, so they also fetch the revocations and confirm which ones they have stored.
+contacting a tracker, so they also fetch the revocations and acknowledge which ones they have stored.
+
+A token carries an *epoch*: the revision at which the membership began, or at which the user's tokens were
+last revoked. A revocation invalidates the tokens with a lower epoch. A token is not a *session*, which
+authenticates the caller to the trackers. An *access key* lets servers use one group without an account.
+
+For the routes within a group, the dispatcher has just checked the caller's membership on current state.
+`issue_token` relies on that check, so it must not await before it signs.
 """
 
 from __future__ import annotations
@@ -25,6 +32,7 @@ from state_machine.state.rows import peer_of_session, revocation_key
 
 @handler
 async def issue_token(service: Service, request: Request, args: t.IssueToken) -> t.TokenResponse:
+    """Sign a token for one of the caller's peers. An access key's session is limited to its own peer."""
     peer = service.machine.state.peers.get(args.peer_id)
     if peer is None or peer.user != request.user:
         raise peer_not_bound_error(args.peer_id)
@@ -60,6 +68,7 @@ async def issue_token(service: Service, request: Request, args: t.IssueToken) ->
 async def list_revocations(
     service: Service, request: Request, args: t.ListRevocations
 ) -> t.RevocationsResponse:
+    """Return one page of the group's revocations, oldest first, with the group's settings."""
     # A renewed revocation gets a higher epoch, so it moves to a later page and is never missed.
     revocations, cursor = paginate(
         service,
@@ -82,7 +91,11 @@ async def list_revocations(
 async def list_unaware_peers(
     service: Service, request: Request, args: t.ListUnawarePeers
 ) -> t.UnawarePeersResponse:
-    """List the peers that have not confirmed the revocation of a user's tokens."""
+    """List the peers that have not acknowledged the revocation of a user's tokens.
+
+    These are called "unaware" in the route and "unconfirmed" in the state machine. They may still accept the
+    revoked tokens.
+    """
     state = service.machine.state
     if args.user != request.user:  # Members ask about themselves after they have removed a device.
         require_admin(state, args.group, request.user)
@@ -109,6 +122,7 @@ async def acknowledge_revocations(
 async def list_signing_keys(
     service: Service, request: Request, _: t.ListSigningKeys
 ) -> t.SigningKeysResponse:
+    """List the public keys of all nodes, including retired keys that still verify."""
     keys = [
         t.SigningKeyView(
             key_id=key_id,

@@ -1,6 +1,20 @@
 """HTTP handlers for user accounts: registration, sign-in, sign-out and password changes.
 
 Other handlers use this module's helpers to sign sessions and to check passwords.
+
+The terms are:
+
+- A *session* is a signed bearer credential for the trackers. It is not stored. It carries the user's *session
+  epoch*, a counter that a password change increments to revoke all sessions.
+- The *session floor* is a time per user. Sessions that expire at or before it count as revoked.
+- The *account password* works on any device. The user chose it, or the first device generated and stores it.
+  A *device's own password* is random, comes with a device invite, and is revoked with that device.
+- An *access key* lets servers use one group without an account, and gets sessions under a generated name.
+- A *barrier* waits until this node has applied every committed write.
+- `request.owner` is the name under which the caller's quotas are counted.
+
+Use `session_expiry_ms` for a new session, and `last_session_expiry_ms` for how long to keep the revocation of
+a session whose expiry is unknown. `cap_at_key_expiry` shortens a session or token of an access key.
 """
 
 from __future__ import annotations
@@ -29,6 +43,8 @@ from state_machine.state.rows import device_session_id
 
 @handler
 async def register(service: Service, request: Request, args: t.Register) -> t.RegisterResponse:
+    """Create an account. The rule checks the invite, if the cluster requires one."""
+    # A node on a user's device must record its owner first, which closes registration.
     await service.claim_tracker()
     password_hash = await service.passwords.hash(
         args.password,
@@ -79,7 +95,7 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionR
     if peer_id := queries.peer_with_password(state, args.user, fast_hash):
         session_id = device_session_id(peer_id, fast_hash, session_id)
     is_correct = peer_id or await check_password(service, request, args.user, args.password, password_hash)
-    if not is_correct or epoch is None:
+    if not is_correct or epoch is None:  # An unknown user has no epoch.
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")
     if queries.is_disabled(state, args.user):
         raise ProblemError(
@@ -116,18 +132,17 @@ def cap_at_key_expiry(service: Service, user: str, expires_ms: int) -> int:
 
 def session_expiry_ms(service: Service, user: str) -> int:
     """Return the expiry for a session that is issued now, in Unix epoch ms."""
-    # A session must expire after the user's revocation floor, which can be far in the future after a clock
+    # A session must expire after the user's session floor, which can be far in the future after a clock
     # error. Session times have a resolution of whole seconds.
     above_floor_ms = queries.session_floor_ms(service.machine.state, user) + 1000
     return max(service.wall_ms() + round(service.settings.session_seconds * 1000), above_floor_ms)
 
 
 def last_session_expiry_ms(service: Service, user: str) -> int:
-    """Return a time by which all existing sessions of the user will have expired, even if this clock is
-    behind.
+    """Return a time by which all existing sessions of the user will have expired.
 
-    No key signs for longer than `signing_key_seconds`, so the age of the newest key bounds when they were
-    issued.
+    This holds even if this node's clock is behind: no key signs for longer than `signing_key_seconds`, so the
+    age of the newest key bounds when the sessions were issued.
     """
     newest_ms = max((key.added_ms for _, key in service.machine.state.signing_keys.items()), default=0)
     seconds = service.settings.signing_key_seconds + service.settings.session_seconds
@@ -191,8 +206,9 @@ async def whoami(service: Service, request: Request, _: t.Whoami) -> t.WhoamiRes
 async def change_password(service: Service, request: Request, args: t.ChangePassword) -> t.Done:
     """Change the password, and revoke all sessions of the user.
 
-    A retry therefore arrives with a revoked session and the old password. It skips both checks, and the state
-    machine returns the original result from the idempotency cache.
+    A retry therefore arrives with a revoked session and the old password, and skips both checks. That is safe
+    because the state machine never executes a request id twice: it replays the cached result, or rejects the
+    id if the request differs or the result has been evicted since.
     """
     await service.barrier()
     state = service.machine.state
@@ -211,8 +227,13 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
         args.new_password, owner=request.owner, user=request.user, request_id=request.request_id
     )
     command = ChangePassword(
-        request.user, new_hash, service.wall_ms(), request.session.epoch, service.token_expiry_ms()
+        request.user,
+        new_hash,
+        service.wall_ms(),
+        session_epoch=request.session.epoch,
+        token_expiry_ms=service.token_expiry_ms(),
     )
+    # The request hash is written to the Raft log, so it must not cover a plain password.
     request_hash = request.request_hash({"password": "", "new_password": new_hash})
     outcome = await service.write_without_session_check(request, command, request_hash)
     return t.Done(revision=outcome.revision)

@@ -2,6 +2,10 @@
 
 The handler validates the request, registers a `StreamSink` with the `WatchHub`, and keeps the response open.
 The hub decides which events to write to the sink.
+
+As in etcd, a client watches path prefixes and can resume after a *revision*, the counter of changes to the
+replicated state. The hub also checks who may see each event, and closes the stream when its session is
+revoked. Peers learn of revoked permissions through this stream, so it must not be delayed by buffering.
 """
 
 from __future__ import annotations
@@ -61,6 +65,7 @@ class StreamSink:
                 await self._wakeup.wait()
 
     def write(self, data: bytes) -> None:
+        """Send or queue bytes without blocking. The hub limits the queue through `queued_bytes`."""
         if self.is_closed():
             return
         if self.queued_bytes() or len(data) > SLICE_BYTES:
@@ -78,6 +83,7 @@ class StreamSink:
         return self._transport.is_closing()
 
     def end(self) -> None:
+        """Finish the stream after the queued bytes, and abort the connection after `_LINGER_SECONDS`."""
         if not self._has_ended:
             self._has_ended = True
             self._wakeup.set()
@@ -90,9 +96,11 @@ class StreamSink:
 
 @handler
 async def watch(service: Service, request: Request, _: t.Watch) -> web.StreamResponse:
+    """Stream events until the client disconnects or the hub ends the stream."""
     prefixes = _prefixes(request)
     since = _since(request)
     heartbeat_rounds = _heartbeat_rounds(service, request)
+    # Apply every committed write first, so that the session check below cannot miss a revocation.
     await service.barrier()
     if since is not None:
         await _wait_for_revision(service, since)
