@@ -1,4 +1,9 @@
-"""The client that commands use, and helpers for running a command on several clusters."""
+"""The client that commands use, and helpers for running a command on several clusters.
+
+A home is the directory with a device's keys, settings and state. It has one daemon, a background process that
+any call starts on demand. A home belongs to one tracker cluster, and has a nested home with its own daemon
+for each additional cluster.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +46,7 @@ class CommandClient(Client):
         _used_homes.add(self.home)
 
     def only_group(self) -> str:
+        """Return the user's only group, in any cluster. Raises `UsageError` if there are none or several."""
         return self._clusters.only_group()
 
     def home_of(self, group: str | None) -> Path:

@@ -1,4 +1,10 @@
-"""Runs the daemon in the command's own process, for `--foreground`. Import it lazily, because it loads the engine."""
+"""Runs the daemon in the command's own process, for `--foreground`.
+
+Import it lazily, because it loads the engine.
+
+The daemon normally runs in the background, and the engine is its part that transfers files. `begin` is the
+blocking rest of the command, which calls this daemon like any other client.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 The certificate and the trackers' addresses are in a node's data directory. Commands that create such a directory
 remember its path in `HOME/tracker-folder`, so that an operator needs no options on the machine where the cluster was
 created.
+
+An operator is an administrator of the tracker cluster, and needs no account. HOME is this device's state
+directory, which may itself host a tracker. An empty `folder` argument selects the remembered directory. An
+explicit directory may be a node's, the root of `tracker local`, or the output of `cluster operator add`.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ _NEW_OPERATOR = (
     f"Issue a new one on a device with a tracker: {command_line('cluster operator add', data_dir='DIR')}"
 )
 RENEWAL = timedelta(days=365)  # A certificate is renewed on use if it expires within this period.
-WARNING = timedelta(days=90)
+WARNING = timedelta(days=90)  # A failed renewal is reported only within this period before expiry.
 
 
 @asynccontextmanager
@@ -76,6 +80,7 @@ async def issue_operator_certificate(
             f"{output} already has an operator's certificate.", "Name a new folder with --output."
         )
     key = certificates.new_key()
+    # `node_id` names the node that stores the key, so that removing the node revokes the operator.
     operation = CreateOperator(
         name=name, csr_pem=certificates.make_request(key, name), node_id="" if output else config.node_id
     )

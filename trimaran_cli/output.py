@@ -1,4 +1,6 @@
-"""Terminal and JSON output. Every command prints through `Output`: results on stdout, notes and errors on stderr.
+"""Terminal and JSON output.
+
+Every command prints through `Output`: results on stdout, notes and errors on stderr.
 
 With `--json`, stdout carries only JSON documents, one per line, and an error is one JSON document on stderr.
 Human-readable output has its control characters escaped, because names come from other users.
@@ -85,6 +87,7 @@ class Output:
 
     def error(self, error: TrimaranError) -> None:
         """Print an error on stderr, as one JSON document or as a message with its details and hint."""
+        # Outside `recorded_errors`, the error goes into a list that is discarded.
         _recorded.get([]).append(error)
         if self.json:
             sys.stderr.flush()

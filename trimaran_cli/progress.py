@@ -38,6 +38,7 @@ class ProgressDisplay:
         return self
 
     def open(self) -> None:
+        """Start with an empty set of bars. After `close`, this shows bars again but no more lines."""
         self._tasks.clear()
         if self._has_bars:
             from rich import progress  # noqa: PLC0415 - slow to load, and scripts need none of it
@@ -107,6 +108,7 @@ class _WaitNotes:
 
     def update(self, progress: Progress) -> None:
         key, now = (progress.group, progress.name), self._clock()
+        # An empty reason means that the download is not waiting.
         reason = progress.message if progress.state is State.WAITING else ""
         if key not in self._current or self._current[key][0] != reason:
             self._current[key] = reason, now

@@ -2,6 +2,11 @@
 
 `main` is the process's entry point, and the menu calls `dispatch` for each command that the user chooses. Modules
 that are slow to load are imported only when needed.
+
+A command is a function that returns None or an exit code, or a coroutine that does. Its parameter `common`
+receives the global options. Most commands call the daemon of a home, the directory with this device's keys,
+settings and state. An access key (`TRIMARAN_KEY`) is a secret that logs a home in to one group without an
+account.
 """
 
 from __future__ import annotations
@@ -98,6 +103,7 @@ def _run(arguments: list[str]) -> int:
         words = [*words[1:], "--help"]
     app = build_app(words[0])
     function, bound, unparsed = app.parse_args(words, exit_on_error=False, print_error=False)
+    # `common` stays None for the few commands without global options, such as `--help`.
     common = None
     if "common" in bound.signature.parameters:
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
@@ -110,9 +116,10 @@ def _run(arguments: list[str]) -> int:
     ):
         raise usage_error("This user has no home folder.", "Name a folder with --home DIR, or TRIMARAN_HOME.")
     treat_signals_as_ctrl_c()
+    # An empty `key` means that no access key is set. `_use_key` unsets it, so `_run` recurses only once.
     key = "" if common is None else key_in_environment()
     if common is not None and words[0] == "cluster":
-        restart_daemon(common)  # The daemon runs the home's tracker.
+        restart_daemon(common)  # If the home hosts a tracker, that tracker runs only while the daemon does.
     if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
         _use_key(common, key)
         return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.

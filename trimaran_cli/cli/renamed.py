@@ -1,4 +1,8 @@
-"""Suggestions for commands that do not exist: former names, and words that people expect from other tools."""
+"""Suggestions for commands that do not exist: former names, and words that people expect from other tools.
+
+`RENAMED` only feeds the "Did you mean" message, and none of its keys is an alias. The keys are old spellings
+on purpose, so leave them out of renames.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""Shell completion. Cyclopts generates the scripts for commands and options, and this module adds groups and shares."""
+"""Shell completion.
+
+Cyclopts generates the scripts for commands and options, and this module adds groups and shares.
+
+A share is a named file or folder in a group, written GROUP/NAME. On Tab, the scripts run the hidden command
+`trimaran --complete-names`, which calls `names`. That asks the daemon, Trimaran's background process, if it
+is running. `PLACES` in the scripts is replaced with `_NAME_POSITIONS`.
+"""
 
 from __future__ import annotations
 
@@ -104,6 +111,7 @@ def names(command: str, typed: str = "", /, *, common: CommonOptions = DEFAULTS)
         if slash:
             found = [f"{group}/{share.name}" for share in client.ls(group)]
         else:
+            # A group without a role is one that the user has only asked to join, and is left out.
             ending = "/" if command in _TAKE_SHARE else ""
             found = [own_group.name + ending for own_group in client.groups.list(own=True) if own_group.role]
     # Other members chose these names, so skip any that could be read as an option or span several lines.

@@ -1,4 +1,12 @@
-"""The `join` command, which redeems a group, device or tracker invite."""
+"""The `join` command, which redeems a group, device or tracker invite.
+
+An invite is a secret text, which the code also calls a link. The daemon of this device's home (its state
+directory) redeems it, and this module only prompts and prints. A tracker is a server of the cluster that
+stores accounts and groups. The result shows the invite's type: a group invite sets `group`, a tracker invite
+sets `tracker`, and a device invite sets neither. `asked` means that an admin must still accept the user.
+
+The docstring of the command is its `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -64,6 +72,8 @@ def join(
                     on_note=out.note,
                 )
             except TrimaranError as error:
+                # `group-name-taken` means that this home already uses the name for a group in another
+                # cluster.
                 if error.code != "group-name-taken" or not sys.stdin.isatty():
                     raise
                 confirm(
@@ -87,7 +97,7 @@ def join(
         out.result(
             {field: getattr(report, field) for field in fields}, lambda: out.lines(*_group_lines(report))
         )
-    elif tracker.admitted:
+    elif tracker.admitted:  # The new tracker is in the Raft membership.
         out.result(
             tracker,
             f"This device now runs a tracker, and is logged in as {report.user}. {tracker.health}",

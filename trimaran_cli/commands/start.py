@@ -1,4 +1,10 @@
-"""The `start` and `stop` commands, which control the daemon."""
+"""The `start` and `stop` commands, which control the daemon.
+
+A home is the directory with a device's keys, settings and state, and its daemon is the background process
+that shares its files. The daemon can also host a tracker, the server that stores accounts, groups and file
+lists. With `--foreground`, `start` returns a coroutine for the dispatcher to run. The docstrings of the
+commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -105,6 +111,7 @@ def _print_report(out: Output, report: StartResult, router_log: Path | None) -> 
 
 
 def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
+    """Describe a newly started daemon. `router_log` is None unless the user asked for port mapping."""
     lines = [f"The daemon is running as {report.user}. To stop it: {command_line('stop')}"]
     if report.has_tracker:
         lines.append("It also runs the tracker, which other peers need to find your files.")
@@ -115,6 +122,7 @@ def _started_lines(report: StartResult, router_log: Path | None) -> list[str]:
                 f"The router forwards no port, so the tracker is reachable only on the local network. The reason is in {router_log}"
             )
     lines.append(f"To open the web UI: {command_line('ui')}")
+    # A home that uses an access key instead of an account cannot invite anyone.
     if is_key_user(report.user):
         return lines
     return [

@@ -1,4 +1,9 @@
-"""The `ui` command, which opens the web UI in a browser."""
+"""The `ui` command, which opens the web UI in a browser.
+
+The daemon, the background process of this device's home (its state directory), normally serves the web UI. A
+home that knows no tracker has no account yet. This process then serves a temporary welcome page, which calls
+`_begin` with the user's name and invite (`link`, empty for none).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Fault injection for the demo: kills the Raft leader and then a seeder as the download progresses."""
+"""Fault injection for the demo: kills the Raft leader and then a seeder as the download progresses.
+
+The leader is one of three trackers, the servers that hold only metadata. ana and ben are the demo's two
+seeders, so the download survives both kills.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The demo's last step: a sharer's device is destroyed, and a member downloads the file from a replica."""
+"""The demo's last step: a sharer's device is destroyed, and a member downloads the file from a replica.
+
+A replica is a device that stores a group's files for redundancy. ana shares, dan has the replica, and cho
+downloads. Each user's home (keys, settings and state) is a folder of that name.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +27,7 @@ async def destroy_sharing_device(network: Network, narrator: Narrator) -> bool:
     await asyncio.gather(network.start_peer("dan"), asyncio.to_thread(make_random_file, file, FILE_BYTES))
     sha256 = await asyncio.to_thread(sha256_of, file)
     await network.create_group(GROUP, "ana", ("cho", "dan"))
+    # An admin's replica counts without an approval.
     await network.call("ana", lambda ana: ana.members.role(GROUP, "dan", "admin"))
     await network.call("dan", lambda dan: dan.replicas.add(GROUP, network.folder / "kept-by-dan"))
     await network.call("ana", lambda ana: ana.share(file, GROUP, wait=True))
@@ -34,6 +39,7 @@ async def destroy_sharing_device(network: Network, narrator: Narrator) -> bool:
     narrator.tell(
         "ana's device is destroyed: kill -9 of her peer, and her home and file are deleted.", style="red"
     )
+    # A rate of 0 is unlimited.
     report = await network.get("cho", GROUP, file.name, lambda _: None, bytes_per_second=0)
     is_equal = await asyncio.to_thread(sha256_of, Path(report.path)) == sha256
     narrator.tell(

@@ -31,7 +31,7 @@ async def run_demo(*, file: str, keep: bool, kill: bool, picture: str, common: C
         if keep:
             out.note(f"All logs and files are kept in {folder}.")
         else:
-            await asyncio.to_thread(shutil.rmtree, folder, True)
+            await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
     narrator.finish(is_equal=document["equal"])
     if picture:
         narrator.save_picture(Path(picture))

@@ -1,4 +1,8 @@
-"""The demo's trackers and peers, which are real local processes with all their files in one directory."""
+"""The demo's trackers and peers, which are real local processes with all their files in one directory.
+
+The trackers are a three-node Raft cluster that stores accounts, groups and file lists. Each user has a home
+(a state directory, named after the user) with one daemon, the peer process. A call starts it on demand.
+"""
 
 from __future__ import annotations
 
@@ -47,11 +51,13 @@ class Network:
     async def start_peer(self, user: str) -> None:
         """Start a daemon in a new home, and register the user there."""
         password = os.urandom(12).hex()
+        # TRIMARAN_MACHINE makes each home count as a separate device.
         await asyncio.to_thread(start_daemon, self._options(user), {"TRIMARAN_MACHINE": user})
         await self.call(user, lambda client: client.account.register(user, password))
         self.peers[user] = await self.call(user, lambda client: client.start(listen="127.0.0.1:0"))
 
     def kill_peer(self, user: str) -> None:
+        """Kill the user's daemon with SIGKILL, and wait until it has exited."""
         os.kill(self.peers[user].pid, signal.SIGKILL)
         wait_for_exit(self.peers[user].pid)
 
@@ -92,6 +98,7 @@ class Network:
             return await asyncio.to_thread(call, client)
 
     async def status(self) -> Trackers:
+        """Return the cluster's status. The call needs no account, so it uses a home that is never killed."""
         return await self.call("visitor", Client.trackers)
 
     async def kill_leader(self) -> str:

@@ -1,4 +1,8 @@
-"""A step of the demo: a member is removed from the group during a download, and the transfer stops."""
+"""A step of the demo: a member is removed from the group during a download, and the transfer stops.
+
+The trackers push the revocation to the uploading peer, ana, which then rejects cho's requests. The step fails
+if the download completes, or if bytes keep arriving for more than `LAST_BYTE_SECONDS_MAX`.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,7 @@ async def remove_member_during_download(network: Network, narrator: Narrator, gr
     try:
         async with asyncio.timeout(ERROR_SECONDS_MAX):
             await download
-        message = ""
+        message = ""  # The download has completed, which is a failure of this step.
     except TrimaranError as error:
         message = error.message
     except TimeoutError:

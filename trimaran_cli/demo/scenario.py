@@ -1,4 +1,8 @@
-"""The demo's scenario: cho downloads a file from ana and ben, while a tracker and a seeder are killed."""
+"""The demo's scenario: cho downloads a file from ana and ben, while a tracker and a seeder are killed.
+
+Trackers are the Raft-replicated servers that store accounts, groups and file lists. Two more steps follow:
+cho is removed from the group during a download, and a file survives the loss of its sharer on a replica.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +47,7 @@ class Scenario:
         report, killed = await self._download(file.name, size_bytes)
         sha256_source, sha256_copy = await self._compare(file, Path(report.path))
         revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
+        # `is_kept` is None if the step is skipped, which does not count as a failure.
         is_kept = await destroy_sharing_device(self.network, self.narrator) if self.kill else None
         return {
             "path": str(file),

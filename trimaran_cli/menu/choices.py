@@ -1,4 +1,8 @@
-"""The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command."""
+"""The menu's entries. Each prompts for its arguments, and returns the argv of a `trimaran` command.
+
+`Questions` prompts, and raises `GoBackError` to return to the menu. A logged-in user sees the short menu
+`FIRST`, and the full menu `SIGNED_IN` on request. Everyone else sees `SIGNED_OUT`.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Each choice becomes a command line, which is printed before it runs. The menu thus has no features of its own, and
 teaches the commands.
+
+`MenuSession` reads the home, the directory with this device's settings and state, and keeps its daemon
+running. A home that knows no tracker cluster gets the setup choices first.
 """
 
 from __future__ import annotations
@@ -75,6 +78,8 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
             number = ask_choice(console, f"\n{QUESTION}", len(choices))
             if number is None:
                 return
+            # 0 is an empty reply. After a login or logout the numbers on the screen are stale, so the reply
+            # is discarded.
             if number == 0 or shown is not sections:
                 shown, wants_more = None, False
                 continue

@@ -1,6 +1,9 @@
 """The menu's prompts for numbers, names, paths and selections from a list.
 
 An empty reply to a prompt without a default returns to the menu. So does `b` in a list.
+
+The lists come from the daemon, this device's background process. A group without a `role` is one of which the
+user is not a member.
 """
 
 from __future__ import annotations
@@ -50,6 +53,7 @@ class Questions:
         self._console = console
 
     def text(self, question: str, default: str | None = None) -> str:
+        """Prompt for a line. An empty reply selects `default`, or without one returns to the menu."""
         answer = Prompt.ask(
             Text(question), console=self._console, default=default or "", show_default=bool(default)
         ).strip()
@@ -75,6 +79,7 @@ class Questions:
             )
 
     def my_group(self) -> str:
+        """Prompt for a group of which the user is a member."""
         none = "You are not in a group yet. Create one, or ask to join one."
         return self._pick("Which group", self._my_groups(), none)
 
@@ -110,6 +115,7 @@ class Questions:
         return []
 
     def other_group(self) -> str:
+        """Prompt for a group of which the user is not a member."""
         names = [group.name for group in self._groups(own=False) if not group.role]
         return self._pick("Which group", names, "There is no other group.")
 

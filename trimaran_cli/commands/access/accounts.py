@@ -1,4 +1,12 @@
-"""The `register`, `login`, `logout` and `passwd` commands."""
+"""The `register`, `login`, `logout` and `passwd` commands.
+
+Accounts are stored by the tracker cluster. Logging in saves a session, the credential for later requests, in
+this device's home (its state directory). `start` and `join` ask for no password, and store a random one in
+the home instead. Omitting the password in a call tells the daemon to use that stored password.
+
+An access key is a secret with which servers use a group without an account. Changing the password revokes the
+keys that the user created. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -66,6 +74,7 @@ def login(
         )
     with CommandClient(common) as client:
         try:
+            # Try the stored password first. The error `password-needed` means that the home has none.
             if not is_password_given(password_stdin):
                 report = client.account.login(user, on_note=out.note)
         except TrimaranError as error:

@@ -1,4 +1,12 @@
-"""The `device` commands."""
+"""The `device` commands.
+
+A device is one home (a state directory with its own key) that is logged in to an account, and its peer id is
+derived from that key. The trackers remove a device at once, but other peers check permissions offline, and
+may serve the device until they hear of the removal. `unaware` lists those unconfirmed peers. A tracker is a
+server of the cluster that stores accounts and groups, and may itself run on a user's device.
+
+The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -66,11 +74,15 @@ def remove(
         trimaran device remove laptop
     """
     out = Output.of(common)
+    # Each stays None if its lookup fails. None means unknown, whereas an empty list means that there are
+    # none.
     removed = added = after = None
     question = f"Remove the device {device}, and the homes that were copied from it?"
     with CommandClient(common) as client:
         with suppress(TrimaranError):  # The removal fails with a more useful error.
             removed = next((own for own in client.devices.list() if device in (own.name, own.peer_id)), None)
+        # Without a peer id, the dry run reports the impact of a password change, which revokes access keys
+        # too.
         impact = dry_run(out, lambda: client.devices.impact(removed.peer_id if removed else ""), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes, question=question):
             done = client.devices.remove(device)
@@ -115,6 +127,7 @@ def _possibly_added_by(removed: OwnDevice, devices: list[OwnDevice]) -> list[Own
         device.peer_id
         for device in devices
         if device.added_through == (removed.name or removed.peer_id)
+        # A newer device without an inviter may have logged in with a stolen password.
         or (not device.added_by and device.since >= removed.since)
     }
     # Add the devices that those devices added, transitively.

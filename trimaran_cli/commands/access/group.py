@@ -1,4 +1,13 @@
-"""The `group` commands."""
+"""The `group` commands.
+
+A group is a set of users and the files that they share. The tracker cluster stores it and enforces its roles
+(owner, admin, member, reader), so these commands check no permissions. An operator administers the cluster
+with a client certificate. `--as-operator` bypasses the daemon and calls the trackers, so the command returns
+a coroutine for the dispatcher to run.
+
+`dry_run` asks what a change would revoke, and `revoking_keys` confirms it. Access keys are the secrets with
+which servers use a group without an account. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -180,6 +189,7 @@ def config(
         trimaran group config crew token_lifetime_seconds 12h
     """
     key = key.replace("-", "_")
+    # The daemon parses the value. This test only decides whether to ask first.
     if key == "public_links" and value is not None and value.lower() in ("false", "0"):
         confirm(f"Permanently revoke all public links to {group}?", yes=yes)
     with CommandClient(common) as client:

@@ -1,6 +1,13 @@
 """The `invite` commands, for invites to a group and for devices, trackers and accounts.
 
 Tracker invites and account invites need an operator's certificate. Their module is slow to load, so it is imported late.
+
+An invite is a secret that admits its holder. `Invite.link` is its text, which is known only at creation,
+because the trackers (the servers that store accounts and groups) keep only a hash. An operator is an
+administrator of the tracker cluster. The operator's commands call the trackers directly and return a
+coroutine for the dispatcher to run. The other types go through this device's daemon.
+
+The docstrings of the commands are their `--help` text.
 """
 
 from __future__ import annotations
@@ -163,6 +170,7 @@ def revoke(
         trimaran invite revoke crew 3f9a02c1
         trimaran invite revoke --device all
     """
+    # GROUP is optional but comes first, so a single argument is the id.
     group, invite_id = (None, first) if second is None else (first, second)
     operator_type = _operator_type(group, device, tracker, account)
 

@@ -1,4 +1,9 @@
-"""The `key` commands."""
+"""The `key` commands.
+
+An access key is a secret with which many devices use one group without an account. All of them act as one
+synthetic user, which `is_key_user` recognizes. `AccessKey.running` counts the key's devices that are online,
+and `AccessKey.devices` those of the last hour. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -112,6 +117,7 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
     """
     out = Output.of(common)
     with CommandClient(common) as client:
+        # The list of keys stands in for a dry run, so that an outage cannot skip the confirmation.
         impact = dry_run(out, lambda: Impact(keys=client.keys.list(group)), yes=yes)
         in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
         with revoking_keys(out, in_use, yes=yes):

@@ -1,4 +1,13 @@
-"""The `member` commands."""
+"""The `member` commands.
+
+The tracker cluster stores the members and enforces their roles, so these commands check no permissions. Peers
+verify each other's tokens (signed, expiring proofs of membership) offline, so a peer may serve a removed
+member until it hears of the removal. The JSON field `unaware` lists those unconfirmed peers.
+
+`dry_run` asks what a change would revoke, and `revoking_keys` confirms it. Access keys are the secrets with
+which servers use a group without an account. An operator administers the cluster with a client certificate,
+and calls the trackers directly. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -103,6 +112,7 @@ def remove(
     out = Output.of(common)
 
     def remove_user(client: Client, user: str) -> None:
+        # "kick" is the dry run's name for removing a member.
         impact = dry_run(out, lambda: client.groups.impact(group, "kick", user), yes=yes)
         with revoking_keys(
             out, impact.keys, yes=yes, question=f"Remove {user}?" if impact.last_copies else ""
@@ -111,11 +121,11 @@ def remove(
         if not removal.was_member:
             out.result({"revision": removal.revision}, f"Rejected {user}'s request to join {group}.")
             return
-        unaware = None
+        unconfirmed = None  # None means unknown.
         with suppress(TrimaranError):  # The member is removed even if this check fails.
-            unaware = client.members.unconfirmed_peers(group, user)
-        out.result({"revision": removal.revision, "unaware": unaware}, f"Removed {user} from {group}.")
-        note_unconfirmed_peers(out, unaware, user)
+            unconfirmed = client.members.unconfirmed_peers(group, user)
+        out.result({"revision": removal.revision, "unaware": unconfirmed}, f"Removed {user} from {group}.")
+        note_unconfirmed_peers(out, unconfirmed, user)
         if removal.invites_revoked:
             invites = format_count(removal.invites_revoked, "invite")
             out.note(
@@ -193,11 +203,12 @@ def set_role(
     with CommandClient(common) as client:
         if role == "owner":
             confirm(f"Only {user} can undo this. Make {user} the owner of {group}?", yes=yes)
+        # A promotion to admin revokes nothing, so it needs no dry run.
         elif role != "admin":
             impact = dry_run(out, lambda: client.groups.impact(group, role, user), yes=yes)
         with revoking_keys(out, impact.keys, yes=yes):
             out.result(client.members.role(group, user, role), message)
-    if impact.links:
+    if impact.links:  # The number of group invites that the demotion revokes.
         out.note(f"Revoked {format_count(impact.links, 'invite')} to {group}.")
     return None
 

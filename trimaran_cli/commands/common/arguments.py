@@ -1,4 +1,8 @@
-"""Annotated parameter types and validators that several commands share."""
+"""Annotated parameter types and validators that several commands share.
+
+Cyclopts builds the options and their help from these annotations, and reports a validator's ValueError as a
+usage error. A node is one server of the tracker cluster, and an operator is an administrator of that cluster.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The peer discovery options for send links, which `send`, `get` and `cat` share."""
+"""The peer discovery options for send links, which `send`, `get` and `cat` share.
+
+A send link lets anyone download a file without an account or a tracker. It contains the sender's addresses,
+and these options enable further ways to find peers.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ class DiscoveryOptions:
 
     @property
     def places(self) -> Discovery:
+        """The options as the library's `Discovery`."""
         return Discovery(
             lan=self.lan, dht=self.dht, dht_nodes=[node for node in self.dht_nodes.split(",") if node]
         )

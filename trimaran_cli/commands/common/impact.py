@@ -1,4 +1,10 @@
-"""Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it."""
+"""Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it.
+
+A command calls `dry_run` to learn the `Impact` of its change, and makes the change inside `revoking_keys`.
+The dry run is advisory: the trackers check the change itself. An access key is a secret with which servers
+use a group without an account, and `key.running` counts its online devices. Peers check permissions offline,
+so a peer that has not confirmed a removal may still serve the removed user.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,10 @@ from .prompts import confirm
 
 
 def dry_run(out: Output, fetch_impact: Callable[[], Impact], *, yes: bool) -> Impact:
-    """Return the impact of a change, and warn about the files that would lose their last copy."""
+    """Return the impact of a change, and warn about the files that would lose their last copy.
+
+    If the dry run fails, the impact is empty. Without `yes`, an outage raises `UnavailableError` instead.
+    """
     impact = Impact()
     try:
         impact = fetch_impact()

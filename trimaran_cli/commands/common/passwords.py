@@ -58,5 +58,6 @@ def _read_password(from_stdin: bool, variable: str, prompt: str, *, repeat: bool
 
 
 def type_password(prompt: str) -> str:
+    """Prompt for a password without echo. Raises EOFError if the input ends."""
     with while_typing():
         return getpass.getpass(prompt)

@@ -1,4 +1,8 @@
-"""Opens the piped input of `share -` and `send -`."""
+"""Opens the piped input of `share -` and `send -`.
+
+The daemon, a separate process, normally opens shared paths itself. It cannot open this process's pipes, so
+the command reads them and saves the data to a file first.
+"""
 
 from __future__ import annotations
 

@@ -49,7 +49,11 @@ def ask_text(prompt: str) -> str:
 
 
 def with_name(name: str | None, call: Callable[[str | None], R]) -> R:
-    """Run a call that may create an account, and prompt for a user name if it is missing or taken."""
+    """Run a call that may create an account, and prompt for a user name if it is missing or taken.
+
+    `call` first gets `name`, which is None if the user gave none. It raises the code `name-needed` if it must
+    create an account, and `conflict` if the name is taken. A name from the command line is never replaced.
+    """
     is_given = name is not None
     while True:
         try:

@@ -1,4 +1,12 @@
-"""The `replica` commands: devices that store a group's files with their history."""
+"""The `replica` commands: devices that store a group's files with their history.
+
+The trackers (the servers with the group's metadata) assign shares to replicas, and the daemon on each device
+downloads them. A replica `counts` towards redundancy only while it is approved (`accepted`), recently online
+and not banned. In a `LocalReplica`, `coming` counts pending shares, and `forgotten` lists orphaned versions,
+which the trackers lost in a restore. "unkeep" is the dry run's name for removing a replica.
+
+The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""The `rollout` command, which shows the progress of a version across the syncing devices."""
+"""The `rollout` command, which shows the progress of a version across the syncing devices.
+
+Each device that syncs a group reports its status to the trackers, which count the reports.
+`Rollout.followers` lists those devices, and has nothing to do with Raft. `off` counts offline devices, and
+`unwanted` those whose options exclude the share. An access key is a secret that a fleet of servers uses
+instead of accounts. The docstring of `rollout` is its `--help` text.
+"""
 
 from __future__ import annotations
 

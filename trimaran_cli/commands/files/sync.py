@@ -1,4 +1,10 @@
-"""The `sync` commands: folders that stay in sync with a group."""
+"""The `sync` commands: folders that stay in sync with a group.
+
+The daemon, Trimaran's background process, does the syncing; these commands only configure it and print its
+state. A share is a named, versioned file or folder in a group. In a `SyncFolder`, `here` counts the shares
+that are up to date and `coming` the pending ones, and `reason` is empty unless syncing is stalled. A size of
+0 is unlimited. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 

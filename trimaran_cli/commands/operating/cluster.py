@@ -1,4 +1,13 @@
-"""The `cluster` commands."""
+"""The `cluster` commands.
+
+The cluster is the Raft group of tracker nodes, which stores accounts, groups, permissions and file lists. An
+operator is its administrator, identified by a client certificate rather than an account. These commands call
+the nodes directly over HTTP, and all but `status` need that certificate. The parameter `operator` is its
+folder; if empty, `operator_client` uses the folder that was remembered on this device. A revision is the
+number of changes to the replicated state.
+
+`confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +92,7 @@ async def status(
                     out.result(status_document(current), functools.partial(print_status, out, current))
                     printed += 1
                 last_seen = seen
+                # The default `count` of 0 is never reached, so the watch runs until Ctrl-C.
                 if not watch or printed == count:
                     return Exit.DONE if current.has_quorum else Exit.CLUSTER_UNAVAILABLE
             await asyncio.sleep(WATCH_INTERVAL_SECONDS)
@@ -279,6 +289,7 @@ async def snapshot(
         )
     ca = with_cluster_of(common, folder).ca_file
     target = Path(file).expanduser()
+    # A trailing slash names a directory. So does `--keep`, unless the name has the suffix of a snapshot.
     if not target.exists() and (file.endswith("/") or (keep > 0 and target.suffix != SUFFIX)):
         target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:

@@ -1,4 +1,10 @@
-"""The `cluster operator` commands."""
+"""The `cluster operator` commands.
+
+An operator administers the tracker cluster, and is identified by the key of a client certificate rather than
+by an account. Names need not be unique. `add` authenticates with a node's own certificate, so it works even
+if every operator is lost. A home is the directory with this device's keys and state, and may host a tracker
+node. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +61,7 @@ async def add(
     output_folder = Path(output).expanduser().absolute() if output else None
     issued = await issue_operator_certificate(common, node_folder, name, output_folder)
     if output_folder is None:
+        # Later operator commands then find the certificate without `--operator`.
         record_data_folder(common.home_folder, node_folder)
     folder = output_folder or node_folder
     Output.of(common).result(

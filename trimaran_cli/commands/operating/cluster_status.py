@@ -1,4 +1,9 @@
-"""Collects the cluster's status by querying every node, and formats it for `cluster status` and `tracker doctor`."""
+"""Collects the cluster's status by querying every node, and formats it for `cluster status` and `tracker doctor`.
+
+The cluster is the Raft group of tracker nodes. Its revision counts the changes to the replicated state. Each
+node periodically hashes that state, and different digests for the same moment reveal divergence. `version` is
+a node's software release, and `cluster_version` is the feature level that all nodes support.
+"""
 
 from __future__ import annotations
 
@@ -118,7 +123,7 @@ def _diverged_nodes(responses: Iterable[StatusResponse]) -> list[str]:
 
 def _node_status(node: NodeView, response: StatusResponse | None, failures: dict[str, str]) -> NodeStatus:
     if response is None:
-        return NodeStatus(node, failures[node.id])
+        return NodeStatus(node, unready_reason=failures[node.id])
     own_view = next((view for view in response.nodes if view.id == node.id), node)
     cut_off_from = tuple(view.id for view in response.nodes if not view.reachable)
     return NodeStatus(own_view, response.reason, response.version, response.clock_ahead_ms, cut_off_from)

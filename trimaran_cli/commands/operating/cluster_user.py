@@ -1,4 +1,12 @@
-"""The `cluster user` commands."""
+"""The `cluster user` commands.
+
+The tracker cluster stores the accounts. These commands call it directly as an operator, an administrator with
+a client certificate, and the parameter `operator` names the certificate's folder. A session is a logged-in
+device's credential. A device invite (`link`) is a secret that logs one new device in to an account; it is
+generated here, and the cluster gets only its hash.
+
+`confirm` asks only on a terminal. The docstrings of the commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +51,7 @@ async def list_users(
             user.user,
             format_time(user.registered_at),
             "DISABLED" if user.disabled else "enabled",
+            # `peers` maps each of the user's devices to whether it is online.
             f"{sum(user.peers.values())} of {len(user.peers)}",
             format_names([f"{group} ({role})" for group, role in user.groups.items()]) or "-",
         )

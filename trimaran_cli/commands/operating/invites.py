@@ -1,6 +1,11 @@
 """The `invite` commands for the types that need an operator's certificate: tracker invites and account invites.
 
 Each function passes its result to `show`, which prints it.
+
+An invite is a secret, and its grant says what it allows: registering an account, or adding a node to the
+tracker cluster. An operator is an administrator of that cluster, and the parameter `operator` names the
+certificate's folder. A home is the directory with this device's keys and state, and may host a tracker.
+Without `valid_seconds`, an invite gets the default lifetime of its type.
 """
 
 from __future__ import annotations
@@ -67,6 +72,8 @@ async def create(
         grant = TrackerGrantBody(only_for=node)
         response = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
         is_second_node = len((await client.status()).nodes) == 1
+    # The invite is probably for another device of this user. The same secret therefore also becomes a device
+    # invite, which logs that device in. `subject` is the user's name.
     if node is None and has_tracker(common.home_folder):
         try:
             link = link._replace(subject=await add_device_grant(common, link.secret))

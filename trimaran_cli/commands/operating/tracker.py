@@ -1,4 +1,13 @@
-"""The `tracker` commands, which create and run the nodes of a cluster."""
+"""The `tracker` commands, which create and run the nodes of a cluster.
+
+A tracker node is a server in the Raft cluster that stores accounts, groups, permissions and file lists. These
+commands work on a node's data folder, without the user's daemon. `record_data_folder` notes that folder in
+the home (this device's state directory), where operator commands later find the cluster's addresses and the
+administrator's certificate.
+
+An empty option means "not given", and falls back to the environment or `node.toml`. The docstrings of the
+commands are their `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +89,7 @@ async def local(
         record_data_folder(common.home_folder, folder)
         out.result(cluster.document(), lambda: _print_cluster(out, cluster))
         await cluster.wait()
-    except asyncio.CancelledError:
+    except asyncio.CancelledError:  # Ctrl-C is the normal way to stop.
         return
     finally:
         await cluster.stop()

@@ -1,4 +1,10 @@
-"""The `tracker doctor` command, which runs read-only health checks on a node, its cluster or a snapshot."""
+"""The `tracker doctor` command, which runs read-only health checks on a node, its cluster or a snapshot.
+
+A node is one tracker server of the Raft cluster, and a snapshot is a backup of the replicated state. An
+operator is a cluster administrator with a client certificate. The checks authenticate with the node's own
+certificate, so they need no operator. Each yields a `Finding`, whose hint is the next step. The docstring of
+`doctor` is its `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +38,8 @@ from trimaran_cli.output import Output
 from .cluster_status import REPLACE, ClusterStatus, fetch_status
 
 _DAY_MS: Final = 86_400_000
-_SNAPSHOT_DAYS: Final = 2
-_CLOCK_MS: Final = 5_000
+_SNAPSHOT_DAYS: Final = 2  # An older last snapshot causes a warning.
+_CLOCK_MS: Final = 5_000  # The largest tolerated clock skew.
 _CONNECT_SECONDS: Final = 3.0
 
 
@@ -64,6 +70,7 @@ async def doctor(
         trimaran tracker doctor /var/lib/trimaran-snapshots
     """
     target = Path(path).expanduser().absolute() if path else remembered_data_dir(common)
+    # A path without `node.toml` is a snapshot, or a directory of snapshots.
     if path and target is not None and not DataFolder(target).settings.exists():
         findings, saved = _check_snapshot(find_snapshot(target))
     else:
@@ -81,6 +88,7 @@ async def doctor(
         ],
         empty="",
     )
+    # `State` is declared in order of severity, so the position of the worst state is the exit code.
     return max(list(State).index(finding.state) for finding in findings)
 
 
@@ -244,6 +252,7 @@ async def _check_operators_and_snapshot(client: TrackerClient, now: datetime) ->
                 f"Add one: {command_line('cluster operator add', data_dir='DIR')}",
             )
         )
+    # `cluster snapshot` records each verified backup in the audit log, which lists the newest entry first.
     entries = (await client.operators_log()).acts
     saved_ms = next((entry.at_ms for entry in entries if entry.action == "confirm_snapshot"), None)
     days = None if saved_ms is None else (now_ms - saved_ms) / _DAY_MS

@@ -1,4 +1,10 @@
-"""The `tracker restore` command."""
+"""The `tracker restore` command.
+
+This is disaster recovery for the tracker cluster, the Raft group that stores accounts, groups and file lists.
+`new_cluster.recover` rewrites a node's data directory in place, and `new_cluster.restore` fills a new one
+from a snapshot. A home is the directory with this device's keys and state; its daemon may host a tracker.
+`confirm` asks only on a terminal. The docstring of the command is its `--help` text.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +78,8 @@ async def restore(
     target = Path(data_dir).expanduser().absolute() if data_dir else path
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
     flags = given_flags(http=http, raft=raft)
-    if DataFolder(path).cluster.exists():
+    is_node_folder = DataFolder(path).cluster.exists()
+    if is_node_folder:
         if node_id or ca_key or new_ca or target.resolve() != path.resolve():
             raise usage_error(
                 f"{path} is a node's data directory, which is restored in place. Nothing was done.",
