@@ -5,6 +5,11 @@ In order of precedence, a setting comes from a flag, an environment variable (`T
 
 Fields of `ServiceSettings` and `RaftSettings` can be overridden in the file's `[service]` and
 `[raft_settings]` tables, or with `TRIMARAN_SERVICE_<NAME>` and `TRIMARAN_RAFT_SETTINGS_<NAME>`.
+
+A tracker is a server in the Raft cluster that stores users, groups and file lists. It is either standalone or
+embedded, which means that a user's daemon runs it inside the user's home (the daemon's state directory). Only
+an embedded tracker has the file `folder.owner`. A clone is a second process that runs from a copy of the same
+data folder. The setting `peers` refers to other Raft nodes, not to file-sharing peers.
 """
 
 from __future__ import annotations
@@ -156,6 +161,7 @@ def changeable_settings(kind: type) -> dict[str, Any]:
 
 
 def service_settings(config: NodeConfig, cluster_id: str) -> ServiceSettings:
+    """Build the settings of the tracker's service layer. Raises ValueError for an invalid override."""
     return ServiceSettings(
         cluster_id=cluster_id, data_dir=config.data_dir, insecure=config.insecure, **config.service
     )
@@ -166,7 +172,8 @@ def raft_settings(
 ) -> RaftSettings:
     """Build the Raft settings. `may_create` allows a new log, and is true only on the node's first start."""
     # An embedded tracker that has run before may have been copied along with its home.
-    may_be_clone = not may_create and config.folder.owner.exists()
+    is_embedded = config.folder.owner.exists()
+    may_be_clone = is_embedded and not may_create
     tuning: dict[str, Any] = {"copy_check_seconds": HOME_COPY_CHECK_SECONDS} if may_be_clone else {}
     return RaftSettings(
         node=node,
@@ -302,10 +309,10 @@ def _build_config(folder: DataFolder, sources: _Sources) -> NodeConfig:
         service=sources.get_table("service"),
         raft_settings=sources.get_table("raft_settings"),
     )
-    node = NodeInfo(node_id, str(raft), http, "")
-    try:  # The settings classes validate their fields on construction.
-        service_settings(config, "check")
-        raft_settings(config, "check", node, (node,), may_create=False)
+    node = NodeInfo(node_id, str(raft), http, key_fingerprint="")
+    try:  # The settings classes validate their fields on construction. The cluster id is a placeholder.
+        service_settings(config, cluster_id="check")
+        raft_settings(config, cluster_id="check", node=node, members=(node,), may_create=False)
     except ValueError as error:
         raise ConfigError(str(error), field="service") from error
     return config
@@ -362,6 +369,7 @@ def http_url(value: Any, *, insecure: bool, source: str) -> str:
 
 
 def http_address(url: str) -> HostPort:
+    """Return the host and port of a URL. A missing host is "" and a missing port is 0."""
     parts = urlsplit(url)
     return HostPort(parts.hostname or "", parts.port or 0)
 

@@ -17,8 +17,13 @@ An embedded tracker (one that the daemon runs inside a user's home) also has:
     owner.json      the user who owns the tracker
     outside.txt     the external URL of the router's port mapping; empty if the router provided none
     reached         an empty file whose mtime is the time of the last request from a member
-    device.txt    the id of the device on which the tracker last started
-    new-device    marks that the folder came from another device, and no member has connected since
+    device.txt      the id of the device on which the tracker last started
+    new-device      marks that the folder came from another device, and no member has connected since
+
+A home is the state directory of a user's daemon. An operator is an administrator of the cluster, who is
+identified by a client certificate. "Member" means a Raft node in the first list, and a user in the second.
+Other modules test for files: `cluster.json` is written last and so marks a complete folder, and `owner.json`
+marks an embedded tracker. Messages call the data folder a data directory too.
 """
 
 from __future__ import annotations
@@ -77,7 +82,7 @@ class DataFolder:
 class _FormatHeader(msgspec.Struct):
     """The one field of `cluster.json` that every version can read."""
 
-    format: int = 1
+    format: int = 1  # A file without this field has the first format.
 
 
 def check_data_format(folder: DataFolder) -> None:

@@ -1,6 +1,9 @@
 """The health checks that `tracker doctor` runs on a node's data folder: certificates, keys and disk.
 
 The checks are read-only, except for a temporary file that is used to measure fsync latency.
+
+A node is one tracker server. Its folder has the cluster's CA, the node's own certificate, an intermediate CA
+with which it certifies peers, and possibly the client certificate of an operator (a cluster administrator).
 """
 
 from __future__ import annotations
@@ -27,18 +30,19 @@ from cluster.node.data_folder import DataFolder
 from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line, shell_line
 
-_LOG_BYTES: Final = 64 << 20
-_SYNCS: Final = 5
+_LOG_BYTES: Final = 64 << 20  # The least space that is assumed for the Raft log.
+_SYNCS: Final = 5  # The number of fsync samples.
 _SLOW_SYNC_SECONDS: Final = 0.05  # Every write waits for an fsync on a majority of the nodes.
 _BROKEN_SYNC_SECONDS: Final = 0.5  # At this latency, the other nodes elect a new leader during an fsync.
 # Renewal is due 121 days before expiry, so fewer days left means that it has failed.
 _RENEWAL_DAYS: Final = 110
+# The days before expiry at which an operator's certificate and the CA certificate cause a warning.
 OPERATOR_DAYS: Final = 90
 _CA_DAYS: Final = 730
 
 
 class State(StrEnum):
-    """The severity of a finding."""
+    """The severity of a finding. The position of a member is the exit code of `tracker doctor`."""
 
     OK = "fine"
     WARNING = "soon"  # A warning: the node works, but may fail soon or is not ready for an emergency.
@@ -100,6 +104,7 @@ def _check_keys(folder: DataFolder) -> Finding:
     pairs = [(folder.certificate, folder.key), (folder.peer_authority, folder.peer_authority_key)]
     if folder.ca_key.exists():
         with suppress(OSError, CertificateError):  # The loop below reports these errors.
+            # A rotation replaces the key first, and publishes the matching `ca.pem` last.
             if ClusterAuthority.load(folder.ca, folder.ca_key).pem != folder.ca.read_text():
                 return Finding(
                     "keys",

@@ -3,6 +3,10 @@
 Each node has its own data folder (`n1`, `n2`, ...) under a common root. The folders are created once and then
 reused. A node that exits is not restarted; use `trimaran tracker run --data-dir DIR/n2` for that. Each child
 exits when its standard input closes, so the children never outlive this process.
+
+An embedded tracker is one that a user's daemon runs on the user's device. Only its data folder has the file
+`folder.owner`. A child prints one line of JSON (`RunningNode`) when it serves, so an empty standard output
+means that it has failed.
 """
 
 from __future__ import annotations
@@ -173,6 +177,7 @@ class LocalCluster:
 
     @property
     def ca(self) -> Path | None:
+        """The path of the CA certificate in the parent of the data folders. None without TLS."""
         config = self._configs[0]
         return None if config.insecure else config.data_dir.parent / "ca.pem"
 
@@ -226,7 +231,8 @@ class LocalCluster:
     async def _wait_until_ready(self, node: RunningNode) -> None:
         config = next(config for config in self._configs if config.node_id == node.id)
         # Use loopback for an embedded tracker, which must also start without a network.
-        url = f"https://{HOST}:{config.http_listen.port}" if config.folder.owner.exists() else node.http
+        is_embedded = config.folder.owner.exists()
+        url = f"https://{HOST}:{config.http_listen.port}" if is_embedded else node.http
         async with TrackerClient([url], ca=self.ca, insecure=config.insecure) as client:
             while True:
                 with suppress(TrackerError):

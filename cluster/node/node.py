@@ -6,6 +6,11 @@
 Shutdown on SIGTERM or SIGINT is graceful. The node first transfers leadership while it still serves requests.
 It then closes the event streams, so that their clients reconnect to another node, finishes the requests in
 flight, and finally stops Raft.
+
+A tracker stores users, groups, permissions and file lists, and coordinates the peers that hold the files.
+`Service` is the layer between HTTP and Raft. `authority` issues certificates, and is None with `--insecure`.
+An embedded tracker runs on a user's device: `load_claim` names that user, and `AddressMonitor` follows the
+device's changing addresses. A clone is a second process that runs from a copy of this node's data folder.
 """
 
 from __future__ import annotations
@@ -88,6 +93,7 @@ async def _run(config: NodeConfig, ready: Callable[[RunningNode], None], *, stop
     loop.set_exception_handler(LoopExceptionHandler())
     stopped: asyncio.Future[str] = loop.create_future()
 
+    # An empty `failure` is a requested shutdown. The first call wins.
     def stop(failure: str = "") -> None:
         if not stopped.done():
             stopped.set_result(failure)
@@ -159,6 +165,8 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     background_tasks: list[asyncio.Task[None]] = []
     moves: AddressMonitor | None = None
     try:
+        # From now on, a missing Raft log is an error. A node that restarted empty could vote twice in a term,
+        # or forget entries that it has acknowledged.
         write_durably(folder.has_run_marker, b"")
         gc.freeze()  # Exclude the long-lived objects loaded at start-up from garbage collection.
         await service.start()
@@ -216,6 +224,8 @@ async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, conse
             node = replace(node, http=moves.config.http, raft=str(moves.config.raft))
         status = consensus.status()
         listed = [member.info for member in status.nodes if member.info.node_id == node.node_id]
+        # `listed` is empty until the node is admitted. Two running clones would keep undoing each other's
+        # change. For a node that is already a member, `add_node` updates the addresses.
         if listed and listed != [node] and not status.has_clone:
             _log.info("updating this node's addresses in the membership: %s, %s", node.http, node.raft)
             with suppress(MembershipError):  # There is no leader, or another change is in progress.
@@ -268,7 +278,12 @@ class _Credentials:
         """Read the node's certificate and key. Raises `NodeError`."""
         folder = config.folder
         if config.insecure:
-            return cls(NodeInfo(config.node_id, str(config.raft), config.http, ""), None, None, None)
+            return cls(
+                NodeInfo(config.node_id, str(config.raft), config.http, key_fingerprint=""),
+                https=None,
+                raft_server=None,
+                raft_client=None,
+            )
         try:
             if not tls.covers_hosts(certificates.load_certificate(folder.certificate), config.http_hosts):
                 try:

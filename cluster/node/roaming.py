@@ -4,6 +4,10 @@ An embedded tracker runs inside a user's home, often on a laptop, so its address
 After a change, this module updates the node's configuration and certificate, and pushes the new URLs to the
 peers, where `TrackerSearch` receives them. The node separately proposes its primary address to the Raft
 membership. Other nodes need no notification, because this node dials them and they recognize its key.
+
+A home is the state directory of a user's daemon, and that user is the tracker's owner (`service.claim`). A
+peer holds a lease while it keeps contacting a tracker. A clone is a second process that runs from a copy of
+this node's data folder; no peers are notified while one is detected.
 """
 
 from __future__ import annotations
@@ -43,7 +47,8 @@ def is_roaming(config: NodeConfig) -> bool:
     A node with a host name or a specific listen address keeps its configured address.
     """
     is_ip_address = re.fullmatch(r"[\d.]+", http_address(config.http).host) is not None
-    return config.folder.owner.exists() and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
+    is_embedded = config.folder.owner.exists()
+    return is_embedded and is_ip_address and config.http_listen.host == "0.0.0.0"  # noqa: S104
 
 
 class AddressMonitor:
@@ -117,6 +122,7 @@ class AddressMonitor:
             with suppress(OSError):  # If the disk is full, the next poll retries.
                 file.touch()
                 os.utime(file, (reached_ms / 1000, reached_ms / 1000))
+                # A user other than the owner has reached the tracker here, so all peers may be notified.
                 self.config.folder.new_device_marker.unlink(missing_ok=True)
                 self._saved_contact_ms = reached_ms
 
@@ -159,6 +165,7 @@ class AddressMonitor:
         # A tracker that was copied from another device must not attract the members. The original may only be
         # asleep, and the two would diverge.
         addresses = () if self.config.folder.new_device_marker.exists() else peer.addresses
+        # Only the owner's peers get the loopback address below.
         if self._service.claim is None or peer.user != self._service.claim.user:
             return addresses
         # The owner's peer may run on this device, in which case its old addresses are stale too.

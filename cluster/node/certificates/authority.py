@@ -11,6 +11,10 @@ can create operators and nodes: `operator_of` and `node_key_of` reject certifica
 
 `tracker init` creates the CA, `NodeAuthority` uses it in a running node, and `CertificateRenewal` renews the
 node's certificates.
+
+A node is one tracker server, a peer is a user's file-sharing process, and an operator is an administrator of
+the cluster. This module only proves who holds a certificate. Whether that key is still a Raft member or an
+unrevoked operator is replicated state, which the caller must check.
 """
 
 from __future__ import annotations
@@ -109,6 +113,7 @@ class ClusterAuthority(CertificateAuthority):
 
     @classmethod
     def load(cls, certificate: Path, key: Path) -> ClusterAuthority:
+        """Read the published CA certificate and `ca/ca.key`, as in `parse`. Raises `CertificateError`."""
         try:
             return cls.parse(key.read_bytes(), certificates.load_certificate(certificate))
         except OSError as error:
@@ -200,6 +205,7 @@ def operator_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> O
 
 def node_key_of(connection: SSLInfo | None, *authorities: x509.Certificate) -> str | None:
     """Return the key fingerprint of the node on the other side of a connection, or None if it is not a node."""
+    # `Operator` serves only as a pair of name and key here.
     node = _certified(connection, authorities, NODE_URI)
     return None if node is None else node.key
 
@@ -244,6 +250,7 @@ def raft_server_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContex
 
 
 def raft_client_context(ca: Path, certificate: Path, key: Path) -> ssl.SSLContext:
+    """Return the mutual TLS context for outgoing Raft connections. The caller must check the remote key."""
     return certificates.mutual_context(ssl.PROTOCOL_TLS_CLIENT, ca, certificate, key)
 
 

@@ -3,6 +3,11 @@
 After two thirds of a certificate's lifetime, a node that has the CA key issues itself a new certificate for
 the same key, so its identity and membership do not change. Running TLS contexts are reloaded, and use the new
 certificate for new connections. A node without the CA key logs a warning once a day instead.
+
+A node has two certificates: its own, and that of its peer CA, the intermediate CA with which it certifies
+users' devices. `trimaran cluster rotate-ca` drives a rotation in three steps: `next_ca` on one node, `use_ca`
+on every node, and then `use_ca` with `publish` on every node. The new CA is cross-signed by the old one, so
+clients accept both in between. Publishing replaces `ca.pem`, which clients copy.
 """
 
 from __future__ import annotations
@@ -85,6 +90,7 @@ class CertificateRenewal:
         self._warned_at: datetime | None = None
 
     async def keep_checking(self) -> None:
+        """Run `check` every `CHECK_SECONDS` until cancelled."""
         while True:
             await self.check()
             await asyncio.sleep(CHECK_SECONDS)

@@ -5,6 +5,11 @@ snapshot. The new cluster has a new id, so old nodes cannot connect to it. It ke
 sessions, so peers continue automatically. Further nodes join with invites as usual.
 
 Both functions write `cluster.json` last, so an interrupted command can be run again.
+
+The state is the trackers' replicated metadata: users, groups, permissions and file lists. A session
+authenticates a user to the trackers. A token lets a peer download from other peers, which verify it offline.
+`begin_new_cluster` revokes all tokens, because the old cluster may have removed members after the state was
+saved. An operator is a cluster administrator with a client certificate.
 """
 
 from __future__ import annotations
@@ -94,6 +99,7 @@ async def restore(
     `new_ca`, a new CA is generated instead. Raises `ConfigError` and `NodeError`.
     """
     description, state = read_snapshot(snapshot)
+    # A snapshot without a CA certificate comes from a cluster without TLS.
     config = parse_config(
         data_dir, flags={**flags, "insecure": not description.ca_pem}, environment=environment
     )
@@ -137,7 +143,7 @@ async def _bootstrap(
     if not state.last_index and state.damage:
         raise NodeError(f"{config.data_dir} has no state that can be read. {state.damage}")
     if authority is None:
-        member = NodeInfo(config.node_id, str(config.raft), config.http, "")
+        member = NodeInfo(config.node_id, str(config.raft), config.http, key_fingerprint="")
     else:
         member = certify_node(config, authority)
         _make_first_operator(config, authority, state)
@@ -178,7 +184,8 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     if not others:
         return
     reachable = await _reachable_nodes(config, old.cluster_id, others)
-    if not reachable or (len(reachable) + 1) * 2 <= len(old.members):
+    has_majority = (len(reachable) + 1) * 2 > len(old.members)  # This node counts too.
+    if not reachable or not has_majority:
         return
     names = " and ".join(reachable)
     raise NodeConflictError(

@@ -1,6 +1,9 @@
 """Cluster backups: saving a snapshot file, finding the newest, and pruning old ones.
 
 Used by `trimaran cluster snapshot` and `trimaran tracker restore`.
+
+A snapshot holds the trackers' replicated metadata (users, groups and file lists), not the shared files. Its
+revision counts the changes to that state, so revisions are comparable only within one cluster.
 """
 
 from __future__ import annotations
@@ -85,6 +88,7 @@ def _check_replaceable(target: Path) -> None:
     if not target.exists():
         return
     with suppress(SnapshotFileError):
+        # The constructor of `SnapshotFile` raises if the file is not a snapshot.
         if target.is_file() and (not target.stat().st_size or SnapshotFile(target)):
             return
     raise NodeConflictError(
