@@ -13,6 +13,10 @@ base64url-encoded, so that chat programs do not turn parts of the link into hype
 `SECRET` is 128 random bits, of which the trackers store only a hash. `PIN` is the first 128 bits of the
 SHA-256 of the cluster CA's public key. A new device uses the pin to authenticate the cluster before it sends
 the secret.
+
+An invite is a secret that admits a group member, another device of a user, or a new tracker node. An access
+key lets many devices use one group without an account. A link is the text form of either, and `WHERE` lists
+the trackers, the servers that redeem it. The prefix `join` corresponds to the type "group".
 """
 
 from __future__ import annotations
@@ -94,6 +98,7 @@ def _base64_decode(code: str) -> str:
 
 
 def new_secret() -> str:
+    """Return 128 random bits as 22 characters of base64url."""
     return secrets.token_urlsafe(16)
 
 
@@ -155,7 +160,9 @@ def _parse_fields(kind: str, fields: str) -> InviteLink:
     has_secret_and_pin = _BITS_128.fullmatch(secret) and _BITS_128.fullmatch(pin)
     if not has_secret_and_pin or len(urls) > ADDRESSES_MAX or not all(map(host_and_port, urls)):
         raise ValueError(kind)
-    link = InviteLink("tracker", "", urls[0], secret, pin, tuple(urls[1:]))
+    link = InviteLink(
+        type="tracker", subject="", tracker=urls[0], secret=secret, pin=pin, others=tuple(urls[1:])
+    )
     decode_name = _base64_decode if kind == "tracker" else unquote
     match kind, [decode_name(name) for name in names]:
         case "join", [group] if group:

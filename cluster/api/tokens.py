@@ -8,6 +8,11 @@ Both are JWTs (RFC 7519) that a tracker signs with Ed25519 (RFC 8037):
 
 A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
 revocations from the replicated state; peers receive them through the event stream.
+
+A revision is the number of changes to the trackers' state, and only increases. A removal revokes with an
+epoch above that of the member's tokens, and a user who joins again gets a later epoch, so new tokens are
+valid while old ones stay revoked. A session's epoch is a separate, per-user value. A manifest id identifies
+one version of a file.
 """
 
 from __future__ import annotations
@@ -243,6 +248,7 @@ def _signed_payload(token: str, public_key: bytes) -> dict[str, Any]:
 @lru_cache(maxsize=256)
 def _header(segment: str) -> dict[str, Any]:
     """Decode the header of a token. It is cached, because all tokens signed with the same key have the same header."""
+    # PyJWT parses only whole tokens, so an empty payload ("e30" is `{}`) and an empty signature are appended.
     return jwt.get_unverified_header(f"{segment}.e30.")
 
 

@@ -1,4 +1,8 @@
-"""A one-line summary of the health of the tracker cluster, for `status` and the web UI."""
+"""A one-line summary of the health of the tracker cluster, for `status` and the web UI.
+
+Trackers are the nodes of the Raft cluster, so changes need a majority of them. An operator is an
+administrator of the cluster, and only an operator can invite another tracker.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Discovery of this device's IPv4 addresses.
 
-An embedded tracker (one that runs in a user's home) uses them for its initial configuration and to detect
+An embedded tracker (one on a user's own device) uses them for its initial configuration and to detect
 address changes.
 """
 
@@ -40,6 +40,7 @@ def own_hosts(towards: Iterable[str] = ()) -> list[str]:
 
 
 def _source_address_for(target: str) -> str:
+    """Return the local address of the route to `target`, or `LOOPBACK` if there is no route."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((target, 9))  # Connecting a UDP socket selects a source address but sends nothing.

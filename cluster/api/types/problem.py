@@ -1,4 +1,8 @@
-"""The API's error response."""
+"""The API's error response.
+
+`node`, `leader` and `term` describe the responding tracker's view of Raft, and `revision` counts the changes
+that it has applied. A rule is the state machine's code for one command.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""API operations on replicas, the copies of files, and the sync status of devices."""
+"""API operations on replicas, the copies of files, and the sync status of devices.
+
+A replica is a device that stores a group's files and their history for redundancy. Its assignments say which
+versions it should store, and it claims a version before downloading it. A copy is any device with a complete
+version. A device that syncs a group (a "follower" in the paths, unrelated to Raft) reports its status, and a
+rollout sums up those reports for one version. A revision counts the changes to the trackers' state.
+
+On a route, `role` is the least role that the caller needs in the group, `own_peer` restricts `{peer_id}` to
+the caller's peer, and `allows_keys` admits access keys (credentials of devices without an account).
+Docstrings appear in the API reference.
+"""
 
 from __future__ import annotations
 

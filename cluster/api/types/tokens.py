@@ -1,4 +1,13 @@
-"""API operations on access tokens, their revocations, and the public keys that verify them."""
+"""API operations on access tokens, their revocations, and the public keys that verify them.
+
+A session authenticates a user to the trackers. A token is a signed, expiring proof of group membership, which
+other peers verify offline. Its epoch is the revision (the count of state changes) at which the membership
+began, and a revocation invalidates the tokens with a lower epoch. Peers acknowledge the revocations that they
+have saved, and "unaware" peers are those that have not.
+
+Signing keys are unrelated to the access keys that `allows_keys` admits, which are the credentials of devices
+without an account. Docstrings appear in the API reference.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""API operations on user accounts and sessions."""
+"""API operations on user accounts and sessions.
+
+The trackers store the accounts. A session is the signed bearer token that `Login` returns, and every route
+needs one unless it is `Access.OPEN`. `needs_clock` rejects the request on a node whose clock is wrong.
+`allows_keys` admits the sessions of access keys, the credentials of devices without an account. Docstrings
+appear in the API reference.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +54,8 @@ class Whoami(Operation[WhoamiResponse]):
     """Show the user of the session."""
 
 
+# This request revokes its own session, but must stay retryable with it. The handler makes the remaining
+# checks.
 @Route("PUT", "/v1/users/me/password", session_check="ignore_revocation")
 class ChangePassword(Operation[Done]):
     """Change the password, and revoke all sessions of the user."""
