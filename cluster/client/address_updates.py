@@ -3,6 +3,10 @@
 The tracker pushes its addresses to peers with a PUT, and peers that cannot reach a tracker ask each other
 with a GET. The addresses are untrusted hints: a peer adopts them only after a node has authenticated itself
 at one of them (`status_of_node`).
+
+A tracker may run on a laptop, so its addresses can change. `call_daemon` calls a peer, a user's file-sharing
+process. It passes the peer id as the TLS server name, which the context from `peer_client_context` checks
+against the remote key.
 """
 
 from __future__ import annotations

@@ -15,6 +15,10 @@ says nothing about the attempts still in flight, so the call waits for them. The
 same node, if it has two URLs.
 
 `TrackerPool` passes its requests to `Failover.call`, and `Exchange` performs each attempt.
+
+A failure is indefinite if the request may still have taken effect. Once that has happened to a write, the
+call must not report that nothing was done, unless the state machine itself rejected the write
+(`is_replicated`).
 """
 
 from __future__ import annotations
@@ -195,6 +199,7 @@ class Failover:
         and retries if there are more nodes.
         """
         problem = rejected.problem
+        # `node_count` is None while the cluster size is unknown.
         if not is_node_local_rejection(problem) or (self._candidates.node_count or 1) == 1:
             return True
         earlier = [failure.problem for failure in call.failures.values() if failure.problem is not None]

@@ -5,6 +5,10 @@
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
 `Failover` makes one exchange for each attempt.
+
+Trackers are the servers of a Raft cluster, and a session is a user's bearer token for them. A failure must be
+marked `is_indefinite` unless the request certainly had no effect, because callers report the other case to
+the user as "nothing was done".
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A pool starts with the configured trackers, and discovers the cluster's other nodes from `GET /v1/status`. A
 client and all clients derived from it share one pool. `Failover` decides which tracker gets a request.
+
+Trackers and nodes are the same servers, the members of a Raft cluster. A node-local rejection is one that a
+single node's wrong clock could cause, such as an expired session, so it needs a second node's confirmation.
 """
 
 from __future__ import annotations
@@ -100,7 +103,7 @@ class TrackerPool:
                 hint="name them with --trackers or TRIMARAN_TRACKERS",
             )
         self._insecure = insecure
-        self._on_learnt = on_discovered
+        self._on_discovered = on_discovered
         self._clock = clock
         self._jitter = jitter
         self._candidates = Candidates(urls, jitter)
@@ -123,6 +126,7 @@ class TrackerPool:
         self._http._retry_connection = False
         self._exchange = Exchange(self._http)
         self._failover = Failover(self._exchange, self._candidates, clock=clock, jitter=jitter)
+        # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
         self._discovery_task: asyncio.Task[None] | None = None
 
@@ -223,8 +227,8 @@ class TrackerPool:
         self._next_discovery_at = self._clock() + LEARN_SECONDS
         self._candidates.node_count = len(response.nodes)
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
-        if self._on_learnt is not None:
-            await self._on_learnt(self.urls, response)
+        if self._on_discovered is not None:
+            await self._on_discovered(self.urls, response)
         if self._trusted_ca is not None and not self._insecure:
             await asyncio.to_thread(self._trusted_ca.follow, response.ca_pem)
 

@@ -7,6 +7,11 @@ without progress, the stream reconnects to the next tracker.
 
 The stream retries forever. To detect an outage, measure the time since the last heartbeat.
 `TrackerClient.watch` is the public entry point.
+
+A revision counts the changes to the trackers' replicated state, and is the same on all nodes. A session is
+the user's credential. One node's wrong clock can make it look expired, so such a node-local rejection is
+final only when a second node agrees. Revocations (`ahead`) are the exception to the order: they can arrive
+early, and then again in their revision.
 """
 
 from __future__ import annotations
@@ -160,9 +165,8 @@ class WatchStream:
                     if isinstance(error, ApiProblem):
                         rejected_by.add(error.problem.node)
                         node_count = self._candidates.node_count or len(self._candidates.urls())
-                        if not is_node_local_rejection(error.problem) or len(rejected_by) >= min(
-                            2, node_count
-                        ):
+                        is_confirmed = len(rejected_by) >= min(2, node_count)
+                        if not is_node_local_rejection(error.problem) or is_confirmed:
                             raise
                     if self._candidates.failed(url, self._clock()):
                         _log.info(
