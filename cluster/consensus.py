@@ -8,6 +8,11 @@ Every proposal completes by its deadline with one of three outcomes:
 * `Applied`: a majority of the nodes has the command on disk, and this node has applied it.
 * `Rejected`: the command did not take effect, and never will.
 * `Unknown`: the command may or may not take effect. Retrying with the same request id is safe.
+
+A tracker is a server that stores users, groups and file lists, and each tracker is one Raft node. Raft treats
+commands as opaque bytes: the request id is inside the command, and the state machine deduplicates by it. The
+cluster version is the feature level of the replicated state, which allows rolling upgrades. A node has
+diverged if a bug has made its state differ from the majority's.
 """
 
 from __future__ import annotations
@@ -193,7 +198,8 @@ class Consensus(Protocol):
         A read of the local state is then linearizable. Raises `BarrierError`.
         """
 
-    def status(self) -> ConsensusStatus: ...
+    def status(self) -> ConsensusStatus:
+        """Return this node's view of the cluster, without contacting the other nodes."""
 
     def quorum_age_seconds(self) -> float:
         """Return the seconds since the leader last reached a majority, as known here; `inf` if it never did."""
@@ -222,8 +228,8 @@ class Consensus(Protocol):
     async def add_node(self, node: NodeInfo, *, deadline_seconds: float) -> None:
         """Add a node as a learner, and wait until it has caught up and become a voter.
 
-        Can be called on any node. The cluster makes one membership change at a time. Raises
-        `MembershipError`.
+        For a member with the same id and key, update its addresses instead. Can be called on any node. The
+        cluster makes one membership change at a time. Raises `MembershipError`.
         """
 
     async def remove_node(self, node_id: str, *, deadline_seconds: float) -> None:

@@ -12,6 +12,16 @@ The components are:
 * `Membership`, `MembershipChanges`, `LeadershipTransfer` and `OperatorRequests`: cluster administration.
 * `SnapshotCreation`, `SnapshotSending` and `SnapshotInstallation`: log compaction.
 * `DivergenceCheck`, `RunningProcesses` and `WallClocks`: detection of failures outside Raft's fault model.
+
+Three conditions beyond standard Raft restrict a node:
+
+- The cluster version is the feature level of the replicated state. Nodes announce the highest version that
+  they support in an `Introduction`. A node below the active version gets no entries, and its other messages
+  are dropped. `is_connected` is therefore true only for compatible nodes.
+- A clone is a second process that runs from a copy of a node's data. Both could vote in one term, so vote
+  requests are ignored while a clone is known. `may_be_clone` is true until a startup check has passed.
+- A node has diverged if a bug has made its state machine differ from the majority's. It rejects proposals and
+  reads until it has loaded the leader's snapshot.
 """
 
 from __future__ import annotations
@@ -73,7 +83,9 @@ class RaftCore:
         self.processes = RunningProcesses(runtime, settings.copy_check_seconds)
         # When each current connection was established, by node id.
         self._connected: dict[str, float] = {}
-        self._log_levels: dict[str, int] = {}  # The highest cluster version that each node has announced.
+        self._cluster_versions: dict[
+            str, int
+        ] = {}  # The highest cluster version that each node has announced.
         self._compatible: set[str] = set()  # Connected nodes that support the active cluster version.
         self._on_fatal: Callable[[str], None] | None = None
         self._fatal_reason: str | None = None
@@ -240,7 +252,7 @@ class RaftCore:
         return cluster_status(
             self.raft,
             self.membership,
-            self._log_levels | {self.state.node_id: self.state_machine.cluster_version_max},
+            self._cluster_versions | {self.state.node_id: self.state_machine.cluster_version_max},
             has_clone=self.processes.is_duplicated(),
         )
 
@@ -266,7 +278,7 @@ class RaftCore:
 
     def _on_introduction(self, node_id: str, m: messages.Introduction) -> None:
         self.membership.on_introduction(node_id, m)
-        self._log_levels[node_id] = m.cluster_version
+        self._cluster_versions[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
         is_new = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
         # A clone of the node may have acknowledged more entries and then stopped.
@@ -284,7 +296,7 @@ class RaftCore:
         """Start replication with a node, once it has announced that it supports the active cluster version."""
         if node_id in self._compatible or node_id not in self._connected:
             return
-        if self._log_levels.get(node_id, 0) < self.state_machine.cluster_version:
+        if self._cluster_versions.get(node_id, 0) < self.state_machine.cluster_version:
             return
         self._compatible.add(node_id)
         self.raft.replication.on_connected(node_id)
@@ -307,7 +319,7 @@ class RaftCore:
         if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return
         is_outdated = (
-            self._log_levels.get(node_id, self.state_machine.cluster_version)
+            self._cluster_versions.get(node_id, self.state_machine.cluster_version)
             < self.state_machine.cluster_version
         )
         if is_outdated and not isinstance(message, messages.Introduction):

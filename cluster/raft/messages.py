@@ -5,6 +5,10 @@ Never change a tag or the order of fields, and give every new message type a new
 
 `sent_at` is the sender's monotonic clock in seconds, which the receiver echoes in its response. The leader
 thus knows when it sent the request, and relies on no clock but its own (Raft thesis, 6.2 and 6.4).
+
+A batch of commands is identified by `origin`, a random number for the proposing process, and `sequence`. The
+cluster version is the feature level of the replicated state. `internal_errors` is the count and checksum of
+the commands that hit a bug, which nodes compare to detect that their states have diverged.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ index. Nothing is written to disk.
 
 One round serves all reads that were waiting when it started. Later reads must wait for the next round,
 because the leader may have been deposed since the earlier round started.
+
+`state.host` is the rest of the node, through which messages are sent. Rounds are numbered from `origin`,
+which is random for each process, so that a late response to an earlier process matches no round.
 """
 
 from __future__ import annotations
@@ -158,11 +161,11 @@ class ReadBarriers:
     def on_read_index(self, node_id: str, m: ReadIndex) -> None:
         state = self._state
         if not state.is_leader or m.term != state.term:
-            state.host.send(node_id, ReadIndexAck(m.request, 0, False))
+            state.host.send(node_id, ReadIndexAck(m.request, index=0, ok=False))
             return
 
         def confirmed(index: int | None) -> None:
-            state.host.send(node_id, ReadIndexAck(m.request, index or 0, index is not None))
+            state.host.send(node_id, ReadIndexAck(m.request, index=index or 0, ok=index is not None))
 
         self._add(self._runtime.now() + state.settings.leader_fallback_seconds, confirmed)
 

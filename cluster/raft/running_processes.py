@@ -5,10 +5,12 @@ means that the node restarted. If earlier numbers keep reappearing, two processe
 node id, for example on a cloned machine and its original. They displace each other's connections and could
 both vote. Until one is stopped, neither receives votes or reports itself as ready, and both log the reason.
 
-A tracker that lives in a device's home folder is especially likely to be cloned, so it sets
+A node that runs on a user's device is easily cloned by copying the user's files, so it sets
 `copy_check_seconds`. After starting, it ignores Raft messages until one connection has lasted that long and
 no node reports it as a duplicate. Until then it cannot vote, win an election or acknowledge entries. The
 other nodes retry what it ignored.
+
+`has_clone` is this node's verdict on another node, and `is_duplicated` is the others' verdict on this node.
 """
 
 from __future__ import annotations

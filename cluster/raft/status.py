@@ -1,4 +1,8 @@
-"""Builds the `ConsensusStatus` that `RaftCore` reports: the cluster as this node sees it."""
+"""Builds the `ConsensusStatus` that `RaftCore` reports: the cluster as this node sees it.
+
+The cluster version is the feature level of the replicated state; 0 means unknown. `has_clone` means that
+another process runs from a copy of this node's data.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,9 @@ from cluster.raft.membership.membership import Membership
 
 
 def cluster_status(
-    raft: Raft, membership: Membership, log_levels: Mapping[str, int], *, has_clone: bool
+    raft: Raft, membership: Membership, cluster_versions: Mapping[str, int], *, has_clone: bool
 ) -> ConsensusStatus:
-    """Return the cluster status. `log_levels` maps node ids to the highest cluster version they support."""
+    """Return the cluster status. `cluster_versions` has the highest version that each node supports."""
     state, configuration = raft.state, membership.current
     voters = [_node_status(raft, node, is_voter=True) for node in configuration.voters]
     learners = [_node_status(raft, node, is_voter=False) for node in configuration.learners]
@@ -30,7 +34,7 @@ def cluster_status(
         has_clone=has_clone,
         is_diverged=state.is_diverged,
         nodes=tuple(
-            replace(node, cluster_version=log_levels.get(node.info.node_id, 0) if node.reachable else 0)
+            replace(node, cluster_version=cluster_versions.get(node.info.node_id, 0) if node.reachable else 0)
             for node in (*voters, *learners)
         ),
     )

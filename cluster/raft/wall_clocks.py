@@ -1,6 +1,6 @@
 """Estimates the skew of this node's wall clock against the other nodes' clocks.
 
-Raft itself needs no wall clock, but sessions, tokens and certificates expire. The tracker service therefore
+Raft itself needs no wall clock, but users' credentials and certificates expire. The tracker service therefore
 stops serving clients while this node's clock is wrong. `RaftCore` exchanges timestamps in `Introduction`
 messages every few seconds, and passes them to `WallClocks`.
 """

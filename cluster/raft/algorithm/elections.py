@@ -3,6 +3,10 @@
 When its election timeout expires, a node first asks the other voters whether they would vote for it. The node
 increments its term only if a majority would, so a node that rejoins after a partition cannot depose a healthy
 leader. `Raft` passes vote messages to `Elections`, and calls `tick` while this node is not the leader.
+
+`state.host` is the rest of the node, through which messages are sent. `state.when_durable` runs its action
+after the next fsync, and drops it if the term has changed by then. `state.count_vote` does not detect
+duplicates, so `_votes` must. A node with a full disk cannot persist a vote, and so neither votes nor stands.
 """
 
 from __future__ import annotations

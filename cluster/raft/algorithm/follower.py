@@ -2,6 +2,10 @@
 
 An entry is acknowledged only after it is on disk. `Raft` passes AppendEntries messages to `Follower`.
 `ReadBarriers` and `SnapshotInstallation` also use it to recognize the leader and to respond.
+
+`state.host` is the rest of the node, and `state.journal` is the log, which is subscripted by list offset
+rather than by log index. The log is never empty, and its first entry is committed. A hash of 0 means unknown.
+Every response echoes the request's `sent_at`, a time on the leader's clock.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ class Follower:
             self.reject(node_id, m.sent_at)  # The response tells a deposed leader about the newer term.
             return
         self._elections.on_leader_contact()
+        # A negative age means that the leader has not reached a majority yet.
         if m.quorum_age_seconds >= 0:
             self.quorum_contact_at = max(self.quorum_contact_at, self._runtime.now() - m.quorum_age_seconds)
         if state.disk_full:
@@ -50,6 +55,7 @@ class Follower:
         previous_index, previous_term, entries, verified = self._new_entries(m)
         is_before_commit = previous_index < min(state.commit_index, state.last_index)
         contradicts_commit = is_before_commit and state.has_entry(previous_index, previous_term)
+        # Appending `entries` would overwrite a committed entry, which Raft rules out unless a node lost data.
         if (entries and contradicts_commit) or self._violates_log_matching(m):
             state.host.fatal(
                 f"This node's log conflicts with the log of the leader {node_id}: one of them was restored from an old backup. "
@@ -142,7 +148,7 @@ class Follower:
 
     def reject(self, node_id: str, sent_at: float) -> None:
         """Respond without acknowledging any entry. The leader learns this node's term, and that it is alive."""
-        self._respond(node_id, 0, sent_at)
+        self._respond(node_id, next_index=0, sent_at=sent_at)  # The leader ignores the index.
 
     def _respond(
         self, node_id: str, next_index: int, sent_at: float, *, success: bool = False, reset: bool = False

@@ -6,6 +6,10 @@ interface.
 
 Three actions must wait for an fsync: sending a vote, acknowledging entries, and counting the leader's own log
 towards a majority.
+
+`stopped` means that the node has halted. `is_diverged` means that a bug has made its state machine differ
+from the majority's, so it applies nothing until it has loaded the leader's snapshot. The journal is the log,
+and is subscripted by list offset rather than by log index.
 """
 
 from __future__ import annotations
@@ -36,6 +40,7 @@ class Raft:
     # -- events
 
     def receive(self, node_id: str, message: AppendEntries | Ack | RequestVote | Vote) -> None:
+        """Handle a message from `node_id`. A full disk sets `disk_full` instead of raising."""
         state = self.state
         if state.stopped:
             return
@@ -58,6 +63,7 @@ class Raft:
             self.elections.on_leader_disconnected()
 
     def tick(self, now: float) -> None:
+        """Run the timers that are due at `now`, in monotonic seconds."""
         if self.state.stopped:
             return
         if self.state.is_leader:

@@ -3,6 +3,11 @@
 AppendEntries messages are pipelined, and the leader writes to its own disk in parallel with the followers
 (Raft thesis, 10.2). `Elections` calls `start_leading`, `Proposals` and `MembershipChanges` call `append`, and
 `Raft` passes in acknowledgements and ticks.
+
+`state.host` is the rest of the node, and `state.journal` is the log, which is subscripted by list offset
+rather than by log index. `state.others` includes learners, but only `state.other_voters` count towards a
+majority, and the leader itself counts only while it is a voter. A follower acknowledges only what it has
+synced, so `match_index` is durable. A `match_index` of 0 means unknown.
 """
 
 from __future__ import annotations
@@ -149,6 +154,7 @@ class Replication:
             previous_term=state.term_at(previous_index),
             entries=entries,
             sent_at=now,
+            # A negative age tells the follower that no majority has been reached.
             quorum_age_seconds=quorum_age if math.isfinite(quorum_age) else -1.0,
             previous_hash=state.journal.hash_at(previous_index),
         )

@@ -5,6 +5,9 @@ paper: whether to grant a vote, whether entries pass the consistency check, and 
 timers, sockets, files and replication are not used, because they can lose acknowledged writes.
 
 `RaftState` inherits from the adapter. No other module may use PySyncObj's private names.
+
+The journal is the log, and is never empty. It buffers changes, so nothing is durable when a method returns:
+callers must wait for the fsync before they send a vote or an acknowledgement.
 """
 
 from __future__ import annotations
@@ -125,6 +128,7 @@ class SyncObjAdapter:
         return term
 
     def term_at(self, index: int) -> int:
+        """Return the term of the entry at `index`. The caller must ensure that the log contains it."""
         _, _, term = self.journal[index - self.first_index]
         return term
 
@@ -212,7 +216,8 @@ class SyncObjAdapter:
     def count_vote(self, voter_id: str) -> bool:
         """Count a vote in the current term, and return whether it wins the election.
 
-        The winner becomes leader immediately and appends a no-op entry. Raises `DiskFullError`.
+        The caller must count each voter only once. The winner becomes leader immediately and appends a no-op
+        entry. Raises `DiskFullError`.
         """
         if self.role != CANDIDATE:
             return False

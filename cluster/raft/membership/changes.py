@@ -3,6 +3,11 @@
 A new node joins as a learner, which does not count towards majorities. The leader promotes a learner to voter
 once it has caught up, even if an earlier leader added it. `OperatorRequests` starts a change, and
 `MembershipChanges` reports the outcome when the new configuration is committed.
+
+`on_outcome` gets a message and one of "done", "refused" (no effect), "busy" (no effect; retry soon) and
+"unknown" (may still take effect). A configuration is active as soon as it is appended, so
+`membership.current` may be uncommitted. Safety depends on `_reason_to_reject`: a change may be appended only
+after the previous one, and an entry of the leader's own term, have been committed.
 """
 
 from __future__ import annotations
@@ -47,6 +52,7 @@ class MembershipChanges:
         if found is not None and found.key_fingerprint != node.key_fingerprint:
             rejection = f"Node {node.node_id} is already a member with a different key. Remove it first."
         elif any(
+            # Without TLS all fingerprints are empty, so a removed node cannot be told from a new one.
             removed.node_id == node.node_id
             and removed.key_fingerprint == node.key_fingerprint
             and removed.key_fingerprint

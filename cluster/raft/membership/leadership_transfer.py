@@ -3,6 +3,10 @@
 The leader briefly pauses proposals so that the successor can catch up, and then sends it TimeoutNow to start
 an election. The election needs two fsyncs, which may be slow, so the caller keeps waiting for the outcome
 after the pause has ended. `OperatorRequests` and `DivergenceCheck` start transfers.
+
+`state.host` is the rest of the node, through which messages are sent. Deadlines are monotonic seconds. Each
+started transfer reports exactly one outcome, through `_end`. If a node other than the successor wins, the
+outcome is still `done`.
 """
 
 from __future__ import annotations

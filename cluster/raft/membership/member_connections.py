@@ -23,9 +23,8 @@ class MemberConnections:
         self._state = state
         self._dialled: dict[str, NodeInfo] = {}
         self._leaving: set[str] = set()  # Former members whose connections will be closed shortly.
-        self._address_overrides = dict(
-            state.settings.peers
-        )  # Address overrides from the operator, by node id.
+        # Addresses from `tracker run --peers`, by node id, for nodes that have moved.
+        self._address_overrides = dict(state.settings.peers)
         self._replaced_addresses: dict[str, str] = {}  # The configured address that each override replaces.
 
     def update(self, configuration: Configuration) -> None:

@@ -6,6 +6,10 @@ every log change to `Membership`.
 
 `Membership` also decides which nodes may connect, and notifies removed nodes. `MembershipChanges` creates new
 configurations.
+
+Nodes exchange their configurations in `Introduction` messages. An announced configuration only decides who
+may connect and which addresses are dialled. It must never affect voting or commitment, which follow the log
+alone.
 """
 
 from __future__ import annotations
@@ -176,9 +180,9 @@ class Membership:
 
     def on_removed(self, node_id: str, m: Removed) -> None:
         """Stop this node when a member reports its removal, unless the log shows that it was added again."""
-        if self.current.find(node_id) is None or (
-            self.current_index > m.index and self.current.find(self._state.node_id) is not None
-        ):
+        is_from_member = self.current.find(node_id) is not None
+        was_added_again = self.current_index > m.index and self.current.find(self._state.node_id) is not None
+        if not is_from_member or was_added_again:
             return
         if not self.is_removed:
             self.is_removed = True

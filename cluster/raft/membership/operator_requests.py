@@ -2,6 +2,11 @@
 
 `RaftCore` accepts these requests on any node, but only the leader can execute them. Every other node forwards
 the request in a `ControlRequest` and relays the outcome to the caller.
+
+An operator is an administrator of the cluster, whom the HTTP layer has already authorized. `on_outcome` gets
+a message and one of "done", "refused" (no effect), "busy" (no effect; retry soon) and "unknown" (may still
+take effect). Request numbers start at `origin`, which is random for each process, so that a late response to
+an earlier process matches no request.
 """
 
 from __future__ import annotations

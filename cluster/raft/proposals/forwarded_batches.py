@@ -2,6 +2,10 @@
 
 `Proposals` adds batches as they arrive, and takes them when it appends an entry. A follower resends its
 batches after reconnecting, so a batch can arrive twice. The leader appends it only once.
+
+A batch is (origin, sequence, commands). `origin` identifies the proposing process, which numbers its batches
+upwards from 1 and sends them in that order. A `ForwardRejected` promises that the batch was never appended,
+and the sender may then propose its commands again. If that is uncertain, the leader must stay silent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The `Rejected` and `Unknown` outcomes that a proposal can have, with their messages for the client."""
+"""The `Rejected` and `Unknown` outcomes that a proposal can have, with their messages for the client.
+
+`Rejected` promises that the command never takes effect. Wherever it may already be in a log, use `Unknown`.
+"""
 
 from __future__ import annotations
 

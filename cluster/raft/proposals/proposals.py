@@ -11,6 +11,10 @@ A batch that never appears in the log is resolved as follows:
 * If this node installs a snapshot, the snapshot may include the batch, so the outcome is `Unknown`.
 * At the deadline, a command that is in a batch is `Unknown`, and a command that is still queued is
   `Rejected`.
+
+A batch is identified by `origin`, a random number for this process, and its sequence number. The leader drops
+a resent batch by that pair. A journal position numbers the records of the write-ahead log, and is not a log
+index. `state.host` is the rest of the node.
 """
 
 from __future__ import annotations
@@ -54,6 +58,7 @@ class _Batch:
         self.deadline = min(item.deadline for item in items)
 
     def commands(self) -> list[bytes]:
+        # An expired command leaves a placeholder, so that the results still line up with `items`.
         return [b"" if item is None else item.command for item in self.items]
 
     def waiting(self) -> list[QueuedCommand]:

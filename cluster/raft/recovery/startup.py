@@ -2,6 +2,10 @@
 
 `RaftCore` calls `recover` once, before the node joins the cluster. `Journal` and `SnapshotStore` validate
 their own files.
+
+The journal is the write-ahead log with the entries, the term and the vote. `settings.may_create` is true only
+on a node's first start. Later, a missing journal is an error, because the node would forget how it voted.
+`settings.founders` are the cluster's initial members.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ def recover(
         _fit_to_snapshot(journal, meta)
     if not len(journal):
         # All initial members write the same first entry, so no leader is needed to agree on it.
-        journal.add(encode_configuration(Configuration(settings.founders)), 1, 0)
+        journal.add(encode_configuration(Configuration(settings.founders)), idx=1, term=0)
     journal.flush()
     if meta is not None:
         load_snapshot(snapshots.read, meta, state_machine, settings.snapshot_chunk_bytes)
@@ -71,7 +75,7 @@ def recover(
             "Restore the data folder from a backup taken while the node was stopped, or remove the node from the cluster, "
             "empty its data folder and add it again as a new node."
         )
-    return RecoveredNode(journal, snapshots, 0, Configuration(settings.founders))
+    return RecoveredNode(journal, snapshots, snapshot_index=0, configuration=Configuration(settings.founders))
 
 
 def _fit_to_snapshot(journal: Journal, meta: SnapshotMeta) -> None:

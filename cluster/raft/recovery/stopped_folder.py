@@ -2,6 +2,9 @@
 
 `read_folder` replays the folder of a stopped node without modifying it. `write_folder` creates the folder of
 a new single-node cluster from the recovered state. The tracker's recovery commands use both.
+
+The folder holds snapshots and the journal, which is the write-ahead log. `read_folder` takes no lock, so the
+caller must ensure that the node is not running.
 """
 
 from __future__ import annotations
@@ -109,7 +112,7 @@ async def write_folder(
         if (error := await written) is not None:
             raise error
         journal = Journal.open(disk, runtime, identity=identity, create=True, on_fatal=failed.set_result)
-        journal.setCurrentTerm(term + 1, None)
+        journal.setCurrentTerm(term + 1, votedForNodeId=None)
         journal.reset_to(index, term)
         synced: asyncio.Future[str] = loop.create_future()
         journal.flush()

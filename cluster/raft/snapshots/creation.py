@@ -3,6 +3,10 @@
 `RaftCore` calls `tick`, which starts a snapshot when one is due. The state is serialized in time slices of a
 few milliseconds, so the event loop stays responsive. The log is compacted only after the snapshot is durable.
 Compaction keeps the most recent entries, so a slightly lagging follower does not need a snapshot.
+
+`freeze` returns an immutable view of the state, so entries can be applied while it is serialized. A diverged
+node, whose state a bug has made differ from the majority's, must not save that state. `state.host.fail` stops
+the node.
 """
 
 from __future__ import annotations

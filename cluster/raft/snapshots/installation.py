@@ -4,6 +4,10 @@ A follower needs the leader's snapshot if the entries it lacks have been compact
 diverged. `RaftCore` passes in the chunks, which are written to a temporary file. Once the snapshot is
 complete and durable, it is loaded in time slices of a few milliseconds. Only then do the log and the commit
 index advance.
+
+A node has diverged if a bug has made its state machine differ from the majority's. It then needs a snapshot
+that covers everything it has applied, although its log is complete. The loader leaves the current state
+untouched until `finish`. `state.host` is the rest of the node, and its `fail` stops the node.
 """
 
 from __future__ import annotations
@@ -94,7 +98,9 @@ class SnapshotInstallation:
         return index >= state.applied_index if state.is_diverged else index > state.commit_index
 
     def _acknowledge(self, node_id: str, m: SnapshotChunk, offset: int) -> None:
-        self._state.host.send(node_id, SnapshotAck(self._state.term, m.index, offset, False, m.sent_at))
+        self._state.host.send(
+            node_id, SnapshotAck(self._state.term, m.index, offset, installed=False, sent_at=m.sent_at)
+        )
 
     def tick(self) -> None:
         """Discard a partial snapshot if it is no longer needed, or if the log needs the disk space."""

@@ -3,6 +3,11 @@
 `Replication` requests a transfer when a follower needs entries that have been compacted, and
 `DivergenceCheck` requests one to repair a diverged follower. The latest snapshot is sent in chunks with a
 sliding window. The follower responds to each chunk with the offset that it needs next.
+
+A follower has diverged if a bug has made its state machine differ from the majority's. A normal transfer ends
+when the follower acknowledges the snapshot's index like a log entry (`on_log_acknowledged`), and a repair
+ends when `repair` no longer names the follower. `state.host` is the rest of the node, and its `fail` stops
+the node.
 """
 
 from __future__ import annotations

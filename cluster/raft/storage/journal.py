@@ -136,7 +136,7 @@ class Journal(pysyncobj.journal.Journal):
 
     def clear(self) -> None:
         """Remove all entries. The next entry may have any index."""
-        self.writer.record_cut(0)
+        self.writer.record_cut(0)  # Index 0 clears the log.
         self._log.clear()
         self._hash.cut(0)
 
@@ -193,6 +193,7 @@ class Journal(pysyncobj.journal.Journal):
         return max(1, self.writer.commit_hint)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
+        """Record the term and the vote. Unlike `add`, this is buffered even while the disk is full."""
         self.writer.record_term(term, votedForNodeId)
 
     def getCurrentTerm(self) -> int:

@@ -20,6 +20,9 @@ previous batch was synced. A mark with position `n` thus proves that all records
 an invalid record before it is corruption. Marks can be found in corrupt data by their salt: eight random
 bytes from the segment header, which a command can contain only by chance. A mark is outside the checksum
 chain, and its CRC is seeded with 0.
+
+The commit hint is a lower bound on the commit index, up to which a restarted node may apply entries at once.
+A checked block is a body with magic bytes, a format version and a CRC.
 """
 
 from __future__ import annotations

@@ -5,6 +5,12 @@ segment whose creation was interrupted. It raises `ConsensusStartError` for any 
 segment, another node's journal, or an unknown or newer format.
 
 `Journal` calls `create` and `recover`. `JournalWriter` calls `create_segment` to roll over to a new segment.
+
+The journal is Raft's write-ahead log: numbered segment files, and a head file that names the last segment. A
+position numbers a record over the journal's whole life. Each batch starts with a mark that holds its first
+position, and is written only after the previous batch was synced. A later mark therefore proves that an
+invalid record was once durable, which makes it corruption rather than a torn write. The segment's random salt
+lets marks be found in damaged data.
 """
 
 from __future__ import annotations
@@ -52,6 +58,7 @@ class RecoveredJournal:
 
 def contains_journal(names: list[str]) -> bool:
     """Whether a folder with these file names contains a journal that a node has used."""
+    # Segment 1 without a head file is left by an interrupted `create`, and holds no data.
     return any(name == HEAD_NAME or (segment_number(name) or 0) > 1 for name in names)
 
 
@@ -94,7 +101,18 @@ def create(disk: Disk, identity: Identity, salt: bytes) -> RecoveredJournal:
             hint="Start the node with this journal, or choose another folder.",
         )
     replay = Replay([])
-    header = SegmentHeader(1, identity.node_id, identity.cluster_id, salt, 0, 0, 0, 0, None, 0)
+    header = SegmentHeader(
+        number=1,
+        node_id=identity.node_id,
+        cluster_id=identity.cluster_id,
+        salt=salt,
+        position=0,
+        chain=0,
+        next_index=0,
+        term=0,
+        voted_for=None,
+        commit_hint=0,
+    )
     try:
         file = create_segment(disk, header, b"")
     except OSError as error:
@@ -119,6 +137,7 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
     head = _read_head(disk, names, numbers)
     _check_identity(HEAD_NAME, head.node_id, head.cluster_id, identity)
     _check_numbers(numbers, head.last_segment)
+    # A crash during a rollover can leave an incomplete segment that the head file does not name yet.
     if numbers[-1] > head.last_segment and not _has_header(disk, numbers[-1]):
         disk.remove(segment_name(numbers.pop()))
         disk.sync_folder()

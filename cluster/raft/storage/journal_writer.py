@@ -8,6 +8,10 @@ and the event loop never touches the disk.
 If the disk is full, `disk_full` is set, and the batch stays in memory and is retried every second. A failed
 fsync is fatal, because the contents of the disk are unknown afterwards: `on_fatal` is called once, and
 `synced_position` never advances again.
+
+A position numbers a record over the journal's whole life, and is not a Raft log index. Each batch starts with
+a mark, a record that recovery takes as proof that everything before it was durable. A batch must therefore
+never be written before the previous one is synced. The commit hint is a lower bound on the commit index.
 """
 
 from __future__ import annotations
@@ -155,7 +159,7 @@ class JournalWriter:
         durable.
         """
         self._record(encode_reset(index, term, self._checksum))
-        self._remove_entries(0)
+        self._remove_entries(0)  # Index 0 removes all entries.
         self.next_index = index + 1
         self._buffer_entries.extend(index, index)
         self.when_synced(self.last_position, lambda: self.remove_segments(index))

@@ -16,7 +16,7 @@ from struct import Struct
 from typing import Final
 
 WINDOW: Final = 256
-_BEGIN: Final = 1
+_BEGIN: Final = 1  # The seed of each window. It must not be 0.
 _HEAD: Final = Struct("<QQ")
 
 
@@ -36,7 +36,8 @@ class RunningHash:
             elif not command:
                 value = 0  # An empty command is the placeholder for a snapshot.
             else:
-                before = _BEGIN if index % WINDOW == 0 else hashes[-1] if hashes else 0
+                previous_hash = hashes[-1] if hashes else 0
+                before = _BEGIN if index % WINDOW == 0 else previous_hash
                 head = _HEAD.pack(before, term)
                 value = int.from_bytes(blake2b(head + command, digest_size=8).digest()) if before else 0
             hashes.append(value)

@@ -7,6 +7,9 @@ files left by a shutdown or crash are deleted at the next start.
 The sync thread writes and syncs a snapshot in pieces, by default of 256 KiB. Each file submits one piece at a
 time, so a large snapshot does not delay the journal's writes for long. `SnapshotCreation`, `SnapshotSending`
 and `SnapshotInstallation` decide when snapshots are written and read.
+
+The sync thread (`syncer`) is the node's single disk worker. It runs operations in submission order, and calls
+each one's `done` on the event loop. This order lets a file be closed or removed without a lock.
 """
 
 from __future__ import annotations
@@ -58,7 +61,7 @@ class _Output:
         self._file: File | None = None
         self._sums = Sums(header)
         self._start = 0
-        self._submit(self._create, 0)
+        self._submit(self._create, size=0)
 
     def take(self, data: bytes) -> None:
         self.taken_bytes += len(data)
@@ -220,7 +223,7 @@ class SnapshotWriter:
             assert not isinstance(outcome, ValueError), "only a received snapshot is compared with a digest"
             callback(outcome)
 
-        self._output.finish(None, finished)
+        self._output.finish(digest=None, callback=finished)
 
     def abort(self) -> None:
         self._output.abort()

@@ -3,6 +3,9 @@
 After the TLS handshake, the dialling node sends `Hello`, and the other node accepts or rejects it. Messages
 then flow in both directions. Outgoing messages are queued, and are written together once per event loop
 iteration. `Transport` creates and owns the connections.
+
+The greeting is that exchange of `Hello` and `Welcome` or `Reject`. TLS proves only that the cluster's CA
+certified the remote key, so no message is delivered until the greeting has tied that key to a node id.
 """
 
 from __future__ import annotations
@@ -189,7 +192,7 @@ class Connection(asyncio.Protocol):
                 raise FrameError(f"rejected: {greeting.reason[:200]}")
             if not isinstance(greeting, Welcome) or greeting.node_id != self.dialled.node_id:
                 raise FrameError("unexpected response to the greeting")
-            self._established(greeting.node_id, None)
+            self._established(greeting.node_id, held=None)
             return
         if not isinstance(greeting, Hello):
             raise FrameError("the greeting is missing")

@@ -200,6 +200,8 @@ class Transport:
     def established(self, connection: Connection, held: list[int] | None) -> None:
         assert connection.node_id is not None
         remote = self._remote_node(connection.node_id)
+        # `held` lists the connections that the dialling node still has open. Any others are half-open
+        # leftovers, for example from before its restart. It is None if this node dialled.
         stale = [] if held is None else [other for other in remote.connections if other.number not in held]
         remote.connections.append(connection)
         remote.disconnected.clear()
@@ -300,7 +302,7 @@ class Transport:
     async def _receive(self, opened: socket.socket, address: str) -> None:
         """Complete the handshake and the greeting of an incoming connection."""
         limits = self.limits
-        connection = Connection(self, None)
+        connection = Connection(self, dialled=None)
         descriptor: socket.socket | None = opened
         try:
             prepare(opened, limits)
