@@ -13,11 +13,14 @@ UI call the same RPC methods.
 
 All names are imported lazily. `python -m trimaran` loads this module while `sys.path` still contains the working
 directory, where a downloaded file could shadow a real module.
+
+The daemon is the background process that shares this device's files, and any call starts it on demand.
 """
 
 __version__ = "0.2.0"
 __all__ = ["Client", "TrimaranError", "connect", "errors", "get", "open", "reports", "share"]
 
+# Type checkers treat this name as true. Defining it here avoids importing `typing`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from trimaran import errors, reports

@@ -6,6 +6,10 @@ consistent snapshot, a file system can pin each share to one version.
 fsspec and its users treat any `OSError` as "missing": `walk` skips the folder, and zarr fills the chunk with zeros.
 So only a path that is known not to exist raises `FileNotFoundError`. Every read failure raises `TrimaranError`, which
 is not an `OSError`.
+
+GROUP/NAME is a share, a file or folder with numbered versions that is published to a group. The daemon is the
+background process of a home (a device's state directory), and fetches the data from peers. `key` is an access
+key, which logs the home in to one group without an account. A `depth` of None is unlimited.
 """
 
 from __future__ import annotations
@@ -208,6 +212,8 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def _list(self, path: str, depth: int | None) -> tuple[Info, list[Info]]:
         """Return the info of a path in a share and of its descendants, all from one version. A file lists itself."""
+        # `steps` lists each reachable entry once, under its real path. Further pages use the versioned name
+        # `top.shared`.
         first = self._reach(path, depth)
         info, top, steps = _describe(path, first.top), _target_of(first.top), first.steps
         if top.kind != "folder":

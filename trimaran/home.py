@@ -2,6 +2,10 @@
 
 A home belongs to one cluster. For an invite to another cluster, `join` creates a nested home in `HOME/clusters` with
 its own account, keys and daemon, and records there which group names refer to that cluster.
+
+A cluster is an independent set of trackers, the servers that store accounts and groups. The daemon is the
+home's background process, and holds the file `lock` while it runs. It can also host a tracker, in
+`HOME/tracker`. "Other home" and "nested home" mean the same.
 """
 
 from __future__ import annotations
@@ -90,6 +94,7 @@ def tracker_folder(home: Path) -> Path:
 
 
 def has_tracker(home: Path) -> bool:
+    """Return whether the home hosts a tracker. `cluster.json` is the last file that its setup writes."""
     return (tracker_folder(home) / "cluster.json").exists()
 
 

@@ -5,6 +5,10 @@ and a fork. Sequential reads increase the size of each fetch.
 
 `io.BufferedReader` is unsuitable. It fetches the tail of a large read in a second call, which looks sequential and
 triggers read-ahead, and it loses buffered bytes on an error.
+
+The daemon is Trimaran's background process, which fetches and verifies the bytes. `Files.read_bytes` either
+raises or returns the whole range up to the end of the file, and the read loops here rely on that to
+terminate.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ class OpenFile(io.BufferedIOBase):
     def readline(self, size: int | None = -1, /) -> bytes:
         position, end, line = self.tell(), self._end_of(size), bytearray()
         while position + len(line) < end and not line.endswith(b"\n"):
-            offset = self._fetch(position + len(line), 0)
+            offset = self._fetch(position + len(line), end=0)  # Any block size will do.
             limit = end - self._buffer_start
             newline_end = self._buffer.find(b"\n", offset, limit) + 1  # This is 0 if there is no newline.
             line += self._buffer[offset : newline_end or limit]

@@ -22,6 +22,7 @@ from trimaran.reports import OnProgress, Progress, State
 
 BLOCK_BYTES: Final = 1 << 20
 INPUT_DISCARDED: Final = "Nothing of the input is kept or shared."
+# Matches the marks that `numbered` and `keep_as` insert into a name.
 _MARK: Final = re.compile(r" \(([0-9]{1,2}|new [0-9a-f]{8})\)")
 _NAME: Final = re.compile(r"\.[0-9a-f]{16}\.spool")
 
@@ -70,6 +71,7 @@ class Spool:
                         name=name,
                         state=State.HASHING,
                         done_bytes=done_bytes,
+                        # The size of a stream is unknown.
                         size_bytes=0,
                         message="reading the input",
                     )

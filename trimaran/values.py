@@ -1,6 +1,9 @@
 """Parsers for user input: rates, sizes, durations, URLs, addresses and the names of shares.
 
 Invalid input raises `UsageError`, with a hint that shows the expected form.
+
+A share is a named file or folder in a group. GROUP/NAME is its current version, GROUP/NAME@N is version N,
+and GROUP/NAME/PATH is a path inside it. A send link (`trimaran:...`) names a download that needs no group.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 `trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
 the file at the next login, so this module never runs `systemctl` or `launchctl`.
+
+A home is the directory with a device's keys, settings and state, not the user's home directory. Each home has
+its own daemon, and so its own service.
 """
 
 from __future__ import annotations

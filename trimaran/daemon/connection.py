@@ -2,6 +2,11 @@
 
 Each call opens its own socket, so threads and forked processes share no connection state. A call is retried only if
 the daemon has not accepted it, which means that it had no effect.
+
+A home is the directory with a device's keys, settings and state, and its daemon is the background process
+that serves it. An on-demand daemon was started by a call and may be replaced, whereas a foreground daemon
+belongs to a service manager or a terminal. Client and daemon must have the same build id (`build`). A client
+cancels a call by shutting down its side of the socket.
 """
 
 from __future__ import annotations
@@ -93,6 +98,7 @@ class Connection:
         except TrimaranError as error:
             # If the code on disk changed after this process loaded it, the client is the outdated side, and
             # restarting the daemon would not help.
+            # `build()` is cached, and `build.__wrapped__()` reads the files again.
             is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
             if not is_daemon_outdated or not ask_to_exit(self._options.home_folder, if_idle=False):
                 raise
@@ -148,6 +154,7 @@ def _exchange(
             response = _receive(sock)
     if isinstance(response, Result):
         return msgspec.convert(response.result, method.types["return"])
+    # `accepted` is the daemon's first message, or None if there was none.
     if not isinstance(accepted, Accepted):
         if response is None:
             raise _not_accepted()

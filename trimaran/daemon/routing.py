@@ -2,6 +2,11 @@
 
 Each additional cluster has a nested home with its own daemon. A call goes to the cluster of the group that it names,
 or as its method's `Routing` says.
+
+A home is the directory with a device's keys, settings and state, and a cluster is an independent set of
+trackers with its own accounts and groups. Group names are unique only within a cluster. A nested home records
+the names that refer to it, and all other names refer to the primary cluster. Calls are routed by parameter
+name: `group`, `shared` (GROUP/NAME) or `entry`.
 """
 
 from __future__ import annotations
@@ -58,6 +63,7 @@ class Clusters:
             for other in self.others():
                 with suppress(NotFoundError):
                     return other.call(method, arguments)
+        # An optional `group` that is None stands for the user's only group.
         if arguments.get("group", "") is None and NoneType in get_args(method.types["group"]):
             arguments = arguments | {"group": self.only_group()}
         target = arguments.get("group") or arguments.get("shared")

@@ -1,4 +1,8 @@
-"""Result types that many RPC methods share."""
+"""Result types that many RPC methods share.
+
+Trackers are the servers that store accounts and groups, and a revision counts the changes to their state. A
+home is a state directory with its own key, from which its peer id is derived.
+"""
 
 from __future__ import annotations
 

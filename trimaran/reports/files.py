@@ -1,4 +1,9 @@
-"""Result types for shares, their versions and their contents."""
+"""Result types for shares, their versions and their contents.
+
+A share is a named file or folder in a group, with numbered versions. A manifest lists the files and hashes of
+one version, so `manifest_id` identifies its content. The trackers store this metadata, and devices store the
+content: members as working copies, and replicas for redundancy. Field names are public, as in `--json`.
+"""
 
 from __future__ import annotations
 

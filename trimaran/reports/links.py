@@ -1,4 +1,9 @@
-"""Result types for public links, send links and torrents."""
+"""Result types for public links, send links and torrents.
+
+A public link is an HTTP URL at which a browser can download a share (a named file or folder of a group). A
+send link is for `trimaran get`, and needs no group or account. `manifest_id` is the hash that identifies the
+content.
+"""
 
 from __future__ import annotations
 

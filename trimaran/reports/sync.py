@@ -1,4 +1,11 @@
-"""Result types for synced folders, and for the progress of a rollout."""
+"""Result types for synced folders, and for the progress of a rollout.
+
+A synced folder downloads each new version of a group's shares (its named files and folders) or, in send-only
+mode, publishes one share. The hook is the user's `--exec` command. A rollout sums up what the syncing devices
+(`followers`) have reported to the trackers. The status "off" means offline, and "unwanted" that the device's
+options exclude the share. An access key is a credential that many devices share. A size limit of 0 is
+unlimited.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Result types for downloads and shares, and for their progress."""
+"""Result types for downloads and shares, and for their progress.
+
+A share is a named, versioned file or folder in a group. `manifest_id` is the hash that identifies one
+version's content, and a working copy is that content on disk. The daemon is this device's background process,
+and trackers are the servers with the metadata. A replica stores a group's shares for redundancy, an access
+key replaces an account, and a send link needs no group. Field names are public, as in `--json`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""RPC methods for the user's account and session."""
+"""RPC methods for the user's account and session.
+
+`@rpc` methods have no body: a call goes to the daemon, the background process of this device's home (its
+state directory). The trackers store the accounts, and logging in saves a session in the home. `start` and
+`join` also store a random password there. An access key logs a home in to one group without an account.
+Docstrings appear in the API reference.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,11 @@
 A declared method has only a docstring, and calling it sends the arguments to the daemon. Parameters and results must
 be paths or types that msgspec can convert. A parameter named `on_...` is a callback with one argument. A parameter
 named `group`, `entry` or `shared` (GROUP/NAME) selects the cluster.
+
+The daemon is the background process of a home, a device's state directory. A home may have accounts in
+several tracker clusters, each with its own daemon, and its first cluster is the primary one. A method is
+registered in `RPC_METHODS` when its module is imported, and its RPC name follows from its class and method
+names.
 """
 
 from __future__ import annotations
@@ -63,6 +68,7 @@ class RpcMethod:
         try:
             for name, value in data.items():
                 kinds = get_args(self.types[name])
+                # This selects the parameters of type `AnyPath`, except an optional one that is None.
                 if os.PathLike[str] in kinds and (value is not None or NoneType not in kinds):
                     if not os.fspath(value):  # `Path("")` would mean the working directory.
                         raise usage_error(f"The path `{name}` is empty.", "Name a file or a folder.")
