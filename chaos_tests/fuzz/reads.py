@@ -30,7 +30,7 @@ def _token_epoch(state: State, group: str, user: str) -> object:
     return queries.membership(state, group, user) and queries.token_epoch(state, group, user)
 
 
-def _unaware_peers(state: State, group: str) -> object:
+def _unconfirmed_peers(state: State, group: str) -> object:
     return [queries.unconfirmed_peers(state, group, row) for row in queries.revocations(state, group)]
 
 
@@ -47,7 +47,7 @@ def _rollout(state: State, group: str, name: str) -> object:
 _WRAPPERS: Final[dict[str, Callable[..., object]]] = {
     "assignment": _replica_counts,
     "token_epoch": _token_epoch,
-    "unconfirmed_peers": _unaware_peers,
+    "unconfirmed_peers": _unconfirmed_peers,
     "operator_action_result": _action_results,
 }
 

@@ -103,38 +103,38 @@ class Actions:
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
         match action:
-            case "page.get":
+            case "ui.get":
                 return await self._downloads.start(_parse(arguments, Get))
-            case "page.agree":
+            case "ui.agree":
                 return await self._downloads.agree(_parse(arguments, Agree))
-            case "page.browse":
+            case "ui.browse":
                 return await browsing.list_shared(self._host, _parse(arguments, browsing.BrowseArguments))
             case "client.diff":
                 return await browsing.diff(self._host, _parse(arguments, browsing.DiffArguments))
             case "files.stat":
                 return await browsing.stat(self._host, _parse(arguments, FileArguments).shared)
-            case "page.list_local":
+            case "ui.list_local":
                 return await asyncio.to_thread(
                     browsing.list_local, _parse(arguments, browsing.LocalArguments)
                 )
-            case "page.name_for":
+            case "ui.name_for":
                 chosen = _parse(arguments, ShareArguments)
                 return await working_copies.name_for(self._host, chosen.group, Path(chosen.path))
-            case "page.share_spooled":
+            case "ui.share_spooled":
                 return await self._share_spooled(_parse(arguments, CopyArguments))
-            case "page.public_link":
+            case "ui.public_link":
                 # The RPC method can also write a torrent file, so its arguments are limited.
                 link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
                 return await dispatch(self._host, "links.create", link, lambda callback, value: None)
-            case "page.dismiss":
+            case "ui.dismiss":
                 return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
-            case "page.open_cluster":
+            case "ui.open_cluster":
                 return await self._other_clusters.open_page(_parse(arguments, ClusterArguments).home)
-            case "page.preview":
+            case "ui.preview":
                 return await self._previews.grant(_parse(arguments, FileArguments).shared, token)
-            case "page.preview_problem":
+            case "ui.preview_problem":
                 return self._previews.problem(_parse(arguments, AddressArguments).address)
-            case "page.get_instead":
+            case "ui.get_instead":
                 get = _parse(arguments, Get)
                 return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
             case "transfers.cancel":

@@ -62,12 +62,12 @@ class LocalFiles:
         self._file_manager_lock = asyncio.Lock()  # Each launch can occupy a thread for seconds.
         # Maps an action's name to its argument type and its handler.
         self.actions: dict[str, tuple[type, Callable[[Any], Awaitable[object]]]] = {
-            "page.settle": (SettleArguments, self._resolve_conflict),
-            "page.trash": (ListArguments, self._list_trash),
-            "page.restore": (TrashedArguments, self._restore),
-            "page.is_here": (PathArguments, self._is_here),
-            "page.show_in_folder": (PathArguments, self._show_copy),
-            "page.show_trashed": (TrashedArguments, self._show_trashed),
+            "ui.settle": (SettleArguments, self._resolve_conflict),
+            "ui.trash": (ListArguments, self._list_trash),
+            "ui.restore": (TrashedArguments, self._restore),
+            "ui.is_here": (PathArguments, self._is_here),
+            "ui.show_in_folder": (PathArguments, self._show_copy),
+            "ui.show_trashed": (TrashedArguments, self._show_trashed),
         }
 
     async def _resolve_conflict(self, arguments: SettleArguments) -> None:

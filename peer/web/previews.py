@@ -70,7 +70,7 @@ _ALLOWED_DESTINATIONS: Final = frozenset({"audio", "document", "empty", "image",
 
 
 class Preview(Struct, frozen=True):
-    """The result of the action `page.preview`."""
+    """The result of the action `ui.preview`."""
 
     address: str  # The path of the capability URL.
     kind: str  # "image", "audio", "video", or "application", which the browser tries to show as text.

@@ -5,7 +5,7 @@
     GET  /api/events             Server-sent events: all documents, and then their changes.
     POST /api/do/ACTION          Executes an action with JSON arguments, and returns {"result"}.
     PUT  /api/files/GROUP/NAME   Saves an upload, and returns {"result": {"path"}}.
-    GET  /preview/SECRET         A shared file's content. The action `page.preview` returns this URL.
+    GET  /preview/SECRET         A shared file's content. The action `ui.preview` returns this URL.
 
 An error response is {"error": ErrorDocument}, as the command line prints it with `--json`.
 

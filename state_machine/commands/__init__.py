@@ -17,7 +17,7 @@ These fields mean the same in every command:
 
 A token is what a member shows to other peers to download from a group. A command that revokes tokens needs
 `token_expiry_ms` to know how long to store the revocation. Some tags predate their class names, such as
-"level.raise" for `RaiseClusterVersion`, and must not be updated.
+"cluster_version.raise" for `RaiseClusterVersion`, and must not be updated.
 """
 
 from __future__ import annotations

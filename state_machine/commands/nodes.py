@@ -88,7 +88,7 @@ class RevokeOperator(Command, Operation[Done], tag="operator.revoke"):
     at_ms: Milliseconds = 0
 
 
-class RecordOperatorAction(Command, tag="operator.act"):
+class RecordOperatorAction(Command, tag="operator.action"):
     """Add an entry to the operator audit log before the action runs.
 
     Rejected for an unknown or revoked operator.
@@ -109,14 +109,14 @@ class FinishOperatorAction(Command, tag="operator.act.end"):
     is_done: bool  # False if the action was rejected.
 
 
-class RecordCa(Command, tag="ca.note"):
+class RecordCa(Command, tag="ca.record"):
     """Record that clients were told to trust a new CA. A node with a certificate from an older CA is not ready."""
 
     key: str  # The hex SHA-256 of the CA's public key.
     at_ms: Milliseconds
 
 
-class RaiseClusterVersion(Command, tag="level.raise"):
+class RaiseClusterVersion(Command, tag="cluster_version.raise"):
     """Raise the cluster version. The leader proposes this command once every node supports the new version."""
 
     cluster_version: int

@@ -50,7 +50,7 @@ class RemovePeer(Command, tag="peer.remove"):
     session_id: str = ""  # The caller's session. The caller's own peer stays even if it is a clone.
 
 
-class AcknowledgeRevocations(Command, tag="peer.heard"):
+class AcknowledgeRevocations(Command, tag="peer.acknowledge"):
     """Record that a user's peer has acknowledged the revocations up to `epoch`."""
 
     peer_id: str
@@ -130,7 +130,7 @@ class ExpirePeers(Command, tag="peers.expire"):
     at_ms: Milliseconds = 0
 
 
-class SweepSwarmEntries(Command, tag="sweep.holdings"):
+class SweepSwarmEntries(Command, tag="sweep.swarm_entries"):
     """Remove some of a peer's tombstoned swarm entries in a group. Other swarm keys are ignored."""
 
     group: str

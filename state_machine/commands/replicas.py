@@ -98,7 +98,7 @@ class ChangeClaims(Command, Operation[ClaimsResponse], tag="replica.claims"):
     removed: Annotated[tuple[tuple[int, bool], ...], InRequest(Removals)] = ()
 
 
-class PutSyncReport(Command, tag="follower.put"):
+class PutSyncReport(Command, tag="sync_report.put"):
     """Store the sync status of one of the actor's peers.
 
     A `report` of None means that the peer has stopped syncing.

@@ -81,7 +81,7 @@ async def test_an_action_revokes_exactly_what_the_matrix_says(world: World, act:
     await world.act(act)
     if state == "off":
         for peer in reversed(world.peers):
-            shutil.copytree(peer.home, peer.home.with_suffix(".unaware"))
+            shutil.copytree(peer.home, peer.home.with_suffix(".unconfirmed"))
             await peer.start()
     await expect(probes, ended | paused, "after the action", at_once=state == "off")
 
@@ -90,7 +90,7 @@ async def test_an_action_revokes_exactly_what_the_matrix_says(world: World, act:
         for peer in world.peers:
             await peer.stop()
             shutil.rmtree(peer.home)
-            peer.home.with_suffix(".unaware").rename(peer.home)
+            peer.home.with_suffix(".unconfirmed").rename(peer.home)
     await world.undo(act)
     for peer in world.peers:
         is_signed_in = await is_accepted(world.client_of(peer).whoami())
@@ -170,7 +170,7 @@ async def test_without_trackers_public_links_last_half_an_hour_and_tokens_their_
     assert await works_after(72 * 60 + 1) == set()
 
 
-async def test_only_peers_listed_as_unaware_of_a_kick_serve_the_member_without_trackers(
+async def test_only_peers_listed_as_unconfirmed_of_a_kick_serve_the_member_without_trackers(
     world: World,
 ) -> None:
     """Ben's peer is offline during the kick. Ana's peer learns of the kick, and must remember it across a restart."""
@@ -182,9 +182,9 @@ async def test_only_peers_listed_as_unaware_of_a_kick_serve_the_member_without_t
     await world.owner.kick_member(GROUP, "cho")
 
     async def is_named(peer: ServingPeer) -> bool:
-        response = await world.owner.list_unaware_peers(GROUP, "cho")
+        response = await world.owner.list_unconfirmed_peers(GROUP, "cho")
         assert datetime.fromisoformat(response.until or "") > datetime.now(UTC) + timedelta(days=3)
-        return peer.peer_id in [unaware.peer_id for unaware in response.peers]
+        return peer.peer_id in [unconfirmed.peer_id for unconfirmed in response.peers]
 
     async def has_ana_confirmed() -> bool:
         return not await is_named(world.ana)
@@ -198,17 +198,17 @@ async def test_only_peers_listed_as_unaware_of_a_kick_serve_the_member_without_t
     assert {user: await probe() for user, probe in probes.items()} == {"ana": False, "ben": True}
 
 
-async def test_removing_a_device_lists_the_peers_that_are_unaware_of_it(world: World) -> None:
+async def test_removing_a_device_lists_the_peers_that_are_unconfirmed_of_it(world: World) -> None:
     phone = world.anonymous.as_session((await world.anonymous.login("cho", PASSWORD)).session)
     await world.ben.stop()
     await phone.remove_peer(world.cho.peer_id)
 
     async def named() -> set[str]:
-        return {peer.peer_id for peer in (await phone.list_unaware_peers(GROUP, "cho")).peers}
+        return {peer.peer_id for peer in (await phone.list_unconfirmed_peers(GROUP, "cho")).peers}
 
     async def has_ana_confirmed() -> bool:
         return world.ana.peer_id not in await named()
 
     await until(has_ana_confirmed, WAIT_SECONDS)
     assert world.ben.peer_id in await named()
-    assert not await is_accepted(phone.list_unaware_peers(GROUP, "ben"))
+    assert not await is_accepted(phone.list_unconfirmed_peers(GROUP, "ben"))

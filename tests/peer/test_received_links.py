@@ -79,7 +79,7 @@ async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_
 
     async with web_ui(ana) as ui:
         arguments = {"group": "boats", "name": "docs", "path": f"docs/{LINK}", "keep": "mine"}
-        assert (await ui.ask("POST", "/api/do/page.settle", json=arguments))[0] == 200
+        assert (await ui.ask("POST", "/api/do/ui.settle", json=arguments))[0] == 200
     assert escaping_links(folder) == []
     (trashed,) = await ana.trash.list()
     await ana.trash.restore(trashed.id, tmp_path / "restored")

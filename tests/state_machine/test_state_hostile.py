@@ -113,7 +113,7 @@ def test_huge_and_deeply_nested_entries_are_rejected(data: bytes) -> None:
     [
         [["user.rename", "ann", "bob"], "", "", b"", CLUSTER_VERSION_MAX + 1, "more"],
         [["policy.set", "open"], "", "", b"", CLUSTER_VERSION_MAX + 1],
-        [["level.raise", CLUSTER_VERSION_MAX + 1], "", "", b"", 2],
+        [["cluster_version.raise", CLUSTER_VERSION_MAX + 1], "", "", b"", 2],
     ],
 )
 def test_an_entry_of_a_newer_version_stops_the_node(entry: list[object]) -> None:

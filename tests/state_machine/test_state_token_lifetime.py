@@ -98,7 +98,7 @@ def test_the_token_lifetime_and_the_list_of_peers_have_limits(monkeypatch: pytes
             run(machine, c.UpdateGroupSettings("g", "ann", 0, EXPIRY_MS, token_lifetime_seconds=seconds)),
             Applied,
         )
-    monkeypatch.setattr(limits, "UNAWARE_PEERS_MAX", 1)
+    monkeypatch.setattr(limits, "UNCONFIRMED_PEERS_MAX", 1)
     ok(machine, c.PutPeer(PEERS[2], "ann", 0, "s2"), c.KickMember("g", "bob", "ann", 0, EXPIRY_MS))
     (kick,) = queries.revocations(machine.state, "g")
     assert len(queries.unconfirmed_peers(machine.state, "g", kick)) == 1

@@ -50,7 +50,7 @@ class OwnDevice(Struct, frozen=True, kw_only=True):
 class ResidualAccess(Struct, frozen=True, kw_only=True):
     """The access that a removed device may still have."""
 
-    unaware: UnconfirmedPeers  # The peers in all your groups that have not confirmed the removal.
+    unconfirmed: UnconfirmedPeers  # The peers in all your groups that have not confirmed the removal.
     # The URLs of the trackers in your other homes, by node id. The removed device may have run one of them.
     trackers: dict[str, str]
 

@@ -18,8 +18,8 @@ from .files import (
 )
 
 # The changes that support a dry run. "member" and "reader" are role changes, "kick" removes a member,
-# and "unkeep" removes a replica.
-DryRunAction = Literal["kick", "member", "reader", "leave", "delete", "unkeep"]
+# and "remove-replica" removes a replica.
+DryRunAction = Literal["kick", "member", "reader", "leave", "delete", "remove-replica"]
 
 
 class Group(Struct, frozen=True, kw_only=True):

@@ -48,7 +48,7 @@ class Groups(RpcNamespace):
     def impact(self, group: str, act: r.DryRunAction, whom: str = "") -> r.Impact:
         """Do a dry run: report what a change would revoke, and which files would lose their last copy.
 
-        `whom` is a member or, for "unkeep", a replica. The default is you, or this device.
+        `whom` is a member or, for "remove-replica", a replica. The default is you, or this device.
         """
 
     @rpc()

@@ -81,7 +81,7 @@ RENAMED = {
     "resume": "transfer resume",
     "revert": "restore",
     "unfollow": "sync remove",
-    "unkeep": "replica remove",
+    "remove-replica": "replica remove",
     "unlink": "link revoke",
     "versions": "log",
     "whoami": "status",

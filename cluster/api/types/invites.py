@@ -105,14 +105,14 @@ class InvitesResponse(Page, frozen=True, kw_only=True):
 class CreateInvite(Operation[InviteResponse]):
     """Create a group invite, an access key or a device invite.
 
-    For a device invite, `load_saved_password` is the password that the inviting device stores. If that is the
+    For a device invite, `saved_password` is the password that the inviting device stores. If that is the
     account's password, removing the device also revokes the password.
     """
 
     grant: GroupGrant | KeyGrant | DeviceGrantBody
     secret_hash: Sha256
     valid_seconds: _Lifetime = None
-    load_saved_password: Password | None = None
+    saved_password: Password | None = None
 
 
 @Route("GET", "/v1/invites/{invite_type}")

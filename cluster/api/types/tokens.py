@@ -3,7 +3,7 @@
 A session authenticates a user to the trackers. A token is a signed, expiring proof of group membership, which
 other peers verify offline. Its epoch is the revision (the count of state changes) at which the membership
 began, and a revocation invalidates the tokens with a lower epoch. Peers acknowledge the revocations that they
-have saved, and "unaware" peers are those that have not.
+have saved, and "unconfirmed" peers are those that have not.
 
 Signing keys are unrelated to the access keys that `allows_keys` admits, which are the credentials of devices
 without an account. Docstrings appear in the API reference.
@@ -94,7 +94,7 @@ class AcknowledgeRevocations(Operation[Done]):
     epoch: Version
 
 
-class UnawarePeersResponse(ApiResponse, frozen=True, kw_only=True):
+class UnconfirmedPeersResponse(ApiResponse, frozen=True, kw_only=True):
     """The peers that may still accept the user's revoked tokens, because they have not confirmed the
     revocation.
 
@@ -105,8 +105,8 @@ class UnawarePeersResponse(ApiResponse, frozen=True, kw_only=True):
     until: str | None = None
 
 
-@Route("GET", "/v1/groups/{group}/members/{user}/unaware-peers", role="member")
-class ListUnawarePeers(Operation[UnawarePeersResponse]):
+@Route("GET", "/v1/groups/{group}/members/{user}/unconfirmed-peers", role="member")
+class ListUnconfirmedPeers(Operation[UnconfirmedPeersResponse]):
     """List the peers that have not confirmed the revocation of a user's tokens. Only admins may ask about others."""
 
     group: str

@@ -55,7 +55,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         peer_id = args.grant.peer_id
         await service.barrier()
         await require_own_peer(service, request, peer_id)
-        keeps_account_password = await _is_account_password(service, request, args.load_saved_password)
+        keeps_account_password = await _is_account_password(service, request, args.saved_password)
         grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
     else:
         grant = args.grant
@@ -70,9 +70,7 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
         keeps_account_password=keeps_account_password,
     )
     # The request hash is written to the Raft log, so it must not depend on the password.
-    outcome = await service.write(
-        request, command, request_hash=request.request_hash({"load_saved_password": ""})
-    )
+    outcome = await service.write(request, command, request_hash=request.request_hash({"saved_password": ""}))
     return _created(service, outcome)
 
 

@@ -88,12 +88,12 @@ async def list_revocations(
 
 
 @handler
-async def list_unaware_peers(
-    service: Service, request: Request, args: t.ListUnawarePeers
-) -> t.UnawarePeersResponse:
+async def list_unconfirmed_peers(
+    service: Service, request: Request, args: t.ListUnconfirmedPeers
+) -> t.UnconfirmedPeersResponse:
     """List the peers that have not acknowledged the revocation of a user's tokens.
 
-    These are called "unaware" in the route and "unconfirmed" in the state machine. They may still accept the
+    These are called "unconfirmed" in the route and "unconfirmed" in the state machine. They may still accept the
     revoked tokens.
     """
     state = service.machine.state
@@ -101,10 +101,10 @@ async def list_unaware_peers(
         require_admin(state, args.group, request.user)
     revocation = state.revocations.get(args.group, revocation_key(args.user, ""))
     if revocation is None:
-        return t.UnawarePeersResponse(peers=[])
+        return t.UnconfirmedPeersResponse(peers=[])
     service.row_rate.take(request, len(state.members.rows(args.group)))
     peers = queries.unconfirmed_peers(state, args.group, revocation)
-    return t.UnawarePeersResponse(peers=peers, until=rfc3339(revocation.expires_ms))
+    return t.UnconfirmedPeersResponse(peers=peers, until=rfc3339(revocation.expires_ms))
 
 
 @handler

@@ -46,8 +46,8 @@ async def residual_access(host: Host) -> r.ResidualAccess:
         own_groups = [group.name for group in (await account.trackers.list_own_groups()).groups if group.role]
         trackers = (await account.trackers.list_peers()).trackers
     own_node_id = await asyncio.to_thread(node_id_of, host.options.home_folder)
-    unaware = await members.unaware_peers_in(host, own_groups, account.user)
+    unconfirmed = await members.unconfirmed_peers_in(host, own_groups, account.user)
     return r.ResidualAccess(
-        unaware=unaware,
+        unconfirmed=unconfirmed,
         trackers={node: url for node, url in trackers.items() if node != own_node_id},
     )

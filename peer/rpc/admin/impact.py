@@ -35,12 +35,12 @@ NOT_COUNTED: Final = "The trackers could not count the last copies."
 
 @handles(Groups.impact)
 async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, whom: str) -> r.Impact:
-    """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "unkeep", a device.
+    """Return the impact of `act` on `whom`, which is a user (default: the caller) or, for "remove-replica", a device.
 
     "reader" and "member" are demotions to that role, "kick" and "leave" end a membership, "delete" deletes the group,
-    and "unkeep" removes a replica.
+    and "remove-replica" removes a replica.
     """
-    if act == "unkeep":
+    if act == "remove-replica":
         return _report(last=await _last_copies(host, group, whom or "this"))
     listed = await host.read(t.ListMembers(group))
     user = whom or (await accounts.saved(host)).user or ""

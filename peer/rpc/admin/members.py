@@ -5,7 +5,7 @@ idempotency key, so a repeated call is applied once. The roles are owner, admin,
 
 Removing a member (`KickMember`) revokes the tokens with which the member downloads. Peers verify tokens
 offline, so a peer may keep uploading until it has confirmed the revocation or the token expires. The tracker
-API calls such an unconfirmed peer "unaware". A *ban* is different: it excludes one device that sent corrupt
+API calls such an unconfirmed peer "unconfirmed". A *ban* is different: it excludes one device that sent corrupt
 pieces.
 """
 
@@ -63,21 +63,21 @@ async def reject_all(host: Host, group: str) -> t.Done:
 
 @handles(Members.unconfirmed_peers)
 async def unconfirmed_peers(host: Host, group: str, user: str) -> r.UnconfirmedPeers:
-    return await unaware_peers_in(host, [group], user)
+    return await unconfirmed_peers_in(host, [group], user)
 
 
-async def unaware_peers_in(host: Host, groups: list[str], user: str) -> r.UnconfirmedPeers:
+async def unconfirmed_peers_in(host: Host, groups: list[str], user: str) -> r.UnconfirmedPeers:
     """Return the peers of these groups that have not confirmed the revocation of the user's tokens.
 
     This polls for a few seconds while any such peer is online. `until` is when the last revoked token
     expires.
     """
-    answers: dict[str, t.UnawarePeersResponse] = {}
+    answers: dict[str, t.UnconfirmedPeersResponse] = {}
     async with host.account() as account:
         for pause_seconds in CONFIRM_PAUSES_SECONDS:
             await asyncio.sleep(pause_seconds)
             for group in groups:
-                answers[group] = await account.trackers.list_unaware_peers(group, user)
+                answers[group] = await account.trackers.list_unconfirmed_peers(group, user)
             groups = [group for group in groups if any(peer.running for peer in answers[group].peers)]
             if not groups:
                 break

@@ -116,7 +116,7 @@ function ClusterRedirect({ home, group }) {
   const [, error, run] = useAction();
   useEffect(() => {
     run(async () =>
-      location.replace((await callAction("page.open_cluster", { home })) + routeTo("group", group).slice(1)),
+      location.replace((await callAction("ui.open_cluster", { home })) + routeTo("group", group).slice(1)),
     );
   }, []);
   return html`<div class="title"><h1>${group}</h1></div>

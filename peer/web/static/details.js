@@ -118,7 +118,7 @@ function LocalStatus({ group, file, entry, row, onClose }) {
   const [busy, error, run, clearError] = useAction();
   const target = { group: file.group, name: file.name, path };
   const isHere = useQuery(
-    row && "page.is_here",
+    row && "ui.is_here",
     target,
     [row?.state, row?.manifest_id, row?.size_bytes],
     LOCAL_POLL_MS,

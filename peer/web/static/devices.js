@@ -2,14 +2,14 @@
 //
 // A device is one installation that is logged in to the user's account, identified by its `peer_id`. An
 // access key is a group's credential for servers, and has no account. Other devices verify permissions
-// offline, so those that have not yet heard of a removal ("unaware") may still upload to the removed device.
+// offline, so those that have not yet heard of a removal ("unconfirmed") may still upload to the removed device.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { CopyField } from "/components.js";
 import { formatList, formatTime } from "/format.js";
 import { SecretDialog } from "/links.js";
-import { List, confirmAction, describeImpact, describeUnawarePeers, useActionWithOutcome } from "/lists.js";
+import { List, confirmAction, describeImpact, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
 import { useQuery } from "/queries.js";
 import { isAccessKey } from "/roles.js";
 
@@ -40,7 +40,7 @@ async function removeDevice({ peer_id }, name, showOutcome) {
     trackers.length > 0 &&
     `If it ran your tracker ${formatList(trackers, "or")}, a thief still controls the whole cluster. To regain control, ` +
       `run \`trimaran cluster remove ${node}\` on a device with another tracker, and then: trimaran cluster rotate-ca`;
-  return [...messages, describeUnawarePeers(followUp?.unaware, name), trackerWarning];
+  return [...messages, describeUnconfirmedPeers(followUp?.unconfirmed, name), trackerWarning];
 }
 
 function AddDeviceDialog({ me, onClose }) {

@@ -180,14 +180,14 @@ function Notes({ group, rows, problems }) {
   const waiting = [...rows.values()].filter((row) => row.is_source && !row.manifest_id);
   const note = ([name, problem]) => {
     const shared = shareRef({ group, name });
-    const dismiss = () => runSingleJob("Closing", { name }, () => callAction("page.dismiss", { shared }));
+    const dismiss = () => runSingleJob("Closing", { name }, () => callAction("ui.dismiss", { shared }));
     const accept = (event) => {
       // Ignore the second click of a double click, which could land on the next prompt.
       if (event.detail > 1) {
         return;
       }
       runSingleJob("Downloading", { name }, () =>
-        callAction("page.agree", { shared, consent: problem.consent }),
+        callAction("ui.agree", { shared, consent: problem.consent }),
       );
     };
     return html`<${ErrorNote} key=${`${name}/${problem.consent}`} error=${problem} onClose=${!problem.consent && dismiss}>

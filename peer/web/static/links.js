@@ -179,7 +179,7 @@ export function AccessKeys({ group: { name: group, changes } }) {
 /** Open the dialog that creates a public link to the current version of a share. */
 export function createPublicLink(file) {
   const create = ({ seconds }) =>
-    callAction("page.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
+    callAction("ui.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
       withHints({
         "not-shared-here": "Download the complete current version first.",
         "public-links-off": "The owner can enable them under People.",

@@ -89,19 +89,19 @@ export function confirmAction({ title, yes, text, impact, field }) {
 
 /**
  * Return a warning about the devices that have not learned of the removal of `removed`, or a falsy value if
- * there are none. `unaware` is falsy if the request for these devices failed.
+ * there are none. `unconfirmed` is falsy if the request for these devices failed.
  */
-export function describeUnawarePeers(unaware, removed) {
-  if (!unaware) {
+export function describeUnconfirmedPeers(unconfirmed, removed) {
+  if (!unconfirmed) {
     return "Could not check which devices have been notified of the removal.";
   }
-  if (!unaware.peers.length || !unaware.until) {
+  if (!unconfirmed.peers.length || !unconfirmed.until) {
     return false;
   }
-  const users = [...new Set(unaware.peers.map((peer) => peer.user))];
+  const users = [...new Set(unconfirmed.peers.map((peer) => peer.user))];
   return (
     `Devices of ${formatList(users)} have not been notified yet. They may send files to ${removed} ` +
-    `until they reach a tracker, or until ${formatTime(unaware.until)} at the latest.`
+    `until they reach a tracker, or until ${formatTime(unconfirmed.until)} at the latest.`
   );
 }
 

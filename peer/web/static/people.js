@@ -2,7 +2,7 @@
 // from the group's document, and arranges the sections for devices, invites, keys and public links.
 //
 // The checks here only decide which controls are shown; the trackers enforce the permissions. In the dry run
-// `groups.impact`, "kick" means removing a member, and the result's `links` counts invites. "Unaware" devices
+// `groups.impact`, "kick" means removing a member, and the result's `links` counts invites. "Unconfirmed" devices
 // have not yet heard of a removal, and may still upload to the removed member.
 
 import { html, useState } from "/preact.js";
@@ -10,7 +10,7 @@ import { callAction } from "/api.js";
 import { showPrompt, showToast } from "/components.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
 import { AccessKeys, Invites, PublicLinks } from "/links.js";
-import { List, confirmAction, describeImpact, describeUnawarePeers, useActionWithOutcome } from "/lists.js";
+import { List, confirmAction, describeImpact, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
 import { GroupDevices } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
 
@@ -105,8 +105,8 @@ function memberActions({ name: group, role, members }) {
         describeImpact("This revoked", { ...impact, links }),
       ];
       showOutcome(messages); // Show this now, because the next request takes a few seconds.
-      const unaware = await callAction("members.unconfirmed_peers", { group, user }).catch(() => null);
-      return [...messages, describeUnawarePeers(unaware, user)];
+      const unconfirmed = await callAction("members.unconfirmed_peers", { group, user }).catch(() => null);
+      return [...messages, describeUnconfirmedPeers(unconfirmed, user)];
     },
     async leave() {
       const impact = await dryRun("leave");

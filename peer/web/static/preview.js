@@ -17,7 +17,7 @@ const Placeholder = ({ children }) => html`<div class="sentence quiet" role="sta
 const Waiting = () => html`<${Placeholder}><span class="late">Fetching the preview…</span><//>`;
 
 /** Ask the daemon why a preview URL failed. Resolves to an error, or to null if it knows of none. */
-const fetchProblem = (address) => callAction("page.preview_problem", { address }).catch((error) => error);
+const fetchProblem = (address) => callAction("ui.preview_problem", { address }).catch((error) => error);
 
 /**
  * Requests a preview URL for `shared` (GROUP/NAME@VERSION[/PATH]), and shows the viewer for its media type.
@@ -31,7 +31,7 @@ export function Preview({ shared, name }) {
   useEffect(() => {
     const controller = new AbortController();
     const { signal } = controller;
-    callAction("page.preview", { shared }, { signal }).then(
+    callAction("ui.preview", { shared }, { signal }).then(
       (result) => {
         const hash = result.entry.file_hash;
         const key = `${hash}/${attempt}`;

@@ -3,7 +3,7 @@
 //
 // A replica is a device that stores the group's files and their history. It `counts` towards redundancy once
 // an admin has `accepted` it, unless it is banned, cannot log in or has been offline for a day. A rollout
-// lists the syncing devices (`followers`). In the dry run `groups.impact`, "unkeep" means removing a replica.
+// lists the syncing devices (`followers`). In the dry run `groups.impact`, "remove-replica" means removing a replica.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -30,7 +30,7 @@ async function approveReplica(group, name, device = name) {
 async function removeReplica(group, replica) {
   const impact = await callAction("groups.impact", {
     group,
-    act: "unkeep",
+    act: "remove-replica",
     whom: replica?.peer_id ?? "",
   });
   const name = replica ? nameOf(replica) : "This device";

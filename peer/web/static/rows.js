@@ -134,7 +134,7 @@ export const escapePattern = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
 export const patternOf = (entry) => `/${escapePattern(entry.path)}${entry.kind === "folder" ? "/**" : ""}`;
 
 /** Queue a download of the files that match `only`, or of the whole share if it is empty. */
-export const startDownload = (file, only = []) => callAction("page.get", { shared: shareRef(file), only });
+export const startDownload = (file, only = []) => callAction("ui.get", { shared: shareRef(file), only });
 
 export const removeShare = (file) => callAction("client.rm", { shared: shareRef(file) });
 

@@ -84,7 +84,7 @@ export async function uploadAndShare(target, picked) {
       throw cannotReplaceError(target, file.name);
     }
     const path = await uploadFile(group, file, onProgress);
-    await callAction("page.share_spooled", {
+    await callAction("ui.share_spooled", {
       group,
       name: file.name,
       path,
@@ -101,7 +101,7 @@ export async function sharePath(target, { path, name, watch }) {
   const group = target.group.name;
   // A working copy can have a different name than its share, for example after a rename.
   const isResolved = await runSingleJob("Reading", { name }, async () => {
-    name = await callAction("page.name_for", { group, path });
+    name = await callAction("ui.name_for", { group, path });
   });
   if (!isResolved) {
     return;
@@ -199,7 +199,7 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
   const list = useRef();
   useEffect(() => {
     let isWanted = true;
-    callAction("page.list_local", { ...query, with_files: Boolean(isForSharing) }).then(
+    callAction("ui.list_local", { ...query, with_files: Boolean(isForSharing) }).then(
       (result) => {
         if (!isWanted) {
           return;

@@ -25,7 +25,7 @@ export const itemOfShare = (file) => ({
   where: [],
 });
 
-/** Convert a `page.browse` result to items. `where` omits the first `hiddenLevels` folders of each path. */
+/** Convert a `ui.browse` result to items. `where` omits the first `hiddenLevels` folders of each path. */
 function itemsOfListing(file, { entries, marks }, hiddenLevels) {
   return entries.map((entry, index) => {
     const path = [file.name, ...entry.path.split("/")];
@@ -97,7 +97,7 @@ export function useFolder(file, path, search, order, revision) {
     const { signal } = cache.stop;
     try {
       const listing = await callAction(
-        "page.browse",
+        "ui.browse",
         { ...query, offset: page * PAGE_ROWS, limit: PAGE_ROWS },
         { signal, onFetching },
       );
@@ -186,7 +186,7 @@ export function useSearch(folders, search, canBeRead, revisionOf) {
         // Do not retry, because a slow folder would delay the others.
         const listing =
           canBeRead(file) &&
-          (await callAction("page.browse", query, { signal, isOnce: true }).catch(() => null));
+          (await callAction("ui.browse", query, { signal, isOnce: true }).catch(() => null));
         if (signal.aborted) {
           return;
         }

@@ -54,7 +54,7 @@ const reveal = (action, args) =>
 
 /** Reveal the local copy of the share `name` in `group`. `path` is relative to the share. */
 export const showInFolder = (group, name, path) =>
-  reveal("page.show_in_folder", { group, name, path: path || "" });
+  reveal("ui.show_in_folder", { group, name, path: path || "" });
 
 export const Trash = ({ group }) =>
   html`<${LocalTrash} group=${group.name}/><${RemovedShares} group=${group}/>`;
@@ -63,11 +63,11 @@ export const Trash = ({ group }) =>
 function LocalTrash({ group }) {
   const [search, setSearch] = useState("");
   const [busy, error, run, clearError] = useAction();
-  const { data: found, error: loadError } = useQuery("page.trash", { group, search }, busy);
+  const { data: found, error: loadError } = useQuery("ui.trash", { group, search }, busy);
   const restore = ({ id, path }) =>
     run(async () => {
       try {
-        showToast(`Restored: ${(await callAction("page.restore", { id })).path}`);
+        showToast(`Restored: ${(await callAction("ui.restore", { id })).path}`);
       } catch (failure) {
         if (failure.code !== "target-exists") {
           throw failure;
@@ -77,7 +77,7 @@ function LocalTrash({ group }) {
         if (!(await showPrompt({ title, text, yes: "Restore into a new folder" }))) {
           return;
         }
-        const restored = await callAction("page.restore", { id, beside: true });
+        const restored = await callAction("ui.restore", { id, beside: true });
         showMessage(
           "Restored",
           html`<p>The file was restored to:</p><${CopyField} text=${restored.stored_at} label="Path"/>`,
@@ -104,7 +104,7 @@ function LocalTrash({ group }) {
       <td class="number"><button class="small" disabled=${busy} aria-label=${`Restore ${relativePath(row)}`}
           onClick=${() => restore(row)}>Restore</button>
         <${Menu} label=${`Actions for ${relativePath(row)}`}
-          items=${[{ text: "Show in folder", onClick: () => reveal("page.show_trashed", { id: row.id }) }]}/></td></tr>`,
+          items=${[{ text: "Show in folder", onClick: () => reveal("ui.show_trashed", { id: row.id }) }]}/></td></tr>`,
       )}</tbody></table>`
     }
     ${
@@ -195,9 +195,9 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
     setDone(true);
     showToast(message);
   };
-  const settle = (keep, message) => resolve("page.settle", { group, name, path, keep }, message);
+  const settle = (keep, message) => resolve("ui.settle", { group, name, path, keep }, message);
   // The download lists the affected files and asks for confirmation.
-  const replace = () => run(() => callAction("page.get_instead", { shared }));
+  const replace = () => run(() => callAction("ui.get_instead", { shared }));
   const button = (text, onClick) => {
     return html`<button class="small" disabled=${busy || isDone} aria-label=${`${text}: ${path}`}
     onClick=${onClick}>${text}</button>`;

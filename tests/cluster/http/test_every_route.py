@@ -155,7 +155,7 @@ SAMPLES: dict[str, Sample] = {
     "lift_ban": Sample(f"/v1/groups/boats/bans/{ANNAS}"),
     "issue_token": Sample("/v1/groups/boats/tokens", {"peer_id": BENS}),
     "list_revocations": Sample("/v1/groups/boats/revocations"),
-    "list_unaware_peers": Sample("/v1/groups/boats/members/carl/unaware-peers"),
+    "list_unconfirmed_peers": Sample("/v1/groups/boats/members/carl/unconfirmed-peers"),
     "acknowledge_revocations": Sample(f"/v1/peers/{ANNAS}/heard", {"epoch": 1}),
     "list_signing_keys": Sample("/v1/keys", outsider_status=200),
     "list_peers": Sample("/v1/peers", outsider_status=200),
@@ -368,7 +368,7 @@ USER_ONLY_ROUTES = """
     reject_request create_invite list_invites revoke_invite
     enter_group group_log remove_file rename_file
     remove_version put_replica accept_replica remove_replica list_assignments change_claims restore_file purge_file
-    lift_ban list_unaware_peers remove_peer
+    lift_ban list_unconfirmed_peers remove_peer
 """
 
 

@@ -22,7 +22,7 @@ FILES = "/v1/groups/boats/files"
 # These routes need no pagination, because a limit in the state or the handler keeps their lists short.
 SHORT_LISTS = {
     *("status", "list_nodes", "list_operators", "list_signing_keys"),
-    *("list_replicas", "list_unaware_peers"),
+    *("list_replicas", "list_unconfirmed_peers"),
     *("show_rollout", "show_risk", "count_last_copies", "show_swarm"),
 }
 

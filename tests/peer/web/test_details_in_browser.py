@@ -144,7 +144,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
         "script.mp4": "text=cannot play this file",
     }.items():
         await close(page)
-        async with page.expect_response("**/page.preview") as granted:
+        async with page.expect_response("**/ui.preview") as granted:
             shown = await open_details(page, name)
         address = (await (await granted.value).json())["result"]["address"]
         await shown.locator(selector).wait_for()

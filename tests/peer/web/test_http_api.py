@@ -152,11 +152,11 @@ async def test_a_download_extends_a_paused_download(
     async def is_running() -> bool:
         return [row.state for row in await ben.transfers.list()] == ["downloading"]
 
-    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": ["/a"]})
+    await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/shoot", "only": ["/a"]})
     await until(is_running)
     await ben.transfers.pause("boats/shoot")
     for pattern in ("/b", "/c"):
-        await page.ask("POST", "/api/do/page.get", json={"shared": "boats/shoot", "only": [pattern]})
+        await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/shoot", "only": [pattern]})
     await ben.limit(download=0)
     await until((home_folder / "Trimaran/boats/shoot/c").exists)
     assert {file.name for file in (home_folder / "Trimaran/boats/shoot").iterdir()} == set("abc")
@@ -272,9 +272,9 @@ async def test_invalid_arguments_are_rejected(ana: Device, http: aiohttp.ClientS
     page = WebUiClient(http, await ana.ui())
     await page.enter()
     for action, body in (
-        ("page.get", b"[]"),
-        ("page.get", b"{"),
-        ("page.get", b"{}"),
+        ("ui.get", b"[]"),
+        ("ui.get", b"{"),
+        ("ui.get", b"{}"),
         ("client.limits", b'{"up_bytes_per_second": "3"}'),
         ("client.share", b'{"path": 3, "group": "boats"}'),
         ("client.share", b'{"path": "/", "on_progress": 1}'),
@@ -295,12 +295,12 @@ async def test_a_reused_name_does_not_overwrite_the_copy_of_a_removed_share(
     await ana.until_cached("project", seeder=mal)
     page = WebUiClient(http, await ana.ui())
     await page.enter()
-    await page.ask("POST", "/api/do/page.get", json={"shared": "boats/project"})
+    await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/project"})
     await until((home_folder / "Trimaran/boats/project").exists, 30)
     assert own.read_text() == "ana's"
 
 
-@pytest.mark.parametrize("action", ["page.get", "page.get_instead"])
+@pytest.mark.parametrize("action", ["ui.get", "ui.get_instead"])
 async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     ana: Device, devices: Devices, http: aiohttp.ClientSession, tmp_path: Path, action: str
 ) -> None:
@@ -327,11 +327,11 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
         return {file.name: file.read_text() for file in own.iterdir()}
 
     await publish({"a": "1"})
-    if action == "page.get":
+    if action == "ui.get":
         await ana.get("boats/tool", own.parent)
     write(own, mine := {"a": "1", "notes": "mine"})
     await publish({"a": "22", "notes": "mal's"})
-    if action == "page.get_instead":
+    if action == "ui.get_instead":
         await ana.sync.add("boats", own.parent)
         await page.document(
             "followed/boats",
@@ -342,15 +342,15 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     assert "Yours: 'notes'" in str(first["details"])
 
     await publish({".envrc": "evil"})
-    assert await run_download(2, "page.agree", consent=first["consent"]) == mine
+    assert await run_download(2, "ui.agree", consent=first["consent"]) == mine
     second = await page.document("problem/boats/tool")
     assert "Unsafe: '.envrc'" in str(second["details"])
-    assert (await run_download(3, "page.agree", consent=second["consent"]))[".envrc"] == "evil"
+    assert (await run_download(3, "ui.agree", consent=second["consent"]))[".envrc"] == "evil"
     await publish({".envrc": "worse"})
     assert (await ana.get("boats/tool", own.parent, replace=True)).unsafe_paths == [".envrc"], (
         "the command line reports it too"
     )
-    assert (await page.ask("POST", "/api/do/page.get", json={"shared": "boats/tool", "replace": True}))[
+    assert (await page.ask("POST", "/api/do/ui.get", json={"shared": "boats/tool", "replace": True}))[
         0
     ] == 400
 

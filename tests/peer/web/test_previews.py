@@ -37,7 +37,7 @@ class Page:
         return body["result"] if response.ok else body["error"]["code"]
 
     async def address(self, shared: str) -> str:
-        return str((await self.do("page.preview", shared=shared))["address"])
+        return str((await self.do("ui.preview", shared=shared))["address"])
 
     async def get(self, address: str, **headers: str) -> tuple[int, Any, bytes]:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -92,7 +92,7 @@ async def test_a_preview_url_serves_one_file_with_safe_headers(
         assert (await page.get(film, **other))[0] == 403
     assert (await page.get("/api/events", Authorization=f"Bearer {film.rpartition('/')[2]}"))[0] == 401
     assert (await page.get(film[:-1]))[0] == 404
-    assert await page.do("page.preview", shared="boats/all") == "usage"
+    assert await page.do("ui.preview", shared="boats/all") == "usage"
 
     script = await page.address("boats/all/a.js")
     with monkeypatch.context() as patch:
@@ -132,7 +132,7 @@ async def test_a_disconnect_stops_the_read_and_a_failure_aborts_the_response(
         fails.set()
         with pytest.raises(aiohttp.ClientPayloadError):
             await response.read()
-    assert (await page.do("page.preview_problem", address=address))["code"] == "no-peers"
+    assert (await page.do("ui.preview_problem", address=address))["code"] == "no-peers"
 
     fails.clear()
     with monkeypatch.context() as patch:
@@ -140,7 +140,7 @@ async def test_a_disconnect_stops_the_read_and_a_failure_aborts_the_response(
         async with page.http.get(page.site + address) as response:
             with pytest.raises(aiohttp.ClientPayloadError):
                 await response.read()
-    assert (await page.do("page.preview_problem", address=address))["code"] == "too-slow"
+    assert (await page.do("ui.preview_problem", address=address))["code"] == "too-slow"
 
     async with page.http.get(page.site + address) as response:
         monkeypatch.setattr(access, "TOKENS_MAX", 1)
@@ -171,15 +171,15 @@ async def test_show_in_folder_stays_in_working_copies_and_opens_no_shared_file(
     monkeypatch.setenv("DISPLAY", ":9")
     await page.enter(ana)
     for path in ("..", "../bin", "/etc", "out", "out/passwd", "none", "a\0"):
-        assert await page.do("page.show_in_folder", group="boats", name="x.app", path=path) == "not-here"
-    for action in ("page.show_trashed", "page.restore"):
+        assert await page.do("ui.show_in_folder", group="boats", name="x.app", path=path) == "not-here"
+    for action in ("ui.show_trashed", "ui.restore"):
         assert await page.do(action, id=str(folder)) == "not-in-trash"
     assert (
-        await page.do("page.settle", group="boats", name="x.app", path="x.app", keep="group") == "no-conflict"
+        await page.do("ui.settle", group="boats", name="x.app", path="x.app", keep="group") == "no-conflict"
     )
-    assert await page.do("page.get_instead", shared="boats/x.app") == "no-conflict"
+    assert await page.do("ui.get_instead", shared="boats/x.app") == "no-conflict"
     assert not log.exists()
-    shown = await page.do("page.show_in_folder", group="boats", name="x.app", path="a,b.desktop")
+    shown = await page.do("ui.show_in_folder", group="boats", name="x.app", path="a,b.desktop")
     assert shown == {"path": str(folder / "a,b.desktop"), "is_shown": True}
     selected, opened = log.read_text().splitlines()
     assert selected.endswith(f"ShowItems array:string:{folder.as_uri()}/a%2Cb.desktop string:")

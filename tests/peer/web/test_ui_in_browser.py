@@ -33,7 +33,7 @@ RECORD_LONGEST_TASK = """() => {
 }"""
 CALL_DURING_SLOW_REQUESTS = """async () => {
     const { callAction } = await import("/api.js"), stop = new AbortController(), question = { shared: "boats/many", search: "slow" };
-    for (let count = 0; count < 8; count += 1) callAction("page.browse", question, { signal: stop.signal }).catch(() => {});
+    for (let count = 0; count < 8; count += 1) callAction("ui.browse", question, { signal: stop.signal }).catch(() => {});
     await new Promise((resolve) => setTimeout(resolve)); // Let the slow requests start first.
     await callAction("files.deleted", { group: "boats" });
     stop.abort();
@@ -389,9 +389,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     page = await browser.open(await ana.ui())
     await page.evaluate(RECORD_LONGEST_TASK)
     responses: list[Any] = []
-    page.on(
-        "response", lambda response: responses.append(response) if "page.browse" in response.url else None
-    )
+    page.on("response", lambda response: responses.append(response) if "ui.browse" in response.url else None)
 
     await page.get_by_label("Search", exact=True).fill("f0")
     await page.get_by_text("Could not search: many").wait_for()
@@ -407,8 +405,8 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     await page.get_by_label("Select all").click()
     await page.get_by_label("Select f050005.jpg").click()
     await page.get_by_text("99,999 selected").wait_for()
-    await page.route("**/page.get", lambda route: route.fulfill(json={"result": None}))
-    async with page.expect_request("**/page.get") as sent:
+    await page.route("**/ui.get", lambda route: route.fulfill(json={"result": None}))
+    async with page.expect_request("**/ui.get") as sent:
         await button(page, "Download").click()
     assert (await sent.value).post_data_json["only"] == ["/**", "!/f050005.jpg"]
 

@@ -105,7 +105,7 @@ async def test_a_shared_file_is_updated_only_in_a_safe_location(
     await devices.promote("ben")
     (tmp_path / "file").write_text("payload")
     await ben.share(tmp_path / "file", "boats", replace=True)
-    await error_code(web_ui, "page.get", shared="boats/file")
+    await error_code(web_ui, "ui.get", shared="boats/file")
     await web_ui.document("gets/boats/file")
     assert source.read_text() == ("payload" if is_allowed else "harmless")
 
@@ -129,10 +129,10 @@ async def test_the_trash_is_not_restored_to_an_unsafe_location(
         await ben.share(tmp_path / "tool", "boats", replace=True)
         await ana.get("boats/tool", home_folder / "bin", replace=True)
     (home_folder / "bin/tool").unlink()
-    _, response = await web_ui.ask("POST", "/api/do/page.trash", json={"group": "boats"})
+    _, response = await web_ui.ask("POST", "/api/do/ui.trash", json={"group": "boats"})
     (row,) = response["result"]["rows"]
     for beside in (False, True):
-        assert await error_code(web_ui, "page.restore", id=row["id"], beside=beside) == REJECTED
+        assert await error_code(web_ui, "ui.restore", id=row["id"], beside=beside) == REJECTED
 
 
 async def test_an_upload_is_not_saved_in_an_unsafe_location(web_ui: WebUiClient, home_folder: Path) -> None:
@@ -154,8 +154,8 @@ async def test_a_symbolic_link_is_restored_from_the_trash(
     (target / "site/index").unlink()
     (target / "site/index").symlink_to("elsewhere")
     await ana.get("boats/site", target, replace=True)
-    _, response = await web_ui.ask("POST", "/api/do/page.trash", json={"group": "boats"})
+    _, response = await web_ui.ask("POST", "/api/do/ui.trash", json={"group": "boats"})
     (row,) = response["result"]["rows"]
-    status, _ = await web_ui.ask("POST", "/api/do/page.restore", json={"id": row["id"], "beside": True})
+    status, _ = await web_ui.ask("POST", "/api/do/ui.restore", json={"id": row["id"], "beside": True})
     assert status == 200
     assert any(path.is_symlink() for path in target.glob("restored-*/**/*"))

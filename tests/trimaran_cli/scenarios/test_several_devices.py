@@ -146,7 +146,7 @@ def test_device_password_cannot_replace_a_user_chosen_one(ana: Person, device: D
 
     async def take_over(at: TrackerClient) -> None:
         grant = t.DeviceGrantBody(peer_id=peer_id)
-        await at.as_session(session).create_invite(grant, "0" * 64, load_saved_password="not the password")
+        await at.as_session(session).create_invite(grant, "0" * 64, saved_password="not the password")
         await at.as_session(session).change_password(own, "chosen by a thief")
 
     with pytest.raises(ApiProblem, match="current password is wrong"):

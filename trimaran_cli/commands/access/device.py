@@ -2,7 +2,7 @@
 
 A device is one home (a state directory with its own key) that is logged in to an account, and its peer id is
 derived from that key. The trackers remove a device at once, but other peers check permissions offline, and
-may serve the device until they hear of the removal. `unaware` lists those unconfirmed peers. A tracker is a
+may serve the device until they hear of the removal. `unconfirmed` lists those unconfirmed peers. A tracker is a
 server of the cluster that stores accounts and groups, and may itself run on a user's device.
 
 The docstrings of the commands are their `--help` text.
@@ -89,12 +89,12 @@ def remove(
         with suppress(TrimaranError):  # The device is removed even if these checks fail.
             added = _possibly_added_by(removed, client.devices.list()) if removed else None
             after = client.devices.residual_access()
-    unaware, trackers = (after.unaware, after.trackers) if after else (None, None)
+    unconfirmed, trackers = (after.unconfirmed, after.trackers) if after else (None, None)
     out.result(
-        {"revision": done.revision, "unaware": unaware, "trackers": trackers, "added": added},
+        {"revision": done.revision, "unconfirmed": unconfirmed, "trackers": trackers, "added": added},
         f"Removed the device {device}.",
     )
-    note_unconfirmed_peers(out, unaware, device)
+    note_unconfirmed_peers(out, unconfirmed, device)
     if added is None:
         out.note(
             f"Devices that {device} added still have access. To list them: {command_line('device list')}"

@@ -2,7 +2,7 @@
 
 The tracker cluster stores the members and enforces their roles, so these commands check no permissions. Peers
 verify each other's tokens (signed, expiring proofs of membership) offline, so a peer may serve a removed
-member until it hears of the removal. The JSON field `unaware` lists those unconfirmed peers.
+member until it hears of the removal. The JSON field `unconfirmed` lists those unconfirmed peers.
 
 `dry_run` asks what a change would revoke, and `revoking_keys` confirms it. Access keys are the secrets with
 which servers use a group without an account. An operator administers the cluster with a client certificate,
@@ -124,7 +124,9 @@ def remove(
         unconfirmed = None  # None means unknown.
         with suppress(TrimaranError):  # The member is removed even if this check fails.
             unconfirmed = client.members.unconfirmed_peers(group, user)
-        out.result({"revision": removal.revision, "unaware": unconfirmed}, f"Removed {user} from {group}.")
+        out.result(
+            {"revision": removal.revision, "unconfirmed": unconfirmed}, f"Removed {user} from {group}."
+        )
         note_unconfirmed_peers(out, unconfirmed, user)
         if removal.invites_revoked:
             invites = format_count(removal.invites_revoked, "invite")

@@ -67,13 +67,13 @@ def revoking_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: st
         out.note(f"Disconnected {format_count(online, 'device')}, which `rollout` no longer counts.")
 
 
-def note_unconfirmed_peers(out: Output, unaware: UnconfirmedPeers | None, removed: str) -> None:
-    """Warn about the devices that may still serve a removed member or device. `unaware` is None if that is unknown."""
-    if unaware is None:
+def note_unconfirmed_peers(out: Output, unconfirmed: UnconfirmedPeers | None, removed: str) -> None:
+    """Warn about the devices that may still serve a removed member or device. `unconfirmed` is None if that is unknown."""
+    if unconfirmed is None:
         out.note("Could not check which devices have confirmed the removal.")
-    elif unaware.peers and unaware.until:
-        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
+    elif unconfirmed.peers and unconfirmed.until:
+        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unconfirmed.peers], shown=10)
         out.note(
             f"These devices have not confirmed the removal: {names}. They may send files to {removed} until they "
-            f"reach a tracker, or at the latest until {format_time(unaware.until)}."
+            f"reach a tracker, or at the latest until {format_time(unconfirmed.until)}."
         )

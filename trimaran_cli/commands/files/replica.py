@@ -3,7 +3,7 @@
 The trackers (the servers with the group's metadata) assign shares to replicas, and the daemon on each device
 downloads them. A replica `counts` towards redundancy only while it is approved (`accepted`), recently online
 and not banned. In a `LocalReplica`, `coming` counts pending shares, and `forgotten` lists orphaned versions,
-which the trackers lost in a restore. "unkeep" is the dry run's name for removing a replica.
+which the trackers lost in a restore. "remove-replica" is the dry run's name for removing a replica.
 
 The docstrings of the commands are their `--help` text.
 """
@@ -89,7 +89,7 @@ def remove(
     """
     out, name = Output.of(common), device or "this device"
     with CommandClient(common) as client:
-        impact = dry_run(out, lambda: client.groups.impact(group, "unkeep", device or ""), yes=True)
+        impact = dry_run(out, lambda: client.groups.impact(group, "remove-replica", device or ""), yes=True)
         if impact.last_copies:
             confirm(f"Remove the replica of {group} on {name}?", yes=yes)
         client.replicas.remove(group, device)
