@@ -149,7 +149,10 @@ class Exchange:
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=SILENCE_SECONDS)
         try:
             async with self.http.get(
-                URL(url + request.path, encoded=True), headers=request.headers(), timeout=timeout
+                URL(url + request.path, encoded=True),
+                headers=request.headers(),
+                timeout=timeout,
+                allow_redirects=False,
             ) as response:
                 if response.status != 200:
                     return _classify_response(
