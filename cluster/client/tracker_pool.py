@@ -23,7 +23,7 @@ from yarl import URL
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import Status, StatusResponse, WatchMessage
 from cluster.client.candidates import Candidates
-from cluster.client.errors import ApiProblem, TrackerError, Unavailable
+from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
 from cluster.client.failover import Failover
 from cluster.client.http_exchange import (
     Exchange,
@@ -168,6 +168,10 @@ class TrackerPool:
         result = await self._exchange.perform(
             url, request, connect_seconds=deadline_seconds, total_seconds=deadline_seconds
         )
+        if isinstance(result, Failed) and result.is_indefinite and request.route.method != "GET":
+            raise UnknownOutcome(
+                f"{url}: {result.message}", hint="check whether it took effect before you retry"
+            )
         if isinstance(result, Failed):
             raise Unavailable(f"{url}: {result.message}", code=result.code, hint=result.hint)
         if isinstance(result, Rejected):
