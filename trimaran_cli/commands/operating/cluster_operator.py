@@ -120,7 +120,7 @@ async def revoke(
         found = [
             row
             for row in (await client.list_operators()).operators
-            if not row.revoked_at_ms and (row.name == name or row.key.startswith(name))
+            if not row.revoked_at_ms and (row.name == name or (name and row.key.startswith(name)))
         ]
         if len(found) != 1:
             problem = "Several operators have" if found else "No operator has"
