@@ -125,13 +125,15 @@ async def redeem_device_invite(service: Service, request: Request, args: t.Redee
     secret_hash = hash_of(body.secret)
     await service.barrier()
     # An unknown invite is still proposed: the rule rejects it, unless the request is a retry whose result is
-    # in the idempotency cache.
+    # in the idempotency cache. Such a command names no peer, in case the invite is created in the meantime.
+    proven_peer_id = ""
     if secret_hash in service.machine.state.invites_of(DeviceGrant, body.user):
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)
+        proven_peer_id = body.peer_id
     expiries_ms = last_session_expiry_ms(service, body.user), service.token_expiry_ms()
     command = RedeemDeviceInvite(
-        body.user, secret_hash, body.peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
+        body.user, secret_hash, proven_peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
     )
     request_hash = request.request_hash({"secret": secret_hash})
     outcome = await service.write(

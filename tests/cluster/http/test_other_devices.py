@@ -11,6 +11,7 @@ import pytest
 from cluster.api.invite_links import hash_of, new_secret
 from cluster.api.routes import ROUTES
 from state_machine import commands as c
+from state_machine.schema.invites import DeviceGrant
 from testkit.invites import device_invite
 from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, running
 
@@ -83,3 +84,24 @@ async def test_a_session_acts_only_as_its_own_device(trackers: Trackers) -> None
         if name != "relay_peer":  # The relay's response never ends.
             for own, session in sessions.items():
                 assert (await call(trackers, name, own, session)).status == 200, (name, own)
+
+
+async def test_an_invite_created_during_its_redemption_does_not_skip_the_proof_of_the_key(
+    trackers: Trackers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await trackers.peer("first", await trackers.user("mal"))
+    service, secret = trackers[0].service, new_secret()
+    write = service.write
+
+    async def create_invite_and_write(*arguments: Any, **options: Any) -> Any:
+        monkeypatch.undo()
+        await service.write_idempotent(
+            device_invite(peer_id("first"), hash_of(secret), 1 << 60, False, False, "mal", 1)
+        )
+        return await write(*arguments, **options)
+
+    monkeypatch.setattr(service, "write", create_invite_and_write)
+    body = {"user": "mal", "secret": secret, "peer_id": peer_id("victim"), "name": "victim"}
+    await trackers.call("POST", "/v1/peers", body=body | {"csr_pem": "", "password_hash": "0" * 64})
+    assert hash_of(secret) in service.machine.state.invites_of(DeviceGrant, "mal")
+    assert peer_id("victim") not in service.machine.state.peers
