@@ -9,7 +9,13 @@ import { callAction } from "/api.js";
 import { CopyField } from "/components.js";
 import { formatList, formatTime } from "/format.js";
 import { SecretDialog } from "/links.js";
-import { List, confirmAction, describeImpact, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
+import {
+  List,
+  confirmAction,
+  describeImpact,
+  describeUnconfirmedPeers,
+  useActionWithOutcome,
+} from "/lists.js";
 import { useQuery } from "/queries.js";
 import { isAccessKey } from "/roles.js";
 

@@ -10,7 +10,13 @@ import { callAction } from "/api.js";
 import { showPrompt, showToast } from "/components.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
 import { AccessKeys, Invites, PublicLinks } from "/links.js";
-import { List, confirmAction, describeImpact, describeUnconfirmedPeers, useActionWithOutcome } from "/lists.js";
+import {
+  List,
+  confirmAction,
+  describeImpact,
+  describeUnconfirmedPeers,
+  useActionWithOutcome,
+} from "/lists.js";
 import { GroupDevices } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
 
