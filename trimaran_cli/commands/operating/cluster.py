@@ -22,7 +22,7 @@ from cyclopts import App, Parameter
 
 from cluster.api.invite_links import pin_of
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError, Unavailable
+from cluster.client.errors import TrackerError, Unavailable, UnknownOutcome
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, SUFFIX, remove_older, save_snapshot
 from cluster.node.recovery.saved_state import read_snapshot, snapshot_summary
@@ -341,7 +341,7 @@ async def rotate_ca(
                 out.note(f"{node.id} has certificates from the new CA.")
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=True)
-        except Unavailable as error:
+        except (Unavailable, UnknownOutcome) as error:
             raise UnfinishedError(
                 f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
                 code="rotation-unfinished",
