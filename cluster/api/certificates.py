@@ -7,6 +7,9 @@ A certificate identifies its holder by a URI in the subject alternative name: `t
 `trimaran:operator:<name>` or `trimaran:peer:<peer_id>`. A peer id is the SHA-256 of the key's
 SubjectPublicKeyInfo in base32 (RFC 4648, lower case, no padding). Because the id is derived from the key, not
 even a CA can assign one peer's id to another key.
+
+A node is one tracker server, an operator is an administrator of the tracker cluster, and a peer is a user's
+file-sharing process. Each node has a peer CA, an intermediate CA with which it certifies peers.
 """
 
 from __future__ import annotations
@@ -115,7 +118,7 @@ def make_request(key: ec.EllipticCurvePrivateKey, common_name: str) -> str:
 
 
 def peer_request(key: ec.EllipticCurvePrivateKey) -> str:
-    """Return a peer's CSR, for `PeerBody.csr_pem`."""
+    """Return a peer's CSR, for `PutPeer.csr_pem`."""
     return make_request(key, peer_id_of_key(key.public_key()))
 
 

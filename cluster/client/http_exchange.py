@@ -5,6 +5,10 @@
 * `Failed`: this tracker could not serve the request, but another tracker might.
 
 `Failover` makes one exchange for each attempt.
+
+Trackers are the servers of a Raft cluster, and a session is a user's bearer token for them. A failure must be
+marked `is_indefinite` unless the request certainly had no effect, because callers report the other case to
+the user as "nothing was done".
 """
 
 from __future__ import annotations
@@ -145,7 +149,10 @@ class Exchange:
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS, sock_read=SILENCE_SECONDS)
         try:
             async with self.http.get(
-                URL(url + request.path, encoded=True), headers=request.headers(), timeout=timeout
+                URL(url + request.path, encoded=True),
+                headers=request.headers(),
+                timeout=timeout,
+                allow_redirects=False,
             ) as response:
                 if response.status != 200:
                     return _classify_response(

@@ -3,6 +3,9 @@
 A joining device does not trust the cluster yet, so the request uses unverified TLS and contains no secrets. A
 man in the middle can return the genuine certificate, but cannot serve the later requests, which are verified
 against it.
+
+An invite link carries the URLs of the cluster's trackers, a secret, and the pin: a hash of the CA's public
+key.
 """
 
 from __future__ import annotations
@@ -67,6 +70,8 @@ async def fetch_ca(link: InviteLink) -> bytes:
             f"{link.tracker} does not answer",
             hint="Are you in the same network as the person who sent the link?",
         ) from error
+    if response.status == 429 or response.status >= 500:
+        raise Unavailable(f"{link.tracker} is busy or not ready", hint="Try again in a minute.")
     try:
         if response.status == 200 and pin_of(pem) == link.pin:
             # The pin covers only the first certificate, so any others are dropped.

@@ -4,6 +4,11 @@
 method that is marked for the web UI, or a handler that only the web UI has. This layer also enforces the
 limits of a web UI token: it cannot configure shell commands or mirrors, add a tracker, or write to an
 unsafe location.
+
+The web UI *token* is the browser tab's bearer token. It is easier to steal than access to the control socket,
+and `dispatch` itself restricts nothing, so every limit must be checked here first. Actions named `page.*`
+exist only in the web UI. `shared` is `GROUP/NAME`, a file or folder in a group. A *mirror* is a synced folder
+in which local changes go to the trash, and a tracker invite would make this device a node of the cluster.
 """
 
 from __future__ import annotations
@@ -98,44 +103,44 @@ class Actions:
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
         match action:
-            case "page.get":
+            case "ui.get":
                 return await self._downloads.start(_parse(arguments, Get))
-            case "page.agree":
+            case "ui.agree":
                 return await self._downloads.agree(_parse(arguments, Agree))
-            case "page.browse":
+            case "ui.browse":
                 return await browsing.list_shared(self._host, _parse(arguments, browsing.BrowseArguments))
             case "client.diff":
                 return await browsing.diff(self._host, _parse(arguments, browsing.DiffArguments))
             case "files.stat":
                 return await browsing.stat(self._host, _parse(arguments, FileArguments).shared)
-            case "page.list_local":
+            case "ui.list_local":
                 return await asyncio.to_thread(
                     browsing.list_local, _parse(arguments, browsing.LocalArguments)
                 )
-            case "page.name_for":
+            case "ui.name_for":
                 chosen = _parse(arguments, ShareArguments)
                 return await working_copies.name_for(self._host, chosen.group, Path(chosen.path))
-            case "page.share_spooled":
+            case "ui.share_spooled":
                 return await self._share_spooled(_parse(arguments, CopyArguments))
-            case "page.public_link":
+            case "ui.public_link":
                 # The RPC method can also write a torrent file, so its arguments are limited.
                 link = msgspec.structs.asdict(_parse(arguments, LinkArguments))
                 return await dispatch(self._host, "links.create", link, lambda callback, value: None)
-            case "page.dismiss":
+            case "ui.dismiss":
                 return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
-            case "page.open_cluster":
+            case "ui.open_cluster":
                 return await self._other_clusters.open_page(_parse(arguments, ClusterArguments).home)
-            case "page.preview":
+            case "ui.preview":
                 return await self._previews.grant(_parse(arguments, FileArguments).shared, token)
-            case "page.preview_problem":
+            case "ui.preview_problem":
                 return self._previews.problem(_parse(arguments, AddressArguments).address)
-            case "page.get_instead":
+            case "ui.get_instead":
                 get = _parse(arguments, Get)
                 return await self._downloads.start(get, await self._local.folder_to_replace_in(get.shared))
             case "transfers.cancel":
                 return await self._downloads.cancel(_parse(arguments, FileArguments).shared)
             case "client.join":
-                _reject_tracker_link(_parse(arguments.get("link"), str))
+                _reject_tracker_invite(_parse(arguments.get("link"), str))
                 report = await self._call_rpc(action, arguments)
                 await self._other_clusters.read()
                 return report
@@ -215,7 +220,7 @@ class Actions:
             raise
 
 
-def _reject_tracker_link(link: str) -> None:
+def _reject_tracker_invite(link: str) -> None:
     with suppress(LinkError):  # `join` reports a malformed invite.
         if parse_link(link).type == "tracker":
             raise usage_error(

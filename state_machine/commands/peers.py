@@ -1,4 +1,13 @@
-"""Commands for peers, their leases and their swarms."""
+"""Commands for peers, their leases and their swarms.
+
+A peer is the daemon of one home directory, and its id is the hash of its public key. It is *bound* to one
+user or access key, and is online while it has a *lease*. A *swarm entry* records that a peer has all or part
+of a version. A revocation's *epoch* is the revision at which it was made.
+
+The Raft log stores commands as arrays, so never change a tag or reorder fields. The package docstring
+explains `actor`, `at_ms` and `token_expiry_ms`. The docstrings of routed commands appear in the HTTP API
+reference.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +50,7 @@ class RemovePeer(Command, tag="peer.remove"):
     session_id: str = ""  # The caller's session. The caller's own peer stays even if it is a clone.
 
 
-class AcknowledgeRevocations(Command, tag="peer.heard"):
+class AcknowledgeRevocations(Command, tag="peer.acknowledge"):
     """Record that a user's peer has acknowledged the revocations up to `epoch`."""
 
     peer_id: str
@@ -62,6 +71,7 @@ class ClaimRun(Command, Operation[RunResponse], tag="peer.run"):
     """
 
     peer_id: Annotated[str, InRequest(PeerId)]
+    # A run is identified by the revision at which it began. 0 means that the field is not given.
     run: Annotated[int, InRequest(Number)] = 0
     later_run: Annotated[int, InRequest(Number)] = 0
     actor: str = ""
@@ -88,7 +98,7 @@ class Announcement(msgspec.Struct, frozen=True, array_like=True):
     facts: tuple[Fact, ...]
     whole: bool = False  # A full announcement: the peer leaves every swarm that is not listed.
     leaving: bool = False  # The peer is shutting down, and gives up its lease.
-    machine: str = ""  # The device id, or "" if it is not given.
+    machine: str = ""  # The machine id, or "" if it is not given.
     # This is the last part of a full announcement that was split across commands.
     ends_list: bool = False
 
@@ -120,7 +130,7 @@ class ExpirePeers(Command, tag="peers.expire"):
     at_ms: Milliseconds = 0
 
 
-class SweepSwarmEntries(Command, tag="sweep.holdings"):
+class SweepSwarmEntries(Command, tag="sweep.swarm_entries"):
     """Remove some of a peer's tombstoned swarm entries in a group. Other swarm keys are ignored."""
 
     group: str

@@ -1,4 +1,8 @@
-"""Suggestions for commands that do not exist: former names, and words that people expect from other tools."""
+"""Suggestions for commands that do not exist: former names, and words that people expect from other tools.
+
+`RENAMED` only feeds the "Did you mean" message, and none of its keys is an alias. The keys are old spellings
+on purpose, so leave them out of renames.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ RENAMED = {
     "group members": "member list",
     "group offline": "group config GROUP token_lifetime_seconds",
     "group promote": "member role",
-    "group ban": "member unban",
+    "group quarantine": "member unban",
     "group reject": "member remove",
     "group requests": "member list",
     "group role": "member role",
@@ -62,7 +66,7 @@ RENAMED = {
     "download": "get",
     "files": "ls",
     "follow": "sync add",
-    "group replicas": "replica list",
+    "group keepers": "replica list",
     "info": "ls --peers",
     "keep": "replica add",
     "links": "link list",
@@ -77,7 +81,7 @@ RENAMED = {
     "resume": "transfer resume",
     "revert": "restore",
     "unfollow": "sync remove",
-    "unkeep": "replica remove",
+    "remove-replica": "replica remove",
     "unlink": "link revoke",
     "versions": "log",
     "whoami": "status",

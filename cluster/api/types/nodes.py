@@ -1,4 +1,11 @@
-"""API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring."""
+"""API operations on the cluster's nodes: status, membership, certificates, snapshots and monitoring.
+
+A node is one tracker server of the Raft cluster. `Access.OPERATOR` requires the client certificate of an
+operator, a cluster administrator, and `Access.OPEN` requires nothing. `retry="safe"` marks an idempotent
+request, and `retry="never"` one that clients must not repeat after an unknown outcome. The cluster version is
+the feature level of the replicated state, unlike `version`, which is a software release. Docstrings appear in
+the API reference.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +48,7 @@ class StatusResponse(ApiResponse, frozen=True, kw_only=True):
     ca_pem: str = ""  # The cluster's CA certificate. Clients replace their copy with it after a rotation.
     names: list[str] = []  # Additional host names of this node, such as a load balancer's.
     addresses: list[str] = []  # The node's current URLs, if it tracks the network addresses of its device.
-    machine: str = ""  # A device id that is equal for all nodes of this cluster on the same device.
+    machine: str = ""  # An id that is equal for all nodes of this cluster on the same machine.
 
 
 @Route("GET", "/v1/status", Access.OPEN)

@@ -1,4 +1,10 @@
-"""HTTP handlers that list and show the files of a group and their versions."""
+"""HTTP handlers that list and show the files of a group and their versions.
+
+A "file" is a named file or folder with numbered versions. Before a read handler runs, the dispatcher has made
+the local state current and checked that the caller is a member. For a write, the command's rule in the state
+machine checks the permissions. The *revision* counts the changes to the state, and a file's id is the
+revision of its first version. `service.row_rate` limits how many rows a caller may read per second.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +24,7 @@ from state_machine.rules.content.history import group_row
 
 @handler
 async def list_files(service: Service, request: Request, args: t.ListFiles) -> t.FilesResponse:
+    """Return one page of the group's files, oldest first. A client can watch from the returned revision."""
     state, group, revision = service.machine.state, args.group, service.machine.revision
     era = group_row(state, group).restored_floor
     files, cursor = paginate(
@@ -49,6 +56,7 @@ async def _with_copies(service: Service, request: Request, views: list[t.FileVie
 
 @handler
 async def show_file(service: Service, request: Request, args: t.ShowFile) -> t.FileResponse:
+    """Return one version of a file, and the value that authorizes the caller's public links to it, if any."""
     state, group, name = service.machine.state, args.group, args.name
     file = file_view(state, group, name, find_version(state, group, name, args.version))
     grant = queries.public_link_grant(state, group, name, request.user, request.session.session_id)

@@ -1,6 +1,10 @@
 """RPC handlers that list and stat the entries of a share without downloading it.
 
 They need only the manifest of the version. Lookups in large manifests are CPU-bound, so they run in a thread pool.
+
+A *share* is a named file or folder in a group, and the *manifest* lists the contents of one of its versions.
+The manifest is fetched from other peers. A *row* is an integer that stands for one path in a `Tree`; negative
+rows mean that the path is missing or loops.
 """
 
 from __future__ import annotations
@@ -77,7 +81,7 @@ class Version(NamedTuple):
         def listing(tree: Tree) -> r.Listing:
             if tree.leaf(self._found(tree.row_at(self.path))) is not None:
                 raise usage_error(
-                    "Use `files.stat` instead.", "Describe it with `files.stat`.", code="not-a-folder"
+                    f"{self.path} is not a folder.", "Describe it with `files.stat`.", code="not-a-folder"
                 )
             rows = _LISTINGS.find(self.manifest, Order(self.path, recursive, sort, descending), search)
             window = rows[offset : None if limit is None else offset + limit]

@@ -1,4 +1,9 @@
 // The details dialog of a file: its preview, the devices that have it, its rollout, and its version history.
+//
+// A share (`file`) is a named file or folder in a group, with numbered versions. Equal `manifest_id`s mean
+// equal content. The rollout is the progress of a version on the devices that sync the group. The third
+// argument of `useQuery` triggers a refetch when it changes, and the fourth is the polling interval, where 0
+// disables polling.
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -113,7 +118,7 @@ function LocalStatus({ group, file, entry, row, onClose }) {
   const [busy, error, run, clearError] = useAction();
   const target = { group: file.group, name: file.name, path };
   const isHere = useQuery(
-    row && "page.is_here",
+    row && "ui.is_here",
     target,
     [row?.state, row?.manifest_id, row?.size_bytes],
     LOCAL_POLL_MS,

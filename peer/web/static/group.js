@@ -1,5 +1,9 @@
 // The view of one group: its breadcrumb and toolbar, the Files, People and Trash tabs, notices about
 // downloads, and the dialog that configures a synced folder.
+//
+// A share is a named file or folder in the group. `group.role` is null while the user's join request is
+// pending, and a "reader" can only download. A problem with `consent` is a download that needs confirmation.
+// A transfer row without a `manifest_id` is a share that is queued until a tracker is reachable.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -176,14 +180,14 @@ function Notes({ group, rows, problems }) {
   const waiting = [...rows.values()].filter((row) => row.is_source && !row.manifest_id);
   const note = ([name, problem]) => {
     const shared = shareRef({ group, name });
-    const dismiss = () => runSingleJob("Closing", { name }, () => callAction("page.dismiss", { shared }));
+    const dismiss = () => runSingleJob("Closing", { name }, () => callAction("ui.dismiss", { shared }));
     const accept = (event) => {
       // Ignore the second click of a double click, which could land on the next prompt.
       if (event.detail > 1) {
         return;
       }
       runSingleJob("Downloading", { name }, () =>
-        callAction("page.agree", { shared, consent: problem.consent }),
+        callAction("ui.agree", { shared, consent: problem.consent }),
       );
     };
     return html`<${ErrorNote} key=${`${name}/${problem.consent}`} error=${problem} onClose=${!problem.consent && dismiss}>

@@ -1,4 +1,8 @@
 // Dialogs and lists for the credentials that give access to a group: invites, access keys and public links.
+//
+// An invite admits a person to the group. An access key lets servers use the group without an account. A
+// public link is an HTTP URL at which this device serves one file to anyone. The trackers store only a hash
+// of an invite or key, so it can be shown only once. `group.changes` is a counter that triggers a refetch.
 
 import { html, useState } from "/preact.js";
 import { callAction, withHints } from "/api.js";
@@ -175,7 +179,7 @@ export function AccessKeys({ group: { name: group, changes } }) {
 /** Open the dialog that creates a public link to the current version of a share. */
 export function createPublicLink(file) {
   const create = ({ seconds }) =>
-    callAction("page.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
+    callAction("ui.public_link", { shared: shareRef(file), valid_seconds: Number(seconds) }).catch(
       withHints({
         "not-shared-here": "Download the complete current version first.",
         "public-links-off": "The owner can enable them under People.",

@@ -1,6 +1,10 @@
 // Sharing from the web UI, in two ways. Files from the browser's file input or from drag and drop are
 // uploaded to the daemon, because the browser hides their paths. Files and folders from the `FilePicker`,
 // which lists the disk through the daemon, are shared in place.
+//
+// A share is a named file or folder in a group, and sharing under an existing name publishes a new version. A
+// working copy is a share's files on this device. The checks here only choose the prompts; the trackers
+// decide who may replace a share.
 
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { ApiError, callAction, uploadFile, withHints } from "/api.js";
@@ -80,7 +84,7 @@ export async function uploadAndShare(target, picked) {
       throw cannotReplaceError(target, file.name);
     }
     const path = await uploadFile(group, file, onProgress);
-    await callAction("page.share_spooled", {
+    await callAction("ui.share_spooled", {
       group,
       name: file.name,
       path,
@@ -97,7 +101,7 @@ export async function sharePath(target, { path, name, watch }) {
   const group = target.group.name;
   // A working copy can have a different name than its share, for example after a rename.
   const isResolved = await runSingleJob("Reading", { name }, async () => {
-    name = await callAction("page.name_for", { group, path });
+    name = await callAction("ui.name_for", { group, path });
   });
   if (!isResolved) {
     return;
@@ -195,7 +199,7 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
   const list = useRef();
   useEffect(() => {
     let isWanted = true;
-    callAction("page.list_local", { ...query, with_files: Boolean(isForSharing) }).then(
+    callAction("ui.list_local", { ...query, with_files: Boolean(isForSharing) }).then(
       (result) => {
         if (!isWanted) {
           return;

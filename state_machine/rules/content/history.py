@@ -8,6 +8,10 @@ Versions are pruned only when a new version is published. Versions from a file w
 and then daily versions, much like `restic forget`. In a full history, a member can evict only the member's
 own expired versions. The file's owner and admins can also evict the expired versions of others. If none has
 expired, a version from a file watcher still gets in, at the cost of another version from a file watcher.
+
+A file's *owner* is the member who first shared it. An *access key* lets a server publish without an account.
+These helpers run inside a rule's transaction, so raising `RuleError` rolls back all changes of the command.
+Times come from the clocks of the nodes that proposed the versions, and may be out of order.
 """
 
 from __future__ import annotations

@@ -144,7 +144,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
         "script.mp4": "text=cannot play this file",
     }.items():
         await close(page)
-        async with page.expect_response("**/page.preview") as granted:
+        async with page.expect_response("**/ui.preview") as granted:
             shown = await open_details(page, name)
         address = (await (await granted.value).json())["result"]["address"]
         await shown.locator(selector).wait_for()
@@ -161,9 +161,7 @@ async def test_previews_need_no_download_and_cannot_run_scripts(
     assert await page.evaluate("localStorage.getItem('ran')") is None
     assert await ben.transfers.list() == []
     assert not (home_folder / "Trimaran").exists()
-    browser.faults = [
-        fault for fault in browser.faults if not fault.startswith("RuleRejection to apply style")
-    ]
+    browser.faults = [fault for fault in browser.faults if not fault.startswith("Refused to apply style")]
 
 
 @pytest.mark.slow

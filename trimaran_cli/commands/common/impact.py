@@ -1,4 +1,10 @@
-"""Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it."""
+"""Warnings for commands that revoke access: a dry run and a confirmation before the change, and a summary after it.
+
+A command calls `dry_run` to learn the `Impact` of its change, and makes the change inside `revoking_keys`.
+The dry run is advisory: the trackers check the change itself. An access key is a secret with which servers
+use a group without an account, and `key.running` counts its online devices. Peers check permissions offline,
+so a peer that has not confirmed a removal may still serve the removed user.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,10 @@ from .prompts import confirm
 
 
 def dry_run(out: Output, fetch_impact: Callable[[], Impact], *, yes: bool) -> Impact:
-    """Return the impact of a change, and warn about the files that would lose their last copy."""
+    """Return the impact of a change, and warn about the files that would lose their last copy.
+
+    If the dry run fails, the impact is empty. Without `yes`, an outage raises `UnavailableError` instead.
+    """
     impact = Impact()
     try:
         impact = fetch_impact()
@@ -58,13 +67,13 @@ def revoking_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: st
         out.note(f"Disconnected {format_count(online, 'device')}, which `rollout` no longer counts.")
 
 
-def note_unconfirmed_peers(out: Output, unaware: UnconfirmedPeers | None, removed: str) -> None:
-    """Warn about the devices that may still serve a removed member or device. `unaware` is None if that is unknown."""
-    if unaware is None:
+def note_unconfirmed_peers(out: Output, unconfirmed: UnconfirmedPeers | None, removed: str) -> None:
+    """Warn about the devices that may still serve a removed member or device. `unconfirmed` is None if that is unknown."""
+    if unconfirmed is None:
         out.note("Could not check which devices have confirmed the removal.")
-    elif unaware.peers and unaware.until:
-        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unaware.peers], shown=10)
+    elif unconfirmed.peers and unconfirmed.until:
+        names = format_names([f"{peer.user} ({peer.peer_id[:12]})" for peer in unconfirmed.peers], shown=10)
         out.note(
             f"These devices have not confirmed the removal: {names}. They may send files to {removed} until they "
-            f"reach a tracker, or at the latest until {format_time(unaware.until)}."
+            f"reach a tracker, or at the latest until {format_time(unconfirmed.until)}."
         )
