@@ -95,7 +95,7 @@ async def test_a_day_offline_triggers_re_replication_and_the_extra_copy_is_relea
     crew.backdate_shutdown("ben", DAY_MS // 2)
     assert await crew.replica_counts("model") == [1, 1]
     metrics = (await crew.trackers.call("GET", "/metrics")).body.decode().splitlines()
-    assert {'trimaran_replicas{state="silent"} 1.0', "trimaran_files_under_replicated 1.0"} <= set(metrics)
+    assert {'trimaran_replicas{state="stale"} 1.0', "trimaran_files_under_replicated 1.0"} <= set(metrics)
     await crew.reconcile("dan")
     await crew.until_replicated("model", 2, 2)
     assert stored_contents(spare) == sorted({*first.values(), *second.values()})
@@ -467,7 +467,7 @@ async def test_a_replica_directory_of_an_older_build_is_rejected_and_untouched(c
     old = write(crew.directory / "old", model=b"from an older cluster")
     (old / ".trimaran").mkdir()
     # Ids start again in a new cluster, so the old marker can name the same group. The current directory is gone.
-    marker.rename(old / ".trimaran/replica")
+    marker.rename(old / ".trimaran/keeper")
     before = {path: path.is_file() and path.read_bytes() for path in old.rglob("*")}
     await fails("folder-in-use", crew["ana"].replicas.add("boats", old))
     assert {path: path.is_file() and path.read_bytes() for path in old.rglob("*")} == before

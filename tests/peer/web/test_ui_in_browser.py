@@ -453,12 +453,12 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     await ana.replicas.approve("boats", ben.peer_id)
     await ben.share(work, "boats")
     await ana.share(make_file(tmp_path, "poster", 10), "boats")
-    await ben.mv("boats/N", "N2")
 
     async def is_replicated() -> bool:
         return all(file.copies and file.copies.kept for file in await ana.ls("boats"))
 
     await until(is_replicated)
+    await ben.mv("boats/N", "N2")
     page = await browser.open(await ben.ui())
     await wait_until_local(page, "N2")
     make_file(work, "f", 2)
