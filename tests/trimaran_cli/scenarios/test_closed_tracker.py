@@ -50,7 +50,7 @@ async def request_ca_key(ana: Person, link: str) -> None:
 
 async def test_registration_requires_an_invite(ana: Person, link: str) -> None:
     async with anonymous_client(ana, link) as client:
-        with pytest.raises(TrackerError, match="needs an invite"):
+        with pytest.raises(TrackerError, match="requires an invite"):
             await client.register("mal", "any-password")
 
 

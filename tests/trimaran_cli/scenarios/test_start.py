@@ -49,7 +49,7 @@ def test_settings_in_the_environment_reach_the_daemon(person: Callable[[str], Pe
 
 
 def test_start_warns_when_the_name_option_is_ignored(ana: Person) -> None:
-    assert "has the account ana already" in ana.run("start", "--name", "anna").stderr
+    assert "already has the account ana" in ana.run("start", "--name", "anna").stderr
 
 
 def test_status_reports_a_revoked_session(ana: Person, person: Callable[[str], Person]) -> None:
@@ -73,7 +73,7 @@ def test_working_listen_address_is_saved_and_status_reports_a_stalled_sync(
     eve.answer("start", "--listen", listen)
     eve.answer("stop")
     with socket.create_server(("", base)):
-        assert "then type: trimaran start" in eve.run("start").stderr
+        assert "then run: trimaran start" in eve.run("start").stderr
     assert eve.answer("start")["listen"] == listen
 
     eve.answer("group", "create", "crew")
