@@ -176,5 +176,8 @@ def test_one_of_three_trackers_moves(people: list[Person], tmp_path: Path) -> No
     dan.answer("start")
     (tmp_path / "song").write_text("la")
     dan.answer("share", str(tmp_path / "song"), "--group", "crew")
-    wait_for("Dan has a relay", lambda: "relay: https://10.77.0.77" in dan.answer("status")["reachability"])
+    wait_for(
+        "Dan has a relay",
+        lambda: "by relay, through https://10.77.0.77" in dan.answer("status")["reachability"],
+    )
     ana.answer("get", "crew/song", "-o", str(tmp_path / "got"))
