@@ -21,6 +21,7 @@ from state_machine.schema.operations import Access, Route
 
 _PARAMETER = re.compile(r"\{(\w+)\}")
 _REF = "#/components/schemas/{name}"
+# The type of each path parameter, by its name in any route. Other names are documented as plain strings.
 _PATH_TYPES: dict[str, Any] = {
     "group": t.GroupName,
     "user": t.UserName,
@@ -34,7 +35,7 @@ _SECURITY: dict[Access, list[dict[str, list[str]]]] = {
     Access.OPEN: [],
     Access.SESSION: [{"session": []}],
     Access.OPERATOR: [{"operator": []}],
-    Access.INVITE: [],
+    Access.INVITE: [],  # The secret is in the body, for which OpenAPI has no security scheme.
 }
 
 
@@ -103,13 +104,18 @@ def _success(route: Route, references: dict[type, dict[str, Any]]) -> dict[str, 
 
 
 def query_parameters(route: Route) -> list[tuple[str, dict[str, Any], str]]:
-    """Return (name, JSON schema, description) for each query parameter of the route."""
+    """Return (name, JSON schema, description) for each query parameter of the route.
+
+    Every query parameter must be annotated with `Meta(description=...)`, or this raises `KeyError`.
+    """
     _, components = msgspec.json.schema_components([route.query_type])
     parameters = []
     for name, schema in components[route.query_type.__name__]["properties"].items():
         description = schema.pop("description")
-        # A query string cannot express null, so an optional parameter uses the schema of its non-null value.
-        value_schema = schema["anyOf"][0] if "anyOf" in schema else {"type": "string"} | schema
+        is_optional = "anyOf" in schema  # The type is `X | None`.
+        # A query string cannot express null, so an optional parameter is documented as X. "string" is only a
+        # fallback for a schema without a `type`, such as that of a `Literal`.
+        value_schema = schema["anyOf"][0] if is_optional else {"type": "string"} | schema
         parameters.append((name, value_schema, description))
     return parameters
 

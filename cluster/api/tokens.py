@@ -3,16 +3,15 @@
 Both are JWTs (RFC 7519) that a tracker signs with Ed25519 (RFC 8037):
 * A session authenticates a user to the trackers.
 * A token authorizes a peer to download a group's pieces from other peers, which verify the token offline. It
-  states that `user` has been a member of `group` since revision `epoch`, and is valid for `peer_id` until it
-  expires.
+  states that `user` is a member of `group`, and is valid for `peer_id` until it expires.
 
 A revocation invalidates the tokens whose epoch is lower than its own. Trackers read the verifying keys and
 revocations from the replicated state; peers receive them through the event stream.
 
-A revision is the number of changes to the trackers' state, and only increases. A removal revokes with an
-epoch above that of the member's tokens, and a user who joins again gets a later epoch, so new tokens are
-valid while old ones stay revoked. A session's epoch is a separate, per-user value. A manifest id identifies
-one version of a file.
+A token's epoch is a revision, the number of changes to the trackers' state, which only increases. A removal
+revokes with an epoch above that of the member's tokens, and a user who joins again gets a later epoch, so new
+tokens are valid while old ones stay revoked. A session's epoch is unrelated: it is a per-user value, which
+must equal the user's current one. A manifest id identifies one version of a file.
 """
 
 from __future__ import annotations
@@ -78,8 +77,9 @@ class VerifyingKey(Struct, frozen=True):
 class Claims(Struct, frozen=True, kw_only=True):
     """The claims of an access token.
 
-    `epoch` is the revision at which the user became a member. `group_id` distinguishes groups that have had
-    the same name, and is 0 for send links.
+    `epoch` is the revision at which the user became a member, or a later one if the user's tokens have been
+    revoked since. `group_id` distinguishes groups that have had the same name, and is 0 for send links.
+    `key_id` names the signing key. Verification fills it in, and signing ignores it.
     """
 
     user: str
@@ -103,6 +103,8 @@ class SessionClaims(Struct, frozen=True, kw_only=True):
     key_id: str = ""
 
 
+# The wire formats, with times in Unix epoch seconds. `sign_token` and `sign_session` must write the same
+# fields. A new field needs a default, or tokens that were issued before an upgrade become invalid.
 class _TokenPayload(Struct, frozen=True):
     aud: Literal["pieces"]
     sub: str
@@ -181,7 +183,11 @@ def verify_session(
     skew_ms: int = SKEW_MS,
     check_times: bool = True,
 ) -> SessionClaims:
-    """Verify a session and return its claims. Raises `TokenError`. The caller must check for revocation."""
+    """Verify a session and return its claims. Raises `TokenError`. The caller must check for revocation.
+
+    `check_times=False` also accepts a session that is expired or dated in the future. It is meant for signing
+    out, which must work even if the verifier's clock is wrong. A retired key is still rejected.
+    """
     key_id, decoded = _verify(token, keys, now_ms)
     payload = _convert(decoded, _SessionPayload, "session")
     if check_times:
@@ -296,11 +302,16 @@ class Revocations:
             self.add(group, epoch, user=user, manifest_id=manifest_id)
 
     def lift(self, group: str, *, manifest_id: str) -> None:
-        """Remove the revocation of one version of a file, because the version was published again."""
+        """Remove the revocation of one version of a file, because the version was published again.
+
+        This ignores the epoch. The caller must check that the revocation is older than the new publication.
+        """
         self._epochs.get(group, {}).pop((None, manifest_id), None)
 
     def covers(self, claims: Claims, manifest_id: str | None = None) -> bool:
         """Return whether the token is revoked, either entirely or for the file version `manifest_id`."""
         epochs = self._epochs.get(claims.group, {})
-        scopes = ((None, None), (claims.user, None), (None, manifest_id))
+        # A revocation names a user or a version, never both.
+        whole_group, this_user, this_version = (None, None), (claims.user, None), (None, manifest_id)
+        scopes = (whole_group, this_user, this_version)
         return any(claims.epoch < epochs[scope] for scope in scopes if scope in epochs)

@@ -208,7 +208,8 @@ class HandshakeRateLimiter:
         """Wait until a handshake may start. Raises ConnectionResetError if the client disconnects first.
 
         The first half of a window's budget is open to all. After that, each network is limited to its fair
-        share.
+        share. The budget is therefore not a hard limit: every network may start at least one handshake per
+        window. `network` is the result of `network_of` for the client's address.
         """
         loop = asyncio.get_running_loop()
         while not _is_closed_by_remote(opened):
@@ -217,8 +218,11 @@ class HandshakeRateLimiter:
                 self._started_by_network.clear()
                 self._total, self._round_ends_at = 0, now + _ROUND_SECONDS
             started = self._started_by_network.get(network, 0)
-            fair_share = max(1, self._per_round // (len(self._started_by_network) + 1))
-            if self._total < self._per_round // 2 or started < fair_share:
+            # One more share than there are networks leaves room for a network that has not connected yet.
+            shares = len(self._started_by_network) + 1
+            fair_share = max(1, self._per_round // shares)
+            is_open_to_all = self._total < self._per_round // 2
+            if is_open_to_all or started < fair_share:
                 self._started_by_network[network] = started + 1
                 self._total += 1
                 return
@@ -244,8 +248,9 @@ async def accept_with_tls(
 ) -> None:
     """Attach a protocol to an accepted socket, after a TLS handshake if `tls` is given.
 
-    `seconds` limits the wait for the first byte and, separately, the handshake. `turn` is awaited between the
-    two. If the handshake fails, times out or is cancelled, the socket is closed and no exception is raised.
+    `turn` is awaited between the first byte and the handshake, to apply a rate limit. `seconds` limits the
+    wait for the first byte and `turn` together, and then the handshake separately. If any step fails, times
+    out or is cancelled, the socket is closed and no exception is raised.
     """
     try:
         if tls is not None:
@@ -262,7 +267,7 @@ async def accept_with_tls(
 async def until_readable(
     opened: socket.socket, seconds: float, turn: Callable[[], Awaitable[None]] | None = None
 ) -> None:
-    """Wait for the first byte, then await `turn`. Closes the socket on `TimeoutError` or cancellation.
+    """Wait for the first byte, then await `turn`, both within `seconds`. Closes the socket on any exception.
 
     Waiting before TLS is set up keeps an idle connection from costing 100 KiB of TLS buffers.
     """

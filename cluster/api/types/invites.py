@@ -76,12 +76,13 @@ class InviteView(Struct, frozen=True, kw_only=True):
     expires_at: str | None
     is_expired: bool
     used: int
-    group: str = ""
+    # The next six fields are copied from the grant by name, and keep their defaults for other types.
+    group: str = ""  # The group of a group invite or an access key.
     uses: int = 1
-    ask: bool = False
-    read_only: bool = False
-    name: str = ""
-    write: bool = False
+    ask: bool = False  # Redeeming the group invite only files a join request.
+    read_only: bool = False  # The group invite makes readers.
+    name: str = ""  # The name of an access key.
+    write: bool = False  # The devices of the access key may write. Otherwise they are readers.
     user: str = ""
     devices: int = 0
     running: int = 0

@@ -97,7 +97,7 @@ class AnnounceBody(Body, frozen=True, kw_only=True):
 
     addresses: Annotated[list[Address], Meta(max_length=limits.ADDRESSES_PER_PEER_MAX)]
     facts: Annotated[list[FactBody], Meta(max_length=limits.FACTS_PER_ANNOUNCE_MAX)]
-    whole: bool = False
+    whole: bool = False  # On a first page, the list is complete only up to `Announce.until`.
     leaving: bool = False
     machine: MachineId = ""
 
@@ -116,6 +116,8 @@ class AnnounceResponse(ApiResponse, frozen=True, kw_only=True):
     announce_seconds: float  # The peer must announce again within this time, even if nothing has changed.
     needs_full_announcement: bool  # The next announcement must be a complete list (`whole`).
     dropped: list[DroppedFact]
+    # A run is numbered by the revision at which it began, and a new run takes over the peer's key. If an
+    # earlier run is still alive, it takes the key back with `ClaimRun`, which marks the later run as a clone.
     run: int = 0  # The number of the run that currently owns the peer's key. See `ClaimRun`.
     copy_run: int = 0  # The runs after `run`, up to and including this number, belong to cloned homes.
 
