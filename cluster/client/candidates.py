@@ -44,7 +44,12 @@ class Candidate:
     tiebreak: float = 0.0  # Zero until `spread` assigns a random value.
 
     def rank(self, now: float) -> tuple[float, bool, float]:
-        """Return the sort key. Lower keys are tried first."""
+        """Return the sort key. Lower keys are tried first. In order of importance:
+
+        1. Closed circuits come first, followed by open ones in the order in which they will close.
+        2. Stale addresses come after the others.
+        3. `tiebreak` decides. Before `spread`, it is equal for all, so the stable sort keeps the given order.
+        """
         is_stale = not self.is_advertised and self.failures >= STALE_AFTER_FAILURES
         open_until = self.open_until if self.is_open(now) else 0.0
         return open_until, is_stale, self.tiebreak
@@ -88,7 +93,10 @@ class Candidates:
         return list(self._by_url)
 
     def learn(self, urls: Iterable[str]) -> None:
-        """Replace the discovered trackers with the first `DISCOVERED_MAX` distinct `urls`."""
+        """Replace the discovered trackers with the first `DISCOVERED_MAX` distinct `urls`.
+
+        Configured trackers always stay, and a tracker that stays keeps its circuit breaker.
+        """
         discovered = list(dict.fromkeys(urls))[:DISCOVERED_MAX]
         for candidate in list(self._by_url.values()):
             if not candidate.is_configured and candidate.url not in discovered:
@@ -96,9 +104,10 @@ class Candidates:
         for url in discovered:
             self._by_url.setdefault(url, Candidate(url, is_configured=False))
         for candidate in self._by_url.values():
+            # An empty list says nothing about the cluster, so it makes no address stale.
             candidate.is_advertised = not discovered or candidate.url in discovered
         if self._is_spread:
-            self.spread()
+            self.spread()  # Assigns a tiebreak to the new trackers only.
 
     def ranked(self, now: float) -> list[str]:
         """Return all tracker URLs in the order in which to try them."""

@@ -54,7 +54,14 @@ HEDGE_EXTRA_SECONDS = 0.2  # The hedging delay is the connect timeout plus this 
 
 @dataclass(slots=True)
 class _Call:
-    """The state of one call across all of its attempts."""
+    """The state of one call across all of its attempts.
+
+    An attempt that does not succeed has one of three effects:
+
+    * A failure, or a rejection that no second node has confirmed, goes into `failures`. The call continues.
+    * A rejection of a write before it reached the log goes into `rejection`. No new attempt starts.
+    * Any other rejection ends the call immediately, and is not recorded here.
+    """
 
     request: Request
     ends_at: float  # The deadline, on the monotonic clock.
@@ -123,6 +130,8 @@ class Failover:
         running: dict[asyncio.Task[AttemptResult], str] = {}
         try:
             while (waiting or running) and self._clock() < call.ends_at:
+                # Each iteration starts one more attempt: the first one, or the next one after an attempt has
+                # failed or the hedging delay has passed. Once all have started, it only waits.
                 if waiting:
                     url = waiting.popleft()
                     running[asyncio.create_task(self._attempt(call, url))] = url
@@ -135,13 +144,15 @@ class Failover:
                     url = running.pop(task)
                     response = self._handle_result(call, url, task.result())
                     if response is not None:
+                        # The trackers that lost the race count as failed, so that the next call tries them
+                        # last.
                         for slow_url in running.values():
                             self._candidates.failed(slow_url, self._clock())
                         return response
                 if call.is_indefinite and call.request.route.retry == "never":
                     break
                 if call.rejection is not None:
-                    waiting.clear()
+                    waiting.clear()  # Start no more attempts, but wait for those that may still succeed.
             # The attempts cancelled below may have reached a tracker.
             call.is_indefinite |= bool(running) and not call.request.is_read
             return None
@@ -187,6 +198,8 @@ class Failover:
         self._candidates.answered(url)
         if isinstance(result, Succeeded):
             return result
+        # No other attempt can change this outcome: a read has no effect, and the state machine gives every
+        # attempt of a write the same result.
         if call.request.is_read or result.is_replicated:
             raise ApiProblem(result.problem)
         call.rejection = result.problem
@@ -199,9 +212,12 @@ class Failover:
         and retries if there are more nodes.
         """
         problem = rejected.problem
-        # `node_count` is None while the cluster size is unknown.
-        if not is_node_local_rejection(problem) or (self._candidates.node_count or 1) == 1:
+        if not is_node_local_rejection(problem):
             return True
+        has_other_nodes = (self._candidates.node_count or 1) > 1  # None means that the size is unknown.
+        if not has_other_nodes:
+            return True
+        # Compare node ids rather than URLs, because one node can have several URLs.
         earlier = [failure.problem for failure in call.failures.values() if failure.problem is not None]
         return any(other.code == problem.code and other.node != problem.node for other in earlier)
 
@@ -232,7 +248,7 @@ def _error(call: _Call) -> TrackerError:
 
 
 def _unknown_outcome(call: _Call, reason: str) -> UnknownOutcome:
-    # That claim was true of one attempt, not of the whole call.
+    # A tracker's message may say that nothing was done. That is true of one attempt, not of the whole call.
     reason = reason.replace("; nothing was done", "")
     if call.request.idempotency_key:
         hint = "it is safe to retry with the same idempotency key"

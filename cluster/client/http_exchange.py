@@ -87,8 +87,10 @@ class Rejected:
         """Whether the rejection came from the state machine, and so holds for every attempt with the same
         key.
 
-        Authentication, body timeouts, size limits, media types and rate limits are checked locally by each
-        node, before the request reaches the log.
+        This is inferred from the status. Each node checks authentication (401), body timeouts (408), size
+        limits (413), media types (415) and rate limits (429) locally, before the request reaches the log. Any
+        other 4xx status counts as replicated, even if the node found the error itself, as with a malformed
+        body.
         """
         return self.problem.status not in (401, 408, 413, 415, 429)
 
@@ -135,10 +137,12 @@ class Exchange:
                 allow_redirects=False,
             ) as response:
                 body = await _read(response)
-                # A node with a wrong clock rejects all sessions, but may still serve open routes. So among
-                # successful responses, only those to authenticated requests have a trustworthy date.
-                is_authenticated = response.status == 200 and request.route.access is Access.SESSION
-                if response.status == 400 or is_authenticated:
+                # `compare_clock` sets the offset by which new idempotency keys are dated, so the date must
+                # come from a node with a correct clock. A node with a wrong clock rejects all sessions, but
+                # may still serve open routes. A 400 counts too, because it may reject a key for being dated
+                # in the future, and the next key must then be corrected.
+                is_session_accepted = response.status == 200 and request.route.access is Access.SESSION
+                if response.status == 400 or is_session_accepted:
                     compare_clock(response.headers.get("Date"))
                 return _classify_response(request, response.status, response.content_type, body)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -257,17 +261,22 @@ def encode_request(
     route = operation.route
     values = msgspec.structs.asdict(operation) | {"cursor": cursor}
 
+    # The route splits the operation's fields into three struct types: `path_type`, `query_type` and `body`.
     def select(part: type[msgspec.Struct]) -> Any:
+        """Build one of these structs from the values of its fields."""
         return part(**{name: values[name] for name in part.__struct_fields__ if name in values})
 
     path = route.path.format_map(
         {name: quote(str(values[name]), safe="") for name in route.path_type.__struct_fields__}
     )
+    # A query struct omits the parameters that have their default value, such as a flag that is False.
     if query := msgspec.to_builtins(select(route.query_type)):
         query = {name: "true" if value is True else value for name, value in query.items()}
         path += "?" + urlencode(query, doseq=True, quote_via=quote)
     body = None
     if route.body is not None:
+        # An operation either has the whole body in a field named `body`, or has the body's fields itself.
         content = values["body"] if route.has_body_field else select(route.body)
         body = orjson.dumps(msgspec.to_builtins(content))
-    return Request(route, path, body, session, key if route.writes else "")
+    idempotency_key = key if route.writes else ""  # `writes` is true for the routes that need a key.
+    return Request(route, path, body, session, idempotency_key)

@@ -38,12 +38,18 @@ def reach_warning(link: InviteLink) -> str | None:
 
 
 async def new_link(trackers: TrackerClient, link_type: LinkType, subject: str = "") -> InviteLink:
-    """Return a link with a new secret, which the caller must then register. Raises `TrackerError`."""
+    """Return a link with a new secret, which the caller must then register. Raises `TrackerError`.
+
+    `subject` is the group, or the user that a device signs in as. It may be empty for a tracker invite.
+    """
     first, *others = await addresses_for_link(trackers)
     if link_type == "key":  # A key is used for months, so it names every node.
         nodes = [node.address for node in (await _current_status(trackers)).nodes if node.role != "removed"]
-        others += [url for url in nodes if is_loopback_url(first) or not is_loopback_url(url)]
-        others = list(dict.fromkeys([first, *others]))[1:ADDRESSES_MAX]
+        # Loopback addresses are useful only in a link that works only on this device anyway.
+        is_local_link = is_loopback_url(first)
+        others += [url for url in nodes if is_local_link or not is_loopback_url(url)]
+        distinct = list(dict.fromkeys([first, *others]))
+        others = distinct[1:ADDRESSES_MAX]  # `first` counts towards the limit.
     return InviteLink(
         link_type, subject, first, new_secret(), pin_of(await trackers.show_ca()), tuple(others)
     )
@@ -55,7 +61,9 @@ async def _current_status(trackers: TrackerClient) -> StatusResponse:
     A node without one may have been removed, or belong to the cluster as it was before a restore.
     """
     first = await trackers.status()
-    for url in () if first.quorum else trackers.trackers:
+    if first.quorum:
+        return first
+    for url in trackers.trackers:
         with suppress(TrackerError):
             status = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
             if status.quorum:
@@ -69,27 +77,30 @@ async def addresses_for_link(trackers: TrackerClient) -> list[str]:
     If the trackers have fixed addresses, only one URL is returned, which keeps the link short.
     """
     status = await _current_status(trackers)
-    running = {node.id: node.address for node in status.nodes if node.reachable}
-    listed = {node.address for node in status.nodes} | set(status.addresses)
+    reachable_url_by_node = {node.id: node.address for node in status.nodes if node.reachable}
+    urls_in_status = {node.address for node in status.nodes} | set(status.addresses)
 
     async def is_running(url: str) -> bool:
-        if url in listed:
-            return url in running.values()
-        with suppress(TrackerError):  # The configured URLs may include nodes that have left the cluster.
+        if url in urls_in_status:
+            return url in reachable_url_by_node.values()
+        # Any other URL is either another name for a member, or belongs to a node that has left the cluster.
+        with suppress(TrackerError):
             remote = await trackers.within(ANSWER_SECONDS_MAX).status(at=url)
-            return remote.cluster_id == status.cluster_id and remote.node in running
+            return remote.cluster_id == status.cluster_id and remote.node in reachable_url_by_node
         return False
 
-    known = trackers.trackers
-    results = await asyncio.gather(*map(is_running, known))
-    working = [url for url, is_working in zip(known, results, strict=True) if is_working]
-    if not status.addresses:
-        return _prefer_non_loopback(working or known)[:1]
-    # While a node's device is disconnected, the membership still lists the node's last address.
-    stale = {running.get(status.node)} - set(status.addresses)
-    return _prefer_non_loopback(url for url in (*status.addresses, *working) if url not in stale)[
-        :ADDRESSES_MAX
-    ]
+    client_urls = trackers.trackers  # The configured URLs, followed by the discovered ones.
+    results = await asyncio.gather(*map(is_running, client_urls))
+    running_urls = [url for url, is_up in zip(client_urls, results, strict=True) if is_up]
+    if not status.addresses:  # The responding node has a fixed address.
+        return _prefer_non_loopback(running_urls or client_urls)[:1]
+    # The responding node's addresses change, and `status.addresses` has the current ones. While its device is
+    # disconnected, the membership still lists its last address, which must not go into the link.
+    candidates = [*status.addresses, *running_urls]
+    membership_url = reachable_url_by_node.get(status.node)
+    if membership_url not in status.addresses:
+        candidates = [url for url in candidates if url != membership_url]
+    return _prefer_non_loopback(candidates)[:ADDRESSES_MAX]
 
 
 def _prefer_non_loopback(urls: Iterable[str]) -> list[str]:

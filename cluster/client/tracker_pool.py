@@ -72,7 +72,7 @@ class LifoConnector(aiohttp.TCPConnector):
     def _get(self, *arguments: Any, **options: Any) -> Any:
         with suppress(AttributeError, LookupError, TypeError):
             if idle := self._conns.get(arguments[0]):
-                idle.rotate()
+                idle.rotate()  # aiohttp takes the first connection, so move the newest one to the front.
         return super()._get(*arguments, **options)
 
 
@@ -94,7 +94,16 @@ class TrackerPool:
         clock: Callable[[], float],
         jitter: random.Random,
     ) -> None:
-        """Raises `Unavailable` if `trackers` is empty or contains an invalid URL."""
+        """Raises `Unavailable` if `trackers` is empty or contains an invalid URL.
+
+        `trackers` are the configured URLs, which the pool never forgets. `discovered` are URLs from an
+        earlier discovery, which the next status replaces. After each status, `on_discovered` is called with
+        all known URLs and that status, so that the caller can save them.
+
+        `ca` is the CA file, which is overwritten after a CA rotation, or None for the system's CAs.
+        `insecure` allows plain HTTP. `client_certificate` is an operator's (certificate, key). `clock`
+        returns monotonic seconds.
+        """
         urls = list(dict.fromkeys(tracker_url(url, insecure=insecure) for url in trackers))
         if not urls:
             raise Unavailable(
@@ -126,6 +135,8 @@ class TrackerPool:
         self._http._retry_connection = False
         self._exchange = Exchange(self._http)
         self._failover = Failover(self._exchange, self._candidates, clock=clock, jitter=jitter)
+        # A discovery is a call of `status`, which passes its response to `learn`. `_discover` awaits one and
+        # ignores its errors, and `_start_discovery` runs that in the background.
         # -inf makes the first successful call start a discovery. `close` sets inf, which means never.
         self._next_discovery_at = float("-inf")
         self._discovery_task: asyncio.Task[None] | None = None
@@ -136,6 +147,7 @@ class TrackerPool:
         return self._candidates.urls()
 
     def spread(self) -> None:
+        """Try the trackers in a random order from now on, to balance the load of many clients."""
         self._candidates.spread()
 
     async def close(self) -> None:
@@ -152,11 +164,13 @@ class TrackerPool:
         try:
             response = await self._failover.call(request, deadline_seconds)
         except ApiProblem as error:
-            if not is_node_local_rejection(error.problem) or self._candidates.node_count is not None:
+            if not is_node_local_rejection(error.problem):
                 raise
+            if self._candidates.node_count is not None:
+                raise  # `Failover` knew the cluster size, so it has asked a second node if there is one.
             await self._discover()
             if (self._candidates.node_count or 1) == 1:
-                raise
+                raise  # There is no second node to ask, or the discovery failed.
             response = await self._failover.call(request, deadline_seconds)
         if self._clock() >= self._next_discovery_at:
             self._start_discovery()
@@ -233,13 +247,18 @@ class TrackerPool:
         self._set_discovered([*response.addresses, *(node.address for node in response.nodes)])
         if self._on_discovered is not None:
             await self._on_discovered(self.urls, response)
+        # Adopt the new CA after a rotation. With `insecure`, the response may have come over plain HTTP.
         if self._trusted_ca is not None and not self._insecure:
             await asyncio.to_thread(self._trusted_ca.follow, response.ca_pem)
 
     async def follow(
         self, request: Callable[[int], Request], since: int, silence_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
-        """Yield events after revision `since`, and heartbeats. See `WatchStream`."""
+        """Yield events after revision `since`, and heartbeats, failing over as needed. See `WatchStream`.
+
+        `request` builds the request that resumes after a given revision. A tracker that sends no heartbeat or
+        event for `silence_seconds` counts as failed.
+        """
         watch = WatchStream(
             self._exchange,
             self._candidates,

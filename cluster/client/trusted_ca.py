@@ -30,8 +30,9 @@ log = logging.getLogger("trimaran.client")
 class _NodeConnection(ssl.SSLObject):
     """A TLS connection whose handshake fails unless the server is a cluster node."""
 
-    issuers: Collection[x509.Name]
-    node_keys: Collection[str] | None
+    # `TrustedCa.wrap_bio` sets both fields before the handshake.
+    issuers: Collection[x509.Name]  # The names of the trusted cluster CAs.
+    node_keys: Collection[str] | None  # The accepted key fingerprints. None accepts any node.
 
     def do_handshake(self) -> None:
         super().do_handshake()
@@ -57,6 +58,7 @@ class TrustedCa(ssl.SSLContext):
     """
 
     def __new__(cls, *_: object) -> Self:
+        # `SSLContext.__new__` would take `ca` for the protocol. Pass all arguments by position.
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
     def __init__(
@@ -71,6 +73,7 @@ class TrustedCa(ssl.SSLContext):
         self._load()
 
     def _load(self) -> None:
+        """Build the inner context from the CA file, or from the system's CAs if `ca` is None."""
         inner = certificates.tracker_context(self._ca, self._client_certificate)
         trusted = inner.get_ca_certs(binary_form=True) if self._ca is not None else []
         names = [x509.load_der_x509_certificate(der).subject for der in trusted]
@@ -78,12 +81,15 @@ class TrustedCa(ssl.SSLContext):
             name for name in names if name.rfc4514_string().startswith(f"CN={certificates.CA_NAME}")
         ]
         trusts_only_cluster_cas = bool(names) and names == self._issuers
+        # Exactly one check must identify the server. `_NodeConnection` replaces the host name check, so the
+        # two settings below must always change together.
         if self._node_keys is not None or trusts_only_cluster_cas:
             inner.check_hostname = False
             inner.sslobject_class = _NodeConnection
         self._inner = inner
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        """Create a connection from the inner context. asyncio calls this; `wrap_socket` is not delegated."""
         connection = self._inner.wrap_bio(*args, **kwargs)
         if isinstance(connection, _NodeConnection):
             connection.issuers, connection.node_keys = self._issuers, self._node_keys
@@ -92,6 +98,7 @@ class TrustedCa(ssl.SSLContext):
     def follow(self, ca_pem: str) -> None:
         """Switch to `ca_pem` and overwrite the CA file, if `ca_pem` is a successor of the trusted CA. Blocks."""
         trusted = self._inner.get_ca_certs(binary_form=True)
+        # Only a file with a single CA is replaced. Overwriting a bundle would drop its other CAs.
         if self._ca is None or not ca_pem or len(trusted) != 1:
             return
         try:
@@ -101,7 +108,7 @@ class TrustedCa(ssl.SSLContext):
                 offered.subject == current.subject
                 and offered.not_valid_before_utc > current.not_valid_before_utc
             ):
-                if self._ca.read_text() != ca_pem:
+                if self._ca.read_text() != ca_pem:  # Another client may have replaced the file already.
                     write_durably(self._ca, ca_pem.encode())
                 self._load()
         except (OSError, certificates.CertificateError) as error:

@@ -83,13 +83,17 @@ class EventStreamParser:
     """An incremental parser for server-sent events (WHATWG HTML, 9.2.6). Supports `id`, `data` and comments."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._rest = b""  # The incomplete last line.
+        # The data lines, the id and the size so far of the current event, which an empty line completes.
         self._data: list[str] = []
         self._id = ""
         self._bytes = 0
 
     def feed(self, chunk: bytes) -> Iterator[ServerEvent]:
-        """Yield the events that `chunk` completes. Raises `EventStreamError`."""
+        """Yield the events that `chunk` completes. Raises `EventStreamError`.
+
+        The chunk is parsed during the iteration, so exhaust the iterator before feeding the next chunk.
+        """
         lines = (self._rest + chunk).split(b"\n")
         self._rest = lines.pop()
         for raw in lines:
@@ -164,9 +168,7 @@ class WatchStream:
                 except (_StreamEndedError, ApiProblem) as error:
                     if isinstance(error, ApiProblem):
                         rejected_by.add(error.problem.node)
-                        node_count = self._candidates.node_count or len(self._candidates.urls())
-                        is_confirmed = len(rejected_by) >= min(2, node_count)
-                        if not is_node_local_rejection(error.problem) or is_confirmed:
+                        if self._is_final(error.problem, rejected_by):
                             raise
                     if self._candidates.failed(url, self._clock()):
                         _log.info(
@@ -175,18 +177,29 @@ class WatchStream:
                             error,
                         )
                 if self._has_heartbeat:
+                    # This stream worked before it ended, so start a new round without a pause.
                     rejected_by.clear()
                     failed_rounds = 0
                     break
-            else:
+            else:  # No tracker sent a heartbeat in this round.
                 failed_rounds += 1
                 await asyncio.sleep(
                     backoff_seconds(failed_rounds, ROUND_SECONDS, ROUND_SECONDS_MAX, self._jitter)
                 )
 
+    def _is_final(self, problem: Problem, rejected_by: set[str]) -> bool:
+        """Return whether a rejection ends the watch. `rejected_by` includes the node that sent it."""
+        if not is_node_local_rejection(problem):
+            return True
+        # A second node must agree, if there is one. Until the cluster size is known, each URL counts as a
+        # node.
+        node_count = self._candidates.node_count or len(self._candidates.urls())
+        return len(rejected_by) >= min(2, node_count)
+
     async def _follow_one(
         self, url: str, request: Request, connect_seconds: float
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
+        """Yield the items of one connection. Always ends by raising `_StreamEndedError` or `ApiProblem`."""
         headers = request.headers() | {"Accept": "text/event-stream, application/problem+json"}
         try:
             async with asyncio.timeout(connect_seconds + self._silence_seconds) as timeout:
@@ -210,6 +223,10 @@ class WatchStream:
     async def _read(
         self, url: str, response: aiohttp.ClientResponse
     ) -> AsyncIterator[WatchMessage | Heartbeat]:
+        """Yield the heartbeats and new messages of a response, until it ends or falls silent.
+
+        As side effects, this advances `_revision`, which `follow` resumes from, and sets `_has_heartbeat`.
+        """
         parser = EventStreamParser()
         deadline = self._clock() + self._silence_seconds
         while True:
@@ -226,7 +243,7 @@ class WatchStream:
             if not chunk:
                 raise _StreamEndedError("the tracker closed the stream")
             for event in parser.feed(chunk):
-                if event.comment == "hb":
+                if event.comment == "hb":  # A heartbeat.
                     deadline = self._clock() + self._silence_seconds
                     if not self._has_heartbeat:
                         self._has_heartbeat = True
