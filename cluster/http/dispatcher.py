@@ -18,6 +18,14 @@ The callers are:
 `request.owner` is the *quota owner*, under which a caller's use of the node is counted. All keys that one
 admin has created share an owner. A *watch* is a long-lived stream of events, and a *barrier* waits until this
 node has applied every committed write.
+
+A request passes through these methods of `Dispatcher`, each of which calls the next:
+
+    handle          finds the route, converts errors to problems, and records metrics
+    _serve          authenticates and rate-limits the caller (`_check_caller`)
+    _read_and_run   decodes the path, the query and the body
+    _run            takes a slot, and afterwards sends the response
+    _call_handler   checks the permissions, and calls the handler
 """
 
 from __future__ import annotations
@@ -178,6 +186,7 @@ class Dispatcher:
         return response
 
     async def _serve(self, request: Request, connection_owner: str) -> web.StreamResponse:
+        """Check the caller, and then run the rest of the request in that caller's time slices."""
         try:
             await self._time_slices.run(connection_owner, self._check_caller(request))
             # Watches get separate time slices, so that a flood of requests with a leaked key cannot delay
@@ -186,7 +195,8 @@ class Dispatcher:
             return await self._time_slices.run(caller, self._read_and_run(request))
         except ProblemError as problem:
             if request.is_access_key and request.route is Announce.route and problem.kind is kinds.OVERLOADED:
-                # The peer is alive, although it cannot renew its lease.
+                # Anyone with the key can exhaust its quotas. Record that this peer is alive although it
+                # cannot renew its lease, so that a rollout does not report success without it.
                 self._service.key_peers.note_rejected(request.params["peer_id"])
             raise
 
@@ -304,35 +314,7 @@ class Dispatcher:
         if route.access is Access.SESSION or route.needs_clock:
             service.require_correct_clock()
         if route.access is Access.SESSION:
-            authorization = http_request.headers.get("Authorization")
-            check: Callable[[str | None], SessionClaims] = service.sessions.check
-            if route.session_check != "full":
-                check = partial(service.sessions.read, check_times=route.session_check != "signature_only")
-            try:
-                request.session = check(authorization)
-            except MaybeStaleError:
-                await service.barrier()
-                request.session = check(authorization)
-            # Some routes accept a revoked or expired session. Charge such requests to the client's network,
-            # so that a stolen session cannot exhaust the user's quotas.
-            if route.session_check != "full" and not service.sessions.is_active(request.session):
-                request.is_session_inactive = True
-                request.owner = request.caller
-            else:
-                request.owner = quota_owner_of(service.machine.state, request.user)
-                self._on_authenticated(request)
-            # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
-            if service.claim is not None and request.user != service.claim.user:
-                service.reached_ms = service.wall_ms()
-            request.is_access_key = (
-                is_key_user(request.user) and request.user not in service.machine.state.users
-            )
-            if request.is_access_key:
-                check_access_key(request)
-            if route.writes or route.counts_as_change:
-                self._changes.take(request.device)
-                if request.is_access_key:
-                    service.key_peers.count_change(request.user)
+            await self._check_session_caller(request)
         elif route.access is Access.OPERATOR:
             request.operator = await operators.check_operator(service, request)
             request.owner = _OPERATORS_OWNER
@@ -345,6 +327,49 @@ class Dispatcher:
             request.request_id = check_request_id(
                 http_request.headers.get("Idempotency-Key"), service.wall_ms(), limits.REQUEST_ID_AHEAD_MS_MAX
             )
+
+    async def _check_session_caller(self, request: Request) -> None:
+        """Authenticate and rate-limit a user or an access key. Raises `ProblemError`."""
+        service, route = self._service, request.route
+        request.session = await self._verify_session(request)
+        # Some routes accept a revoked or expired session. Charge such requests to the client's network
+        # (`request.caller`, once the flag is set), so that a stolen session cannot exhaust the user's quotas.
+        if route.session_check != "full" and not service.sessions.is_active(request.session):
+            request.is_session_inactive = True
+            request.owner = request.caller
+        else:
+            request.owner = quota_owner_of(service.machine.state, request.user)
+            self._on_authenticated(request)
+        # `claim` is set if this node runs on a user's device. Record that someone else has reached it.
+        if service.claim is not None and request.user != service.claim.user:
+            service.reached_ms = service.wall_ms()
+        # An access key acts under a generated name. An account with a name of that form is still a user.
+        request.is_access_key = is_key_user(request.user) and request.user not in service.machine.state.users
+        if request.is_access_key:
+            check_access_key(request)  # The route must allow keys, and a peer in the path must be the caller.
+        if route.writes or route.counts_as_change:
+            # The first limit is per user, or per peer of an access key. The second is for the key as a whole.
+            self._changes.take(request.device)
+            if request.is_access_key:
+                service.key_peers.count_change(request.user)
+
+    async def _verify_session(self, request: Request) -> SessionClaims:
+        """Return the claims of the request's session. Raises `ProblemError`.
+
+        The signature is always checked. `route.session_check` selects the other checks: "full" checks expiry
+        and revocation, "ignore_revocation" only expiry, and "signature_only" neither.
+        """
+        service, route = self._service, request.route
+        authorization = request.http_request.headers.get("Authorization")
+        check: Callable[[str | None], SessionClaims] = service.sessions.check
+        if route.session_check != "full":
+            check = partial(service.sessions.read, check_times=route.session_check != "signature_only")
+        try:
+            return check(authorization)
+        except MaybeStaleError:
+            # This node may not know the signing key, the account or the new password yet.
+            await service.barrier()
+            return check(authorization)
 
     def _admit_body(self, request: Request) -> AbstractContextManager[None]:
         """Charge the caller for the body before it is read, and reserve its memory. Raises `ProblemError`."""
@@ -363,6 +388,7 @@ class Dispatcher:
             raise ProblemError(
                 kinds.UNSUPPORTED_MEDIA_TYPE, "Compressed bodies are not accepted.", field="Content-Encoding"
             )
+        # `row_rate` limits the work that a caller causes, measured in rows that are parsed or listed.
         self._service.row_rate.take(request, length // _BODY_BYTES_PER_ROW)
         # A small body fits into the connection's buffers, and must not be rejected because of other clients'
         # large bodies.
@@ -397,6 +423,7 @@ class Dispatcher:
 
     def _encode(self, result: ApiResponse) -> bytes:
         document = msgspec.to_builtins(result)
+        # The envelope has the fields of every response, such as the node's id and its current revision.
         document.update(self._service.envelope())
         if result.revision:  # A write reports the revision at which it was applied.
             document["revision"] = result.revision
@@ -419,9 +446,10 @@ class Dispatcher:
 
 
 def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) -> dict[str, int]:
-    """Return the quotas for `Pool.hold`.
+    """Return the quotas for `Pool.hold`: the most that may be held under each name.
 
-    For an access key they are nested: per creator, per key and per peer.
+    For an access key they are nested: all keys of one creator (`owner`), one key (`user`), and one peer of
+    that key (`device`). Any other caller has only `user_max`.
     """
     if not request.is_access_key:
         return {request.owner: user_max}
@@ -429,7 +457,10 @@ def _quotas(request: Request, user_max: int, key_max: int, key_peer_max: int) ->
 
 
 def _hold_bytes(pool: Pool, request: Request, size_bytes: int) -> AbstractContextManager[None]:
-    """Reserve memory in a pool. One user or key may hold a quarter of the pool. Raises `ProblemError`."""
+    """Reserve memory in a pool. One user or key may hold a quarter of the pool. Raises `ProblemError`.
+
+    A larger size is charged as exactly that quarter, because it could otherwise never be admitted.
+    """
     share = pool.size // 4
     return pool.hold(request.owner, _quotas(request, share, share, share), min(size_bytes, share))
 

@@ -41,6 +41,9 @@ class TimeSlices:
     @types.coroutine
     def run(self, caller: Hashable, handler: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await `handler`, and charge each of its steps (the code between two suspensions) to `caller`."""
+        # This loop does what `await handler` would do (PEP 380), with a wait and a measurement around each
+        # step. An exception that the task throws into this generator, such as a cancellation, is kept in
+        # `error` and thrown into the handler as its next step, so that the handler's cleanup always runs.
         error: BaseException | None = None
         while True:
             try:
@@ -64,6 +67,7 @@ class TimeSlices:
                 error = interruption
 
     def _wait_for_slice(self, caller: Hashable) -> Generator[Any, None, None]:
+        """Wait until the caller has time left. Does not suspend if it has time and no handler is queued."""
         account = self._account(caller)
         must_wait = bool(account.waiting)  # Do not overtake the caller's queued handlers.
         was_woken = False
@@ -75,11 +79,17 @@ class TimeSlices:
             else:
                 account.waiting.append(turn)
             yield from turn
-            account = self._account(caller)
+            account = self._account(caller)  # A later round may have deleted the previous account.
             must_wait = False
             was_woken = True
 
     def _account(self, caller: Hashable) -> _Account:
+        """Return the caller's account, creating it if necessary.
+
+        Invariant: exactly one call of `_begin_round` is scheduled while `_accounts` is not empty. The first
+        account schedules it here, and `_begin_round` reschedules itself until it has deleted the last
+        account.
+        """
         if (account := self._accounts.get(caller)) is None:
             if not self._accounts:
                 asyncio.get_running_loop().call_soon(self._begin_round)
@@ -94,7 +104,7 @@ class TimeSlices:
                 del self._accounts[caller]
             for _ in range(min(_WAKEUPS_MAX, len(account.waiting))):
                 turn = account.waiting.popleft()
-                if not turn.done():
+                if not turn.done():  # The waiting handler may have been cancelled.
                     turn.set_result(None)
         if self._accounts:
             asyncio.get_running_loop().call_soon(self._begin_round)

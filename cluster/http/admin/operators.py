@@ -44,7 +44,8 @@ log = logging.getLogger("cluster.operators")
 _Result = TypeVar("_Result")
 
 LOCAL_PROGRAM = Operator("a program on this machine", key="")
-# The body fields that are copied to the audit log.
+# The body fields that are copied to the audit log, in addition to all path parameters. The names apply to
+# every operator route, and the log is replicated, so never add a field that can contain a secret.
 _LOGGED_FIELDS = ("id", "to", "registration", "name", "value")
 
 
@@ -74,6 +75,8 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
         raise ProblemError(kinds.OPERATORS_ONLY, "This needs an operator's client certificate.")
     operator = service.authority.operator_of(connection)
     if operator is not None:
+        # `is_listed` means registered and not revoked. Until the cluster has registered its first operator,
+        # it is true for every key.
         if not is_listed(service.machine.state, operator.key):
             await service.barrier()  # This node may not have applied the operator's registration yet.
         if is_listed(service.machine.state, operator.key):
@@ -83,6 +86,7 @@ async def _identify_operator(service: Service, request: Request) -> Operator:
             f"The operator {operator.name!r} was revoked, or was never listed in this cluster.",
             hint=f"Create a new operator from the data directory of a member node: {command_line('cluster operator add', data_dir='DIR')}",
         )
+    # The caller has no operator certificate, but some routes also admit the certificate of a member node.
     key = service.authority.node_key_of(connection)
     if key is not None and request.route.allows_nodes:
         for node in service.consensus.status().nodes:
@@ -110,8 +114,8 @@ async def run_audited(
     try:
         result = await handle()
     except ProblemError as problem:
-        # After a cluster failure, an action with several steps may be half done, so its outcome stays
-        # unknown.
+        # Record a rejection only if it is final. A retryable problem, such as a lost quorum, is "definite"
+        # only for the step that failed. Earlier steps may have taken effect, so the outcome stays unknown.
         if problem.kind.outcome == "definite" and not problem.kind.retry:
             await _record_outcome(service, request, entry_number, is_done=False)
         raise
@@ -142,6 +146,7 @@ async def _record_request(service: Service, request: Request) -> int:
         field: str(fields[field]) for field in _LOGGED_FIELDS if fields.get(field) not in (None, "")
     }
     if request.route is t.CreateClusterInvite.route:
+        # The details of an invite are nested in its grant. `only_for` is (node id, Raft address).
         grant = fields["grant"]
         parameters = {"invite_type": grant["type"], "invite_id": invite_id(fields["secret_hash"])}
         if grant.get("only_for"):
@@ -154,6 +159,7 @@ async def _record_request(service: Service, request: Request) -> int:
     except ProblemError as problem:
         if problem.kind is not kinds.OUTCOME_UNKNOWN:
             raise
+        # Only the audit entry is in doubt. The handler has not run, so the operator can safely retry.
         raise ProblemError(
             kinds.UNAVAILABLE,
             "The cluster did not confirm in time that it recorded this request in the audit log. Nothing else was done.",

@@ -43,6 +43,8 @@ async def reset_password(service: Service, request: Request, args: t.ResetPasswo
 
 @handler
 async def list_users(service: Service, request: Request, _: t.ListUsers) -> t.UsersResponse:
+    # The query fetches only the rows for one page. A page key is (number, text), and users sort by name
+    # alone.
     after, count_max = name_range(request)
     found = queries.list_users(service.machine.state, after=after, count_max=count_max)
     users, cursor = paginate(service, request, found, key=lambda user: (0, user.user), view=lambda user: user)
@@ -58,6 +60,9 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     """
     state, name = service.machine.state, args.user
     user = _user(service, name)
+    # The cursor is the key of the last row, so keys must be unique and stable between pages. A version has
+    # the key (revision, ""). A log entry has (revision, "GROUP/ORDINAL"), because one revision can log
+    # several entries in several groups.
     rows: list[tuple[Key, t.FileView | t.GroupLogView]] = []
     for group in user.groups:
         for file_name in state.files.rows(group):
@@ -71,9 +76,11 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     views, cursor = paginate(service, request, rows, key=lambda row: row[0], view=lambda row: row[1])
     is_first_page = cursor_key(request) is None
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
+    # An operator has no session, so no peer is marked as the current one.
+    bound_peers = queries.own_peers(state, name, session_id="") if is_first_page else []
     return t.UserExportResponse(
         user=user,
-        peers=[view for _, view in queries.own_peers(state, name, session_id="")] if is_first_page else [],
+        peers=[view for _bound_ms, view in bound_peers],
         asked_to_join=asked_to_join if is_first_page else [],
         files=[view for view in views if isinstance(view, t.FileView)],
         logs=[view for view in views if isinstance(view, t.GroupLogView)],

@@ -53,8 +53,11 @@ async def create_invite(service: Service, request: Request, args: t.CreateInvite
     grant: AnyGrant
     if isinstance(args.grant, t.DeviceGrantBody):
         peer_id = args.grant.peer_id
+        # The new device records this peer as its inviter, so the peer must be the caller's own, on current
+        # state.
         await service.barrier()
         await require_own_peer(service, request, peer_id)
+        # True if the inviting device stores the account's password, which its removal must then revoke.
         keeps_account_password = await _is_account_password(service, request, args.saved_password)
         grant = DeviceGrant(user, added_by=peer_id, copy_of=peer_id if args.grant.is_for_copy else "")
     else:
@@ -98,10 +101,12 @@ async def create_cluster_invite(
         if only_for is not None and only_for[0] in service.members():
             raise ProblemError(kinds.CONFLICT, f"The cluster already has a node {only_for[0]}.", field="id")
         with cluster_authority(service) as authority:
+            # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
             grant = TrackerGrant(await authority.signing_pin(), only_for)
     else:
         grant = args.grant
     now_ms, operator = service.wall_ms(), request.operator
+    # An operator has a key and no node id. A member node that acts as an operator has only a node id.
     issuer = Issuer(operator.name, operator.key or None, operator.node_id)
     expires_ms = expiry_ms(grant, now_ms, args.valid_seconds)
     command = c.CreateInvite(grant, args.secret_hash, expires_ms, actor="", at_ms=now_ms, issuer=issuer)
@@ -124,9 +129,13 @@ async def list_invites(
     """Return one page of the invites of one type that the caller manages, oldest first."""
     group = args.group if isinstance(args, t.ListInvites) else ""
     if group and request.query.consistency == "stale":
-        await service.barrier()  # The caller's role must be up to date.
+        # The dispatcher skips its barrier for a stale read, but the caller's role must be up to date.
+        await service.barrier()
     state, now_ms = service.machine.state, service.wall_ms()
-    grant_type, subject = GRANTS[args.invite_type], subject_of(args.invite_type, group, request.user)
+    grant_type = GRANTS[args.invite_type]
+    # The subject is what the invites belong to, and determines who manages them: a group (its admins), a user
+    # (that user), or "" for the cluster (its operators).
+    subject = subject_of(args.invite_type, group, request.user)
     require_manager(state, args.invite_type, subject, request.user)
 
     def view(invite: Invite[AnyGrant]) -> t.InviteView | None:
@@ -164,6 +173,8 @@ def _created(service: Service, outcome: Applied) -> t.InviteResponse:
 
 def _view(service: Service, invite: Invite[AnyGrant]) -> t.InviteView:
     state, grant = service.machine.state, invite.grant
+    # A grant's field appears in the response if `InviteView` has a field of that name. `convert` drops the
+    # rest.
     fields = asdict(grant) | {
         "id": invite.id,
         "type": grant.type,
@@ -175,7 +186,7 @@ def _view(service: Service, invite: Invite[AnyGrant]) -> t.InviteView:
     }
     if isinstance(grant, KeyGrant):
         peers = state.peers_by_user.get(invite.key_user, ())
-        running = sum(peer_id in state.leases for peer_id in peers)
+        running = sum(peer_id in state.leases for peer_id in peers)  # A peer has a lease while it is online.
         fields |= {"user": invite.key_user, "devices": len(peers), "running": running}
     elif isinstance(grant, TrackerGrant) and grant.used_by is not None:
         fields["node"] = grant.used_by.node_id

@@ -7,6 +7,10 @@ and the peer's certificate authenticates to other peers.
 The dispatcher has checked the session and whatever else the route declares, but possibly on stale state. A
 handler that must not miss a revocation first calls `service.barrier`, which waits until this node has applied
 every committed write. `request.owner` is the name under which the caller's quotas are counted.
+
+`service.write` proposes a command at most once per Idempotency-Key. On a route without that key, use
+`service.write_for`, whose command must be safe to repeat. `service.row_rate` limits the work that a caller
+causes, measured in rows that are read, and raises `ProblemError` when the caller is over the limit.
 """
 
 from __future__ import annotations
@@ -61,13 +65,12 @@ async def show_swarm(service: Service, request: Request, args: t.ShowSwarm) -> t
         raise ProblemError(
             kinds.NOT_FOUND, f"Group {group!r} shares no such version of {name!r}.", field="manifest_id"
         )
+
+    def charge_for_cache_miss(swarm_size: int) -> None:
+        service.row_rate.take(request, swarm_size // COPIES_PER_ROW)
+
     peers = service.samples.sample(
-        state,
-        group,
-        name,
-        manifest_id,
-        lambda rows: service.row_rate.take(request, rows // COPIES_PER_ROW),
-        is_stuck=args.is_stuck,
+        state, group, name, manifest_id, charge_for_cache_miss, is_stuck=args.is_stuck
     )
     return t.SwarmResponse(group=group, name=name, manifest_id=manifest_id, peers=peers)
 
@@ -105,10 +108,13 @@ async def put_peer(service: Service, request: Request, args: t.PutPeer) -> t.Pee
     revision = 0  # With 0, the response reports the node's current revision.
     session_id = request.session.session_id
     is_bound = existing is not None and (existing.user, existing.session_id) == (request.user, session_id)
+    gets_first_name = bool(args.name) and existing is not None and not existing.name
     if request.is_access_key:
+        # The session id of an access key contains the peer id and the device name.
         await service.key_peers.bind(request.user, session_id)
-    elif not is_bound or (args.name and existing and not existing.name):
-        # The expiries are needed to revoke the credentials of a peer that this one evicts.
+    elif not is_bound or gets_first_name:  # A routine renewal writes nothing to the Raft log.
+        # This peer may evict another peer of the user. The expiries say how long the revocations of that
+        # peer's sessions and tokens must be kept.
         command = PutPeer(
             peer_id,
             request.user,
@@ -139,6 +145,7 @@ async def list_peers(service: Service, request: Request, _: t.ListPeers) -> t.Ow
     owners = state.tracker_owners
     if (key := state.key_of(request.user)) and key.expires_ms != NEVER_MS:
         made_at, expires_at = rfc3339(key.made_ms), rfc3339(key.expires_ms)
+    # Each item is (time of binding, view), and the newest peer comes first.
     peers, cursor = paginate(
         service,
         request,
@@ -172,6 +179,7 @@ async def remove_peer(service: Service, request: Request, args: t.RemovePeer) ->
             field="peer_id",
             hint=f"Sign out instead: {command_line('logout')}",
         )
+    # The revocations are kept until every session and token that the peer may have has expired.
     expiry_ms = last_session_expiry_ms(service, request.user)
     command = RemovePeer(
         peer_id,
@@ -225,17 +233,18 @@ async def announce(service: Service, request: Request, args: t.Announce) -> t.An
     has_span = any(span)  # The announcement is one page of the peer's complete list.
     if body.whole or has_span:  # A complete list is compared with all of the peer's swarm entries.
         service.row_rate.take(request, len(service.machine.state.swarms_of(peer_id)) // _SWARMS_PER_ROW)
-    value = await service.announcer.announce(announcement, span if has_span else None)
+    result = await service.announcer.announce(announcement, span if has_span else None)
     peer = service.machine.state.peers.get(peer_id)
-    if not value.known or peer is None:
+    # The peer is not bound to this user, or was removed while the announcement was processed.
+    if not result.known or peer is None:
         raise peer_not_bound_error(peer_id)
     return t.AnnounceResponse(
         run=peer.run,
         copy_run=peer.copy_run,
         lease_seconds=service.settings.lease_seconds,
         announce_seconds=service.settings.announce_seconds,
-        needs_full_announcement=value.needs_full_announcement,
-        dropped=msgspec.convert(value.dropped, list[t.DroppedFact], from_attributes=True),
+        needs_full_announcement=result.needs_full_announcement,
+        dropped=msgspec.convert(result.dropped, list[t.DroppedFact], from_attributes=True),
     )
 
 
@@ -278,7 +287,9 @@ async def relay_peer(service: Service, request: Request, args: t.RelayPeer) -> w
 
 @handler
 async def report_peer(service: Service, request: Request, args: c.ReportPeer) -> t.Done:
-    # Reports from access keys are ignored, so keep a fleet's reports out of the Raft log.
+    """Record that another peer sent a bad piece or is unreachable, which can get it banned or hidden."""
+    # The rule ignores reports from access keys, so keep a fleet's reports out of the Raft log. Such a caller
+    # still gets the membership check that the rule would make.
     if request.is_access_key:
         await service.wait_until_fresh(request)
         require_member(service, request)
@@ -296,6 +307,6 @@ async def list_bans(service: Service, request: Request, args: t.ListBans) -> t.B
         queries.list_bans(service.machine.state, args.group, with_reporters=membership.is_admin),
         key=lambda peer: (0, peer.peer_id),
         view=lambda peer: peer,
-        is_urgent=True,
+        is_urgent=True,  # The list is served even if the caller is over its row rate limit.
     )
     return t.BansResponse(peers=peers, next=cursor)

@@ -7,6 +7,10 @@ An invite is a bearer secret, and its *grant* says what it admits. An *access ke
 which servers use one group without an account. Except for an access key, the authoritative check of an invite
 is in the state machine's rule, which redeems it atomically. A *barrier* waits until this node has applied
 every committed write. `request.owner` is the name under which the caller's quotas are counted.
+
+`service.write` executes a command at most once per caller name and Idempotency-Key, and recognizes a retry by
+its request hash. That hash is written to the Raft log, so pass `request.request_hash` a replacement for each
+secret field of the body. A request without a session gets its caller name from `registration_caller`.
 """
 
 from __future__ import annotations
@@ -82,6 +86,8 @@ async def _redeem_group_invite(
     Wrong secrets are throttled like failed sign-ins.
     """
     account = f"/invites/{request.group}"  # This cannot collide with a user, because user names have no "/".
+    # `begin` counts the attempt as failed in advance, and `cancel` or `succeed` takes that back. So only a
+    # denied attempt stays counted. `exists=False` withholds the higher limit that real accounts get.
     service.attempts.begin(account, request.network, exists=False)
     try:
         outcome = await service.write(request, command, caller=caller, request_hash=request_hash)
@@ -109,7 +115,7 @@ async def login_with_key(service: Service, request: Request, args: t.LoginWithKe
     if key is None:
         raise key_inactive_error()
     user = key.key_user
-    service.key_peers.count_change(user)
+    service.key_peers.count_change(user)  # Apply the key's write rate limit before the costly signing.
     certificate_pem, _ = await certify(service, body.peer_id, body.csr_pem)
     session_id = session_id_of(body.peer_id, body.name)
     await service.key_peers.bind(user, session_id)
@@ -131,9 +137,16 @@ async def redeem_device_invite(service: Service, request: Request, args: t.Redee
         # The certificate is discarded. Issuing it proves that the caller has the key of this peer id.
         await certify(service, body.peer_id, body.csr_pem)
         proven_peer_id = body.peer_id
-    expiries_ms = last_session_expiry_ms(service, body.user), service.token_expiry_ms()
     command = RedeemDeviceInvite(
-        body.user, secret_hash, proven_peer_id, body.name, body.password_hash, service.wall_ms(), *expiries_ms
+        body.user,
+        secret_hash,
+        proven_peer_id,
+        body.name,
+        body.password_hash,
+        # If the rule revokes any sessions or tokens, it keeps the revocations until these times.
+        session_expiry_ms=last_session_expiry_ms(service, body.user),
+        token_expiry_ms=service.token_expiry_ms(),
+        at_ms=service.wall_ms(),
     )
     request_hash = request.request_hash({"secret": secret_hash})
     outcome = await service.write(
@@ -157,6 +170,7 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
         invite = service.machine.state.invites_of(TrackerGrant).get(secret_hash)
         if invite is None:
             raise command_rejected(RuleRejection(Error.INVITE_INVALID))
+        # An invite that a node created is void once that node has been removed. An operator has no node id.
         issuing_node = invite.issuer.node_id if invite.issuer else None
         if issuing_node is not None and issuing_node not in service.members():
             raise command_rejected(RuleRejection(Error.INVITE_INVALID))
@@ -164,6 +178,8 @@ async def join_node(service: Service, request: Request, args: t.JoinNode) -> t.J
     account = None
     if body.account is not None:
         user, password = body.account.user, body.account.password
+        # The salt is derived from `request_id`, so that a retry produces the same hash. This route has no
+        # Idempotency-Key, so the hash of the secret takes its place.
         password_hash = await service.passwords.hash(
             password, owner=request.owner, user=user, request_id=secret_hash, is_registration=True
         )

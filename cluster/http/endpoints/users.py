@@ -89,12 +89,17 @@ async def login(service: Service, request: Request, args: t.Login) -> t.SessionR
     """
     await service.barrier()
     state = service.machine.state
+    # Read the epoch together with the hash. If the password changes during the check below, the new session
+    # has the old epoch, and is therefore revoked.
     password_hash, epoch = queries.password_hash(state, args.user), queries.session_epoch(state, args.user)
     session_id, fast_hash = secrets.token_urlsafe(18), hash_of(args.password)
     # A device's own password is random, so a fast hash is enough. Other passwords need the argon2 check.
     if peer_id := queries.peer_with_password(state, args.user, fast_hash):
+        # The session id names the peer, which restricts the session to that device.
         session_id = device_session_id(peer_id, fast_hash, session_id)
-    is_correct = peer_id or await check_password(service, request, args.user, args.password, password_hash)
+        is_correct = True
+    else:
+        is_correct = await check_password(service, request, args.user, args.password, password_hash)
     if not is_correct or epoch is None:  # An unknown user has no epoch.
         raise ProblemError(kinds.BAD_CREDENTIALS, "The user or the password is wrong.")
     if queries.is_disabled(state, args.user):
@@ -144,15 +149,21 @@ def last_session_expiry_ms(service: Service, user: str) -> int:
     This holds even if this node's clock is behind: no key signs for longer than `signing_key_seconds`, so the
     age of the newest key bounds when the sessions were issued.
     """
-    newest_ms = max((key.added_ms for _, key in service.machine.state.signing_keys.items()), default=0)
+    signing_keys = service.machine.state.signing_keys
+    newest_key_added_ms = max((key.added_ms for _, key in signing_keys.items()), default=0)
+    # That key's last session is issued at the end of its signing period, and then lasts a full lifetime.
     seconds = service.settings.signing_key_seconds + service.settings.session_seconds
-    return max(session_expiry_ms(service, user), newest_ms + round(seconds * 1000))
+    return max(session_expiry_ms(service, user), newest_key_added_ms + round(seconds * 1000))
 
 
 async def check_password(
     service: Service, request: Request, user: str, password: str, password_hash: str | None
 ) -> bool:
-    """Check a password, counting the attempt for the user and the caller's address. Raises `ProblemError`."""
+    """Check a password, counting the attempt for the user and the caller's address. Raises `ProblemError`.
+
+    `password_hash` is None for an unknown user. The check then takes the usual time, and returns False.
+    """
+    # `begin` counts the attempt as failed in advance, and `cancel` or `succeed` takes that back.
     service.attempts.begin(user, request.network, exists=password_hash is not None)
     try:
         is_correct = await service.passwords.verify(password, password_hash, owner=request.owner)
@@ -185,7 +196,7 @@ async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
     """
     # A lagging node would mistake a session that was signed after a password change for a revoked session.
     await service.barrier()
-    if not service.sessions.is_valid(request.session):
+    if not service.sessions.is_valid(request.session):  # Checks only for a revocation, not the expiry.
         return t.Done()
     session = request.session
     # The peer may have renewed the session. Keep the revocation until the last session with this id has expired.
@@ -230,7 +241,7 @@ async def change_password(service: Service, request: Request, args: t.ChangePass
         request.user,
         new_hash,
         service.wall_ms(),
-        session_epoch=request.session.epoch,
+        session_epoch=request.session.epoch,  # Makes the change conditional on the epoch being unchanged.
         token_expiry_ms=service.token_expiry_ms(),
     )
     # The request hash is written to the Raft log, so it must not cover a plain password.
