@@ -37,6 +37,8 @@ PREFIX = "TRIMARAN_"
 LOG_LEVELS = ("debug", "info", "warning", "error")
 _HOST = re.compile(r"[0-9A-Za-z_.:-]{1,253}")
 _NODE_ID = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
+# The top-level keys that `node.toml` may contain. A new setting also needs a field in `NodeConfig`, parsing
+# in `_build_config`, and a line in `render`. Without an entry in `_DEFAULTS`, a setting is required.
 _SETTINGS = (
     "node_id",
     "http",
@@ -51,9 +53,9 @@ _SETTINGS = (
 _DEFAULTS = {
     "insecure": False,
     "log_level": "info",
-    "http_listen": "",
+    "http_listen": "",  # An empty listen address is derived from the advertised one by `default_listen`.
     "raft_listen": "",
-    "name": "",
+    "name": "",  # A comma-separated list, which becomes `NodeConfig.names`.
     "peers": "",
 }
 # How long a restarted embedded tracker waits to detect a running clone of itself: four times the longest
@@ -133,7 +135,7 @@ def parse_config(
 
 
 def render(config: NodeConfig) -> str:
-    """Return the text of `node.toml` for these settings."""
+    """Return the text of `node.toml` for these settings. `peers` is not written."""
     settings: dict[str, object] = {
         "node_id": config.node_id,
         "http": config.http,
@@ -170,7 +172,11 @@ def service_settings(config: NodeConfig, cluster_id: str) -> ServiceSettings:
 def raft_settings(
     config: NodeConfig, cluster_id: str, node: NodeInfo, members: tuple[NodeInfo, ...], *, may_create: bool
 ) -> RaftSettings:
-    """Build the Raft settings. `may_create` allows a new log, and is true only on the node's first start."""
+    """Build the Raft settings. `may_create` allows a new log, and is true only on the node's first start.
+
+    `node` is this node's own entry. `members` are the initial members from `cluster.json`, not the current
+    ones.
+    """
     # An embedded tracker that has run before may have been copied along with its home.
     is_embedded = config.folder.owner.exists()
     may_be_clone = is_embedded and not may_create
@@ -244,6 +250,7 @@ def _convert(overrides: Mapping[str, _Setting], types: Mapping[str, Any]) -> Ite
                 f"{source}: there is no such setting; see docs/reference/tracker-settings.md", field=key
             )
         try:
+            # Environment variables are always strings, so a string may be coerced to a number or a boolean.
             yield key, msgspec.convert(value, types[key], strict=not isinstance(value, str))
         except msgspec.ValidationError as error:
             raise ConfigError(f"{source}: {error}", field=key) from error
@@ -381,7 +388,7 @@ def default_listen(advertised: HostPort) -> HostPort:
     host = advertised.host
     if host == "localhost":
         host = "127.0.0.1"
-    elif not re.fullmatch(r"[0-9.]+|[0-9a-fA-F:.]*:[0-9a-fA-F:.]*", host):
+    elif not re.fullmatch(r"[0-9.]+|[0-9a-fA-F:.]*:[0-9a-fA-F:.]*", host):  # Neither IPv4 nor IPv6.
         # A host name may resolve to any interface, and TLS controls access. "::" also accepts IPv4.
         host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104
     return HostPort(host, advertised.port)

@@ -49,7 +49,12 @@ ADD_SECONDS = 10.0  # The change is retried after this time, in case the respons
 
 
 class NodeAuthority:
-    """Implements `Authority` with the keys in the node's data folder. `Authority` documents the methods."""
+    """Implements `Authority` with the keys in the node's data folder.
+
+    The root CA's key is read from disk for each use. Everything else is cached, so call `reload` after a
+    certificate file has changed. `http` is this node's URL, and `names` are its additional host names. The
+    `certify_*` methods raise `AuthorityError`.
+    """
 
     def __init__(
         self,
@@ -83,10 +88,15 @@ class NodeAuthority:
         return self._ca_pem
 
     def new_cas(self) -> list[str]:
-        chain = self._authorities[1:-1]  # The last entry is the cluster's first CA.
-        return [certificates.key_fingerprint(ca.public_key()) for ca in chain]
+        """Return the key fingerprint of each CA that a rotation has created, newest first.
+
+        A node that lacks a CA which the replicated state records has missed a rotation.
+        """
+        rotated = self._authorities[1:-1]  # See `_read_authorities` for the first and last entries.
+        return [certificates.key_fingerprint(ca.public_key()) for ca in rotated]
 
     def published_new_ca(self) -> str | None:
+        """Return the key fingerprint of the CA in `ca.pem`, or None if that is the cluster's first CA."""
         key = certificates.key_fingerprint(self._authorities[0].public_key())
         return key if key in self.new_cas() else None
 
@@ -100,11 +110,17 @@ class NodeAuthority:
         return tls.node_key_of(connection, *self._authorities)
 
     def _read_authorities(self) -> list[Certificate]:
-        """Return the published CA, followed after a rotation by the CAs in this node's certificate chain."""
+        """Return the CAs whose operator and node certificates this node accepts.
+
+        Entry 0 is the published CA, which clients trust (`ca.pem`). Before the first rotation, it is the only
+        entry. Afterwards, this node's certificate chain follows: one certificate for each rotation, newest
+        first, and finally the cluster's first CA. The published CA's key then appears twice.
+        """
         chain = certificates.certificates_in(self._folder.certificate.read_bytes())[1:]
         return [certificates.parse_certificate(self._ca_pem), *chain]
 
     async def certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
+        """Return an operator's PEM certificate chain, key fingerprint, and expiry in Unix epoch ms."""
         return await asyncio.to_thread(self._certify_operator, csr_pem, name)
 
     def _certify_operator(self, csr_pem: str, name: str) -> tuple[str, str, int]:
@@ -126,6 +142,7 @@ class NodeAuthority:
         return context
 
     async def certify_peer(self, peer_id: str, csr_pem: str) -> tuple[str, int]:
+        """Return a peer's certificate chain in PEM, and its expiry in Unix epoch ms."""
         if self._peer_authority is None:
             self.reload()
         assert self._peer_authority is not None
@@ -136,9 +153,11 @@ class NodeAuthority:
         return issued.pem, int(issued.expires_at.timestamp() * 1000)
 
     async def signing_pin(self) -> str:
+        """Return the key hash of the CA that this node signs with, which may not be published yet."""
         return pin_of((await asyncio.to_thread(tls.load_cluster_authority, self._folder)).pem)
 
     async def certify_node(self, body: t.JoinBody) -> t.JoinNodeResponse:
+        """Return a joining node's certificates and the CA's private key. Check the invite first."""
         members = [node.info for node in self.consensus.status().nodes]
         return await asyncio.to_thread(self._certify_node, body, members)
 

@@ -147,7 +147,11 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         consensus, machine, service_settings(config, cluster.cluster_id), authority, claim=load_claim(folder)
     )
     service.metrics.register(FolderMetrics(folder))
-    machine.subscribe(service.hub.publish, lambda: freeze_restored_state(service.hub.restored))
+    # The hub sends each change to the event streams. When a snapshot replaces the state, it closes them, and
+    # the new state is excluded from garbage collection. Subscribe before Raft starts to apply entries.
+    machine.subscribe(
+        on_change=service.hub.publish, on_restore=lambda: freeze_restored_state(service.hub.restored)
+    )
     runner = make_runner(service)
     listener = _listen(config.http_listen)
     try:
@@ -160,6 +164,8 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
     except ConsensusStartError as error:
         listener.close()
         raise NodeError(str(error)) from error
+    # While this node leads, `admission_task` adds invited nodes to the membership. Only `member_urls_task`
+    # keeps running during the leadership transfer at shutdown. Put new tasks into `background_tasks`.
     admission_task = asyncio.create_task(NodeAdmission(folder, service).keep_admitting())
     member_urls_task = asyncio.create_task(_save_member_urls(folder, consensus))
     background_tasks: list[asyncio.Task[None]] = []
@@ -175,8 +181,9 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
             service.ca_rotation = renewal = CertificateRenewal(
                 config, credentials.contexts, authority.reload, clock_error=service.clock_error
             )
+            # This check registers the data folder's operator, and warns about expiring operator certificates.
             operators = OperatorsCheck(folder, config.node_id, service)
-            if is_roaming(config):
+            if is_roaming(config):  # An embedded tracker that follows the IP addresses of its device.
                 moves = AddressMonitor(config, service, authority, renewal)
                 await moves.refresh_addresses()
                 config = moves.config
@@ -186,18 +193,22 @@ async def open_node(config: NodeConfig, on_fatal: Callable[[str], None]) -> Asyn
         site = LimitedSite(runner, listener, credentials.https, service)
         await site.start()
         yield RunningNode(config.node_id, config.http, str(config.raft), os.getpid(), config.data_dir)
+        # The graceful shutdown, which an exception skips. Stop proposing membership changes before the
+        # transfer.
         await cancel_and_wait(*background_tasks)
         admission_task.cancel()
         await _transfer_leadership(consensus)
         await service.stop()
         await site.stop()
     finally:
+        # This runs after a failed start and also after the graceful shutdown, so each step must be safe both
+        # for a component that never started and for one that has already stopped.
         admission_task.cancel()
         member_urls_task.cancel()
         await cancel_and_wait(*background_tasks)
         listener.close()
         await service.stop()
-        if runner.server is not None:
+        if runner.server is not None:  # `runner.setup` has run.
             await runner.cleanup()
         await consensus.stop()
 
@@ -217,7 +228,8 @@ async def _save_member_urls(folder: DataFolder, consensus: Consensus) -> None:
 async def _propose_addresses(node: NodeInfo, moves: AddressMonitor | None, consensus: Consensus) -> None:
     """Propose a membership change whenever the membership lists outdated addresses for this node.
 
-    That happens after the node's address changes, or after a clone of the node has run elsewhere.
+    That happens after the node's address changes, or after a clone of the node has run elsewhere. `moves` has
+    the current addresses, and is None for a node whose addresses are fixed.
     """
     while True:
         if moves is not None:
@@ -275,7 +287,10 @@ class _Credentials:
 
     @classmethod
     def load(cls, config: NodeConfig) -> _Credentials:
-        """Read the node's certificate and key. Raises `NodeError`."""
+        """Read the node's certificate and key. Raises `NodeError`.
+
+        If the certificate lacks one of the configured hosts, it is first reissued and saved, if possible.
+        """
         folder = config.folder
         if config.insecure:
             return cls(

@@ -80,12 +80,18 @@ class AddressMonitor:
             await cancel_and_wait(notifier)
 
     async def refresh_addresses(self) -> bool:
-        """Read the device's addresses and adopt them. Return whether they changed."""
+        """Read the device's addresses and adopt them. Return whether they changed.
+
+        There are two results. `service.addresses` gets all URLs, for the status and for the peers. `config`
+        and `node.toml` get only the primary address, which goes into the Raft membership.
+        """
         config, port = self.config, http_address(self.config.http).port
         nodes = [member.info for member in self._service.consensus.status().nodes]
         others = [http_address(node.http).host for node in nodes if node.node_id != config.node_id]
         try:
+            # Addresses with a route to the other nodes come first, so `hosts[0]` is the primary address.
             hosts = await asyncio.to_thread(own_hosts, others)
+            # The URL of the router's port mapping. It is "" or None if there is no mapping.
             external_url = await asyncio.to_thread(config.folder.outside_url)
         except OSError as error:
             _log.warning("cannot read this device's addresses: %s", error)
@@ -100,7 +106,8 @@ class AddressMonitor:
             self.config = config = _at_host(config, hosts[0])
             self._authority.http = config.http
             await asyncio.to_thread(self._save_host, hosts[0])
-        # Browsers and curl check the host name against the certificate.
+        # Reissue the certificate for all of the addresses, because browsers and curl check the host name. The
+        # extra names stay out of `self.config`, so that old addresses do not accumulate.
         await self._renewal.follow(
             replace(config, names=(*config.names, *(http_address(url).host for url in urls)))
         )
@@ -116,13 +123,14 @@ class AddressMonitor:
             _log.warning("the new address cannot be saved: %s", error)
 
     def _save_last_contact(self) -> None:
-        """Record the time of the last request from a member, for `trimaran status`."""
+        """Record when a user other than the owner last sent a request, for `trimaran status`."""
         reached_ms, file = self._service.reached_ms, self.config.folder.reached
         if reached_ms != self._saved_contact_ms:
             with suppress(OSError):  # If the disk is full, the next poll retries.
                 file.touch()
                 os.utime(file, (reached_ms / 1000, reached_ms / 1000))
-                # A user other than the owner has reached the tracker here, so all peers may be notified.
+                # The marker says that this data folder came from another device, and suppresses notifications
+                # (see `_addresses_of`). Another user has now found the tracker here, so they may resume.
                 self.config.folder.new_device_marker.unlink(missing_ok=True)
                 self._saved_contact_ms = reached_ms
 
@@ -162,14 +170,19 @@ class AddressMonitor:
         ]
 
     def _addresses_of(self, peer: Peer) -> tuple[str, ...]:
-        # A tracker that was copied from another device must not attract the members. The original may only be
+        """Return the addresses at which to notify a peer, if any. `peer.addresses` must not be empty."""
+        # A tracker that was copied from another device must not attract the peers. The original may only be
         # asleep, and the two would diverge.
-        addresses = () if self.config.folder.new_device_marker.exists() else peer.addresses
-        # Only the owner's peers get the loopback address below.
-        if self._service.claim is None or peer.user != self._service.claim.user:
+        is_from_another_device = self.config.folder.new_device_marker.exists()
+        addresses = () if is_from_another_device else peer.addresses
+        claim = self._service.claim
+        is_owners_peer = claim is not None and peer.user == claim.user
+        if not is_owners_peer:
             return addresses
-        # The owner's peer may run on this device, in which case its old addresses are stale too.
-        return (f"https://{LOOPBACK}:{http_address(peer.addresses[-1]).port}", *addresses)
+        # The owner's peer may run on this device, in which case its old addresses are stale too. So try
+        # loopback first, even for a copied tracker.
+        peer_port = http_address(peer.addresses[-1]).port
+        return (f"https://{LOOPBACK}:{peer_port}", *addresses)
 
 
 def _at_host(config: NodeConfig, host: str) -> NodeConfig:

@@ -53,7 +53,14 @@ RENEW_AFTER = 2 / 3
 
 
 class ClusterAuthority(CertificateAuthority):
-    """The cluster's root CA. A node that has its key can certify new nodes and operators."""
+    """The cluster's root CA. A node that has its key can certify new nodes and operators.
+
+    `certificate` is always self-signed. `chain` is empty for the cluster's first CA, CA 0. After two
+    rotations it is: CA 2's key signed by CA 1, CA 1's key signed by CA 0, and CA 0's self-signed certificate.
+
+    The published CA is the one in `ca.pem`, which clients trust. A rotation replaces `ca/ca.key` first and
+    `ca.pem` last, so in between a node signs with a successor of the published CA.
+    """
 
     @classmethod
     def make(cls, cluster_id: str, *, now: datetime | None = None) -> ClusterAuthority:
@@ -85,7 +92,8 @@ class ClusterAuthority(CertificateAuthority):
             now=now,
             constraints=x509.BasicConstraints(ca=True, path_length=1),
         )
-        return ClusterAuthority(root, key, [new_with_old, *(self.chain or [self.certificate])])
+        path_to_first_ca = self.chain or [self.certificate]  # Without a chain, this is the first CA.
+        return ClusterAuthority(root, key, [new_with_old, *path_to_first_ca])
 
     @property
     def key_pem(self) -> bytes:
@@ -103,11 +111,16 @@ class ClusterAuthority(CertificateAuthority):
         """Parse `key_pem`. Raises `CertificateError` unless it is the `published` CA or one of its
         successors.
         """
+        # The first CA's key file contains no certificates, so that key must belong to `published`. The
+        # constructor checks that the key matches `root`.
         root, *chain = certificates.certificates_in(key_pem) or [published]
         authority = cls(root, certificates.parse_key(key_pem, "the CA's key"), chain)
+        # Each certificate must be signed by the key of the next one. That includes `root`, because `chain[0]`
+        # certifies the same key. Keys are compared because one CA can have two certificates.
         is_linked = all(issued_by(lower, upper) for lower, upper in pairwise([root, *chain]))
         published_key = published.public_key()
-        if not is_linked or all(ca.public_key() != published_key for ca in (root, *chain)):
+        includes_published = any(ca.public_key() == published_key for ca in (root, *chain))
+        if not is_linked or not includes_published:
             raise CertificateError("this is neither the cluster's CA nor a successor of it")
         return authority
 
@@ -179,6 +192,8 @@ def load_cluster_authority(folder: DataFolder) -> ClusterAuthority:
 
 def renewal_due(certificate: x509.Certificate, now: datetime) -> bool:
     """Return whether a node's certificate needs renewal, because it expires soon or is not yet valid."""
+    # Count back from the expiry, because the start is backdated to that of the CA. The certificate of a peer
+    # CA is checked here too, which assumes that `PEER_AUTHORITY_DAYS` equals `NODE_DAYS`.
     renew_at = certificate.not_valid_after_utc - timedelta(days=NODE_DAYS) * (1 - RENEW_AFTER)
     return now >= renew_at or now < certificate.not_valid_before_utc
 

@@ -71,10 +71,18 @@ async def recover(data_dir: Path, flags: Mapping[str, Any], environment: Mapping
     await _check_quorum_is_lost(config, old)
     authority = None if config.insecure else load_cluster_authority(folder)
     with lock_folder(folder):
-        old_log, new_log = interrupted_recovery(folder, old.cluster_id), folder.path / "raft.new"
+        # The steps are ordered so that the old log survives a crash at any point:
+        # 1. Build the new log in `raft.new`.
+        # 2. Move the old log from `raft` to `old_log`. From then on, `read_node` reads it there.
+        # 3. Move the new log to `raft`.
+        # 4. Write `cluster.json` with the new cluster id, which completes the recovery.
+        old_log = interrupted_recovery(folder, old.cluster_id)  # Only computes the path `raft.<cluster id>`.
+        new_log = folder.path / "raft.new"
         shutil.rmtree(new_log, ignore_errors=True)
         cluster = await _bootstrap(config, authority, old, new_log)
-        if old_log.exists():  # An interrupted attempt has already moved the old log.
+        if old_log.exists():
+            # An interrupted attempt has already moved the old log, so `raft` can only be that attempt's new
+            # log.
             shutil.rmtree(folder.raft, ignore_errors=True)
         else:
             folder.raft.rename(old_log)
@@ -139,7 +147,12 @@ async def restore(
 async def _bootstrap(
     config: NodeConfig, authority: ClusterAuthority | None, state: SavedState, raft: Path
 ) -> ClusterIdentity:
-    """Write the certificates and Raft log of the new cluster's only node. `raft` must be a new folder."""
+    """Write the certificates and Raft log of the new cluster's only node. `raft` must be a new folder.
+
+    This modifies `state.machine`. `authority` is None for a cluster without TLS. The caller must save the
+    returned identity with `write_settings`.
+    """
+    # Partial damage is tolerated. A damaged folder with a `last_index` of 0 had no readable entry at all.
     if not state.last_index and state.damage:
         raise NodeError(f"{config.data_dir} has no state that can be read. {state.damage}")
     if authority is None:
@@ -153,6 +166,7 @@ async def _bootstrap(
     # saved.
     token_seconds = max(settings.token_seconds, TOKEN_LIFETIME_SECONDS_MAX)
     tokens_end_ms = round(time.time() * 1000 + (token_seconds + settings.skew_seconds) * 1000)
+    # The revocation of the old cluster's tokens is kept until `tokens_end_ms`, when all of them have expired.
     begin_new_cluster(state.machine.state, config.node_id, tokens_end_ms)
     try:
         await write_folder(
@@ -160,8 +174,9 @@ async def _bootstrap(
             Identity(config.node_id, cluster_id),
             state.machine,
             member,
-            max(state.last_index, _FIRST_INDEX),
-            max(state.last_term, 1),
+            # A snapshot file has no log position, so both of its values are 0.
+            index=max(state.last_index, _FIRST_INDEX),
+            term=max(state.last_term, 1),
         )
     except (ConsensusStartError, OSError) as error:
         raise NodeError(f"The new log cannot be written: {error}") from error
@@ -175,6 +190,8 @@ def _make_first_operator(config: NodeConfig, authority: ClusterAuthority, state:
     certificate = load_certificate(config.folder.operator)
     expires_ms = round(certificate.not_valid_after_utc.timestamp() * 1000)
     operator = Operator(OPERATOR, config.node_id, round(time.time() * 1000), expires_ms)
+    # Register it, and revoke the operators whose keys were stored on the old nodes, whose disks may be
+    # stolen.
     replace_operators_of_nodes(state.machine.state, key_fingerprint(certificate.public_key()), operator)
 
 
@@ -186,7 +203,7 @@ async def _check_quorum_is_lost(config: NodeConfig, old: SavedState) -> None:
     reachable = await _reachable_nodes(config, old.cluster_id, others)
     has_majority = (len(reachable) + 1) * 2 > len(old.members)  # This node counts too.
     if not reachable or not has_majority:
-        return
+        return  # The quorum is lost, so the recovery may proceed.
     names = " and ".join(reachable)
     raise NodeConflictError(
         f"the cluster has not lost its majority: {names} can be reached",

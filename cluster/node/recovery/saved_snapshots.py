@@ -51,6 +51,8 @@ async def save_snapshot(
             await client.download_snapshot(file)
         if ca is not None and ca_key is not None:
             _check_key(ca, ca_key)
+        # The tracker's snapshot has no CA, so it is copied with a new description. Reading `state()` to its
+        # end verifies the checksum of the download, which must happen before `target` is replaced.
         snapshot = SnapshotFile(received)
         description = replace(
             snapshot.description,
@@ -112,6 +114,7 @@ def find_snapshot(path: Path) -> Path:
     if not found:
         raise SnapshotError(f"there is no snapshot in {path}")
     oldest_first = sorted(found, key=lambda file: _sort_key(found[file]))
+    # A later file overwrites an earlier one of the same cluster, so each cluster's newest file remains.
     newest_by_cluster = {found[file].cluster_id: file for file in oldest_first}
     return max(newest_by_cluster.values(), key=lambda file: (found[file].created_at_ms, file))
 
@@ -124,7 +127,8 @@ def _sort_key(description: SnapshotDescription) -> tuple[int, int]:
 def remove_older(newest: Path, cluster_id: str, keep: int) -> list[Path]:
     """Delete all but the `keep` newest snapshots of the cluster in `newest`'s folder.
 
-    Return the deleted paths.
+    `newest` is the file that was just saved. It is never deleted, even if `keep` other files have a higher
+    revision. Unreadable files and snapshots of other clusters stay too. Return the deleted paths.
     """
     found = []
     for path in newest.parent.glob(f"*{SUFFIX}"):
