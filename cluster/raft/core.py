@@ -81,17 +81,20 @@ class RaftCore:
         self.state_machine = state_machine
         self.wall_clocks = WallClocks(runtime)
         self.processes = RunningProcesses(runtime, settings.copy_check_seconds)
-        # When each current connection was established, by node id.
+        # When each current connection was established, by node id. This includes outdated nodes, which still
+        # exchange introductions.
         self._connected: dict[str, float] = {}
-        self._cluster_versions: dict[
-            str, int
-        ] = {}  # The highest cluster version that each node has announced.
-        self._compatible: set[str] = set()  # Connected nodes that support the active cluster version.
+        # The highest cluster version that each node supports, from its latest introduction. An entry outlives
+        # the connection, so that replication resumes immediately after a reconnect.
+        self._cluster_versions: dict[str, int] = {}
+        # The subset of `_connected` that was found to support the active cluster version. The components
+        # learn of only these connections, through `is_connected` and their `on_connected` methods.
+        self._compatible: set[str] = set()
         self._on_fatal: Callable[[str], None] | None = None
         self._fatal_reason: str | None = None
         self._on_leadership: list[Callable[[bool], None]] = []
         self._is_acting_leader = False  # The value last reported to the leadership callbacks.
-        self._is_halted = False
+        self._is_halted = False  # `halt` has run. A fatal error may set `state.stopped` before that.
         self._timer: Handle | None = None
 
         recovered = recover(
@@ -114,7 +117,8 @@ class RaftCore:
         )
         self.transfer = LeadershipTransfer(self.state)
         self.changes = MembershipChanges(self.raft, self.membership, self.transfer)
-        # Requests to the leader are numbered from here, so that a late response to this node's previous process matches none.
+        # Requests to the leader are numbered from here, so that a late response to this node's previous
+        # process matches none.
         origin = runtime.random.getrandbits(62)
         self.operator_requests = OperatorRequests(self.state, self.changes, self.transfer, origin)
         self.proposals = Proposals(self.raft, origin, is_paused=lambda: self.transfer.is_running)
@@ -196,7 +200,11 @@ class RaftCore:
         self._on_leadership.append(callback)
 
     def fatal(self, reason: str) -> None:
-        """Halt the node in the next event loop iteration. Only the first reason is reported."""
+        """Halt the node in the next event loop iteration. Only the first reason is reported.
+
+        The node keeps handling messages until then. If that is unsafe, also set `state.stopped`. `reason` is
+        shown to the operator as it is; use `fail` for a bug, which has no advice of its own.
+        """
         if self._fatal_reason is None:
             self._fatal_reason = reason
             self.runtime.call_soon(lambda: self._end(reason))
@@ -263,7 +271,7 @@ class RaftCore:
             return
         self._connected[node_id] = self.runtime.now()
         if self.membership.notify_if_removed(node_id):
-            return
+            return  # That node is no longer a member, and has just been told so.
         self._introduce(node_id)
         self._start_replication(node_id)
 
@@ -280,9 +288,11 @@ class RaftCore:
         self.membership.on_introduction(node_id, m)
         self._cluster_versions[node_id] = m.cluster_version
         self.wall_clocks.record(node_id, m.wall_ms)
-        is_new = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
-        # A clone of the node may have acknowledged more entries and then stopped.
-        if is_new or self.processes.has_clone(node_id):
+        # The incarnation is a random number per process. `m.has_clone` is the sender's verdict on this node.
+        is_new_process = self.processes.record(node_id, m.incarnation, has_clone=m.has_clone)
+        # The sender's log may end before what its node id has acknowledged: it may have been restored from a
+        # backup, or a clone may have acknowledged more entries and then stopped. The leader must then rewind.
+        if is_new_process or self.processes.has_clone(node_id):
             self.raft.replication.on_log_end(node_id, m.last_index)
         if m.cluster_version < self.state_machine.cluster_version:
             log.error(
@@ -318,6 +328,7 @@ class RaftCore:
             return
         if self.processes.may_be_clone and not isinstance(message, messages.Introduction | messages.Removed):
             return
+        # A node that has not announced its version yet is not treated as outdated.
         is_outdated = (
             self._cluster_versions.get(node_id, self.state_machine.cluster_version)
             < self.state_machine.cluster_version
@@ -328,6 +339,7 @@ class RaftCore:
         asks_for_vote = isinstance(message, messages.RequestVote | messages.RequestPreVote)
         if asks_for_vote and self.membership.notify_if_removed(node_id):
             return
+        # `is_duplicated` means that this node has a clone, and `has_clone` that the candidate has one.
         if asks_for_vote and (self.processes.is_duplicated() or self.processes.has_clone(node_id)):
             return
         try:
@@ -350,11 +362,18 @@ class RaftCore:
         return node_id in self._compatible
 
     def apply(self, command: bytes, index: int, term: int) -> None:
+        """Apply one committed entry. `command` is the entry's whole payload, whose first byte gives its kind.
+
+        Only a `COMMANDS` entry reaches the state machine. A configuration took effect when it was appended
+        (`on_log_changed`), and a no-op has no effect.
+        """
         if command[:1] == COMMANDS:
+            # A batch is (origin, sequence, commands): the process that proposed it, its number in that
+            # process, and the clients' commands.
             batches = decode_batches(command)
             try:
                 results = self.state_machine.apply(
-                    [command for _, _, commands in batches for command in commands]
+                    [client_command for _, _, commands in batches for client_command in commands]
                 )
             except ValueError as error:
                 self.state.stopped = True
@@ -370,6 +389,7 @@ class RaftCore:
                 )
                 return
             self.divergence.on_applied(index)
+            # There is one result per command, in order, so each batch gets its slice.
             start = 0
             for origin, sequence, commands in batches:
                 end = start + len(commands)

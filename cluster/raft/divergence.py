@@ -55,7 +55,9 @@ class DivergenceCheck:
         self._transfer = transfer
         self.on_diverged: Callable[[], None] | None = None
         self._errors = state_machine.internal_errors
-        # `_errors` is known to be unchanged since this index.
+        # `_errors` is known to be unchanged since this index. A report covers the range from here to the
+        # applied index, as its `first_index` and `last_index`. This is unrelated to the first index of the
+        # log.
         self._first_index = self._state.applied_index
         self._received: dict[str, ErrorReport] = {}  # The latest report from each connected node.
         # The errors and `is_diverged` last sent to each node.
@@ -117,6 +119,7 @@ class DivergenceCheck:
             self._report_at = now + state.settings.heartbeat_seconds
         summary = (self._errors, state.is_diverged)
         for node_id in state.others:
+            # The default keeps a healthy node without errors silent, until it receives a conflicting report.
             is_new = self._sent.get(node_id, (_NO_ERRORS, False)) != summary
             should_send = (is_due or is_new) and state.host.is_connected(node_id)
             if should_send and state.host.send(node_id, self._own_report()):
@@ -131,19 +134,23 @@ class DivergenceCheck:
         """
         state, own = self._state, self._own_report()
         votes = Counter({own.errors: int(state.is_voter)})
-        is_complete = True
+        has_heard_all_connected = True
         for node_id in state.other_voters:
             report = self._received.get(node_id)
             if report is not None and report.is_diverged:
-                continue
+                continue  # That node has already lost a vote, so it abstains.
             if report is not None and _are_comparable(report, own):
                 votes[report.errors] += 1
             elif state.host.is_connected(node_id):
-                is_complete = False
+                # Its report is missing or covers other entries, so a usable one may still arrive.
+                has_heard_all_connected = False
         majority = (len(state.other_voters) + int(state.is_voter)) // 2 + 1
+        # The most votes win. A record is (count, checksum), so a tie goes to the lower count and then to the
+        # lower checksum, which is the same choice on every node.
         winner = min(votes, key=lambda errors: (-votes[errors], errors))
-        is_decided = votes[winner] >= majority or (is_complete and votes.total() >= majority)
-        return is_decided and winner != own.errors
+        wins_by_majority = votes[winner] >= majority
+        wins_by_plurality = has_heard_all_connected and votes.total() >= majority
+        return (wins_by_majority or wins_by_plurality) and winner != own.errors
 
     # -- repair
 
@@ -154,10 +161,11 @@ class DivergenceCheck:
             return
         connected = [node_id for node_id in state.other_voters if state.host.is_connected(node_id)]
         if not all(node_id in self._received for node_id in connected):
-            return
+            return  # Wait until it is known which of them are healthy.
         healthy = [node_id for node_id in connected if not self._received[node_id].is_diverged]
         if healthy:
             successor = max(healthy, key=lambda node_id: (state.match_index(node_id), node_id))
+            # The outcome is ignored, because a later tick tries again if this node still leads.
             self._transfer.start(successor, now + state.settings.transfer_seconds_max, lambda *_: None)
         elif connected:
             log.error("all reachable nodes have diverged; the cluster continues with this leader's state")
@@ -168,15 +176,17 @@ class DivergenceCheck:
         """Send each diverged follower a snapshot that covers every entry the follower has applied."""
         state = self._state
         can_repair = state.is_leader and not state.is_diverged
-        ready = set()
+        covered_by_snapshot = set()
         for node_id, report in self._received.items():
             if not (can_repair and report.is_diverged and node_id in state.others):
                 continue
+            # A diverged follower has stopped applying at `report.last_index`.
             if self._snapshot_index() >= report.last_index:
-                ready.add(node_id)
+                covered_by_snapshot.add(node_id)
             elif state.applied_index >= report.last_index:
-                self._creation.begin()
-        self._sending.repair(ready)
+                self._creation.begin()  # A later tick sends the new snapshot.
+        # This also cancels the repair of every other follower, so it must run even with an empty set.
+        self._sending.repair(covered_by_snapshot)
 
     def _snapshot_after_error(self, now: float) -> None:
         """Take a snapshot so that a failed command is never replayed, because a fixed build might let it succeed."""

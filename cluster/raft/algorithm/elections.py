@@ -78,11 +78,13 @@ class Elections:
         """Grant a pre-vote if the sender's log is up to date and no other leader was heard from recently."""
         state = self._state
         up_to_date = (m.last_log_term, m.last_log_index) >= (state.last_term, state.last_index)
+        # A pre-vote request from the known leader shows that it has stepped down, so it does not count.
         has_leader = state.is_leader or (
             state.leader_id not in (None, node_id)
             and self._leader_contact_at is not None
             and self._runtime.now() - self._leader_contact_at < self._settings.election_seconds_min
         )
+        # `m.term` is the term in which the sender would stand. A pre-vote changes no state on this node.
         granted = m.term > state.term and up_to_date and not has_leader and not state.disk_full
         state.host.send(node_id, PreVote(state.term, m.round, granted))
 
@@ -101,8 +103,10 @@ class Elections:
         ):
             return
         self._pre_votes.add(node_id)
-        if len(self._pre_votes) + 1 > (len(state.other_voters) + 1) / 2:
-            self._pre_vote_round += 1
+        # Both counts include this node, which was a voter when it began the round.
+        granted, voters = len(self._pre_votes) + 1, len(state.other_voters) + 1
+        if granted > voters / 2:
+            self._pre_vote_round += 1  # End the round, so that a later grant cannot start another election.
             self.reset_timer()
             self._start_election()
 
@@ -149,6 +153,8 @@ class Elections:
             # This term already has a leader. The candidate may be a reinstalled node that voted in this term
             # before.
             return
+        # `grant_vote` adopts a newer term, and applies the paper's rules: one vote per term, and only for an
+        # up-to-date log. A refusal gets no response, so every `Vote` message is a granted vote.
         if state.grant_vote(node_id, m.term, m.last_log_index, m.last_log_term):
             self.reset_timer()
             state.when_durable(lambda: state.host.send(node_id, Vote(m.term)))
@@ -161,5 +167,6 @@ class Elections:
         if voter_id in self._votes:
             return
         self._votes.add(voter_id)
+        # True for the winning vote. This node is then already the leader, and has appended its no-op entry.
         if self._state.count_vote(voter_id):
             self._replication.start_leading()

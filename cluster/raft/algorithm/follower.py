@@ -52,11 +52,17 @@ class Follower:
             state.follow(node_id, m.term)
             self.reject(node_id, m.sent_at)
             return
+        # From here on, use these values instead of the message's. `verified` is the last index that the
+        # message covers. The log may be longer, but only entries up to `verified` may be committed or
+        # acknowledged.
         previous_index, previous_term, entries, verified = self._new_entries(m)
+        # If the consistency check passes, `entries` replace everything after `previous_index`. That must not
+        # include a committed entry, which Raft rules out unless a node lost data.
         is_before_commit = previous_index < min(state.commit_index, state.last_index)
-        contradicts_commit = is_before_commit and state.has_entry(previous_index, previous_term)
-        # Appending `entries` would overwrite a committed entry, which Raft rules out unless a node lost data.
-        if (entries and contradicts_commit) or self._violates_log_matching(m):
+        overwrites_committed = (
+            bool(entries) and is_before_commit and state.has_entry(previous_index, previous_term)
+        )
+        if overwrites_committed or self._violates_log_matching(m):
             state.host.fatal(
                 f"This node's log conflicts with the log of the leader {node_id}: one of them was restored from an old backup. "
                 f"If the other nodes are healthy, replace this node: `{command_line('cluster remove', 'NODE')}`, then `{command_line('invite create', tracker=True)}`. "
@@ -84,7 +90,8 @@ class Follower:
         delayed message would therefore delete acknowledged entries.
 
         Return the index and term of the previous entry, the entries to append after it, and the index up to
-        which the log will then match the leader's.
+        which the log will then match the leader's. If the log ends before the message's previous entry, or
+        has another term there, nothing is dropped, and the consistency check in `append_entries` fails.
         """
         state = self._state
         first, last = state.first_index, state.last_index
@@ -94,13 +101,20 @@ class Follower:
             previous_index, previous_term = first, state.term_at(first)
         verified = previous_index + len(entries)
         if state.has_entry(previous_index, previous_term):
-            equal = 0
+            already_stored = 0
             for _, index, term in entries:
                 if index > last or state.term_at(index) != term:
                     break
-                equal += 1
-            entries = entries[equal:]
-            previous_index = previous_index + equal if entries else last
+                already_stored += 1
+            entries = entries[already_stored:]
+            if entries:
+                # The first remaining entry extends the log or conflicts with it, so truncating there is
+                # right.
+                previous_index += already_stored
+            else:
+                # Nothing is new, as in a heartbeat. Point at the end of the log, so that nothing is
+                # truncated.
+                previous_index = last
             previous_term = state.term_at(previous_index)
         return previous_index, previous_term, entries, verified
 
@@ -153,6 +167,7 @@ class Follower:
     def _respond(
         self, node_id: str, next_index: int, sent_at: float, *, success: bool = False, reset: bool = False
     ) -> None:
+        """Send an `Ack`. `success` confirms the entries before `next_index`; `reset` asks for the rest."""
         state = self._state
         state.host.send(
             node_id,

@@ -37,6 +37,8 @@ class Replication:
         state = self._state
         now = self._runtime.now()
         for node_id in state.others:
+            # Begin with the no-op entry. Counting the election as a contact gives each follower
+            # `leader_fallback_seconds` to respond before this leader steps down.
             state.progress[node_id] = Progress(next_index=state.last_index, since=now, contact_at=now)
         self._send_to_all()
         self._heartbeat_at = now
@@ -66,11 +68,14 @@ class Replication:
     def quorum_contact_at(self) -> float:
         """Return the latest time at which a majority is known to have been reachable; -inf if there is none."""
         state = self._state
+        # This node is counted in the cluster size even if it is no longer a voter. That can only make the
+        # majority larger than the one in `_advance_commit`, and the result earlier.
         majority = (len(state.other_voters) + 1) // 2 + 1
         followers_needed = majority - 1 if state.is_voter else majority
         if not followers_needed:
             return self._runtime.now()
         contacts = sorted(state.progress[node_id].contact_at for node_id in state.other_voters)
+        # `followers_needed` followers have been in contact at or after the n-th latest of these times.
         return contacts[-followers_needed] if len(contacts) >= followers_needed else -math.inf
 
     def is_majority_full(self) -> bool:
@@ -78,7 +83,8 @@ class Replication:
         state = self._state
         full = sum(state.progress[node_id].disk_full for node_id in state.other_voters)
         voters = len(state.other_voters) + int(state.is_voter)
-        return full > 0 and voters - full <= voters // 2
+        with_space, majority = voters - full, voters // 2 + 1
+        return full > 0 and with_space < majority
 
     # -- sending
 
@@ -110,6 +116,7 @@ class Replication:
         if progress is None or not state.is_leader or not state.host.is_connected(node_id):
             return
         first, last = state.first_index, state.last_index
+        # A message must name the entry before those that it carries, so the log's first entry cannot be sent.
         if progress.next_index <= first:  # The entries that the follower needs have been compacted.
             state.host.send_snapshot(node_id)
             if heartbeat:
@@ -118,6 +125,7 @@ class Replication:
         has_sent = False
         while (
             progress.next_index <= last
+            # Here this setting limits messages, each of which may carry several entries.
             and len(progress.in_flight) < self._settings.unacknowledged_entries_max
             and progress.in_flight_bytes < _IN_FLIGHT_APPENDS * self._settings.append_bytes
         ):
@@ -143,6 +151,10 @@ class Replication:
     def _send_entries(
         self, node_id: str, progress: Progress, previous_index: int, entries: list[Entry]
     ) -> bool:
+        """Send `entries`, which follow `previous_index`. Return False if there is no connection.
+
+        The caller must record any entries with `progress.add_in_flight`.
+        """
         state = self._state
         now = self._runtime.now()
         previous_index = min(previous_index, state.last_index)
@@ -166,7 +178,12 @@ class Replication:
     # -- acknowledgements
 
     def on_ack(self, node_id: str, m: Ack) -> None:
-        """Handle a follower's response to AppendEntries."""
+        """Handle a follower's response to AppendEntries.
+
+        With `reset`, the consistency check failed, and the follower wants the entries from `m.next_index`.
+        With `success`, it has everything before `m.next_index` on disk. With neither, it is merely alive.
+        `m.sent_at` is when this leader sent the request, so it is comparable with the times in `Progress`.
+        """
         state = self._state
         # An acknowledgement counts only in the term in which it was sent. In a later term the follower may
         # have overwritten the entries.
@@ -188,8 +205,11 @@ class Replication:
                 # Several pipelined messages were rejected for the same mismatch, so rewind only once.
                 return
             progress.reset_at = self._runtime.now()
+            # Never rewind to entries that the follower has already acknowledged.
             progress.next_index = max(m.next_index, progress.match_index + 1)
             progress.clear_in_flight()
+            # A follower that needs a snapshot gets no heartbeat here. It would reject that one too, and the
+            # two nodes would exchange rejections in a loop.
             self._send(node_id, heartbeat=progress.next_index > state.first_index)
         elif m.success:
             matched = m.next_index - 1
@@ -203,6 +223,9 @@ class Replication:
 
     def on_log_end(self, node_id: str, last_index: int) -> None:
         """Rewind a follower that has lost acknowledged entries, for example after a restore from an old backup.
+
+        `RaftCore` calls this when a new or cloned process of the follower announces its `last_index`. This is
+        the only case in which `match_index` decreases within a term.
 
         Once another follower has these entries, the cluster is as safe as with any lagging follower.
         """
@@ -239,6 +262,7 @@ class Replication:
         if not synced:
             return
         majority = len(synced) // 2 + 1
+        # The n-th highest index is on the disks of at least n voters.
         index = min(sorted(synced)[-majority], state.last_index)
         if index > state.commit_index and state.term_at(index) == state.term:
             state.set_commit_index(index)
