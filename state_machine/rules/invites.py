@@ -63,7 +63,11 @@ def _invites_max(invite_type: InviteType) -> int:
 
 
 def expiry_ms(grant: AnyGrant, now_ms: int, valid_seconds: int | None) -> int:
-    """Return the expiry for a new invite. Raises `RuleError` if its type does not allow that lifetime."""
+    """Return the expiry for a new invite. Raises `RuleError` if its type does not allow that lifetime.
+
+    The proposer calls this, and the rules trust the `expires_ms` in a command. A `valid_seconds` of None or 0
+    selects the default of the grant's type.
+    """
     seconds = valid_seconds or grant.default_seconds
     if seconds is None:
         return NEVER_MS
@@ -84,12 +88,17 @@ def require_manager(state: State, invite_type: InviteType, subject: str, actor: 
         if subject != actor:
             raise RuleError(Error.USER_NOT_FOUND, user=subject)
     elif actor:
+        # Account and tracker invites are closed to users. An empty actor passes, because the HTTP layer has
+        # already checked the caller's certificate.
         raise RuleError(Error.OPERATOR_NOT_LISTED)
 
 
 @rule
 def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
-    """Return the stored invite, so that a repeated request reports the same expiry."""
+    """Store an invite, and return it as JSON, so that a repeated request reports the same expiry.
+
+    A user's command has an `actor`. That of an operator or a node has an `issuer` instead.
+    """
     grant, issuer = command.grant, command.issuer
     require_manager(state, grant.type, grant.subject, command.actor)
     if issuer is not None and issuer.operator_key is not None and not is_listed(state, issuer.operator_key):
@@ -121,6 +130,8 @@ def _store(state: State, invite: Invite[AnyGrant]) -> Any:
             Error.TOO_MANY_INVITES, type=invite.grant.type, subject=invite.grant.subject, limit=invites_max
         )
     state.put_invite(invite)
+    # `credential_counts` is an index of each creator's group invites and access keys. It now includes this
+    # invite, hence `>`.
     if state.credential_counts.get(invite.made_by, 0) > limits.CREDENTIALS_PER_USER_MAX:
         raise RuleError(Error.TOO_MANY_CREDENTIALS, limit=limits.CREDENTIALS_PER_USER_MAX)
     return msgspec.json.encode(invite)
@@ -147,10 +158,15 @@ def _add_key_member(state: State, draft: Draft, key: Invite[KeyGrant]) -> None:
 def _prepare_device_invite(
     state: State, draft: Draft, invite: Invite[DeviceGrant], command: CreateInvite
 ) -> Invite[DeviceGrant]:
-    """Return the invite to store. At the user's limit, drop the invite that expires first."""
+    """Return the invite to store. At the user's limit, drop the invite that expires first.
+
+    Raises `RuleError` unless the inviting device, `grant.added_by`, belongs to the user.
+    """
     grant = invite.grant
     peer = find_own_peer(state, grant.added_by, grant.user)
     if command.keeps_account_password:
+        # The inviting device has proved that it stores the account's password. With this mark, removing the
+        # device revokes that password too.
         state.peers.put(grant.added_by, replace(peer, keeps_account_password=True))
     others = state.invites_of(DeviceGrant, grant.user).values()
     if len(others) >= limits.DEVICE_INVITES_PER_USER_MAX:
@@ -209,26 +225,29 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 
 @rule
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
+    """Revoke the invites of every type, including access keys. This is part of a CA rotation."""
     drop_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
 
 
 def prune_invites(
     state: State, draft: Draft, before_ms: int, partitions: Container[int], *, is_clock_new: bool
 ) -> int:
-    """Remove expired invites, and return their number. The tokens of an access key expire with the key.
+    """Remove the invites that expired before `before_ms` in some hash partitions, and return their number.
 
     A clock that has just started or jumped may be wrong. With `is_clock_new`, only scopes that are at least
     half full are pruned, and access keys are never pruned.
     """
 
-    def is_due(invite: Invite[AnyGrant], scope_size: int) -> bool:
-        is_crowded = invite.grant.type != "key" and 2 * scope_size >= _invites_max(invite.grant.type)
-        return is_crowded or not is_clock_new
+    def may_prune(invite: Invite[AnyGrant], scope_size: int) -> bool:
+        if not is_clock_new:
+            return True
+        return invite.grant.type != "key" and 2 * scope_size >= _invites_max(invite.grant.type)
 
     expired = [
         invite
         for _, invites in state.invites.items_in(partitions)
         for invite in invites.values()
-        if invite.kept_until_ms < before_ms and is_due(invite, len(invites))
+        if invite.kept_until_ms < before_ms and may_prune(invite, len(invites))
     ]
-    return drop_invites(state, draft, expired, before_ms)
+    # The tokens of an access key expire with the key, so none of them is valid after `before_ms`.
+    return drop_invites(state, draft, expired, token_expiry_ms=before_ms)

@@ -33,6 +33,7 @@ from .validation import check_hash
 
 def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[Prune]:
     """Return commands that prune all partitions. The larger the state is, the fewer partitions each command has."""
+    # This list only estimates the work. Add a table here if `prune` scans it and it can grow large.
     tables: tuple[Sized, ...] = (
         state.revoked_keys,
         state.invited_readers,
@@ -44,8 +45,11 @@ def prune_commands(state: State, before_ms: int, *, is_clock_new: bool) -> list[
         state.revocations,
         state.revoked_sessions,
     )
-    count = min(limits.PARTITIONS, sum(map(len, tables)) // limits.ROWS_PER_PRUNE + 1)
-    return [Prune(before_ms, is_clock_new, ALL_PARTITIONS[first::count]) for first in range(count)]
+    command_count = min(limits.PARTITIONS, sum(map(len, tables)) // limits.ROWS_PER_PRUNE + 1)
+    # The partitions are dealt out in turn, so each one is in exactly one command.
+    return [
+        Prune(before_ms, is_clock_new, ALL_PARTITIONS[first::command_count]) for first in range(command_count)
+    ]
 
 
 @rule
@@ -57,7 +61,7 @@ def prune(state: State, command: Prune, draft: Draft) -> Any:
     if not command.is_clock_new:
         pruned += _prune_removed_files(state, before_ms, partitions)
         pruned += _prune_offline_peers(state, draft, before_ms, partitions)
-        state.requests.prune(before_ms, partitions)
+        state.requests.prune(before_ms, partitions)  # The idempotency cache. Its rows are not counted.
     return {"pruned": pruned}
 
 
@@ -69,21 +73,26 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
     sessions below the floor have expired anyway.
 
     With `is_clock_new`, only tables that are at least half full are pruned. They cannot wait, because a
-    leader on a laptop may never run long enough to trust its clock.
+    leader on a laptop may never run long enough to trust its clock. A table without a limit always waits.
     """
     before_ms = command.before_ms
 
-    def is_due(table: Sized, rows_max: float) -> bool:
-        return not command.is_clock_new or 2 * len(table) >= rows_max
+    def may_prune(rows: Sized, rows_max: float) -> bool:
+        is_half_full = 2 * len(rows) >= rows_max
+        return is_half_full or not command.is_clock_new
 
     def drop_expired(
         table: NestedTable[V], end_ms: Callable[[V], int], rows_max: float = inf, all_rows_max: float = inf
     ) -> list[tuple[str, V]]:
-        """Remove expired rows, and return (outer key, row) for each. `rows_max` is the limit per outer key."""
+        """Remove the rows whose `end_ms(row)` has passed, and return (outer key, row) for each.
+
+        `rows_max` is the limit per outer key, and `all_rows_max` that of the whole table. They only decide
+        what counts as half full. The default, `inf`, never does.
+        """
         expired = [
             (outer, inner)
             for outer, rows in table.items_in(partitions)
-            if is_due(rows, rows_max) or is_due(table, all_rows_max)
+            if may_prune(rows, rows_max) or may_prune(table, all_rows_max)
             for inner, row in rows.items()
             if end_ms(row) < before_ms
         ]
@@ -101,7 +110,7 @@ def _prune_credentials(state: State, command: Prune, partitions: frozenset[int])
     # In these two tables, the row itself is the expiry time.
     pruned += len(drop_expired(state.invited_readers, int))
     pruned += len(drop_expired(state.revoked_keys, int, limits.REVOKED_KEYS_PER_CREATOR_MAX))
-    if is_due(state.signing_keys, limits.SIGNING_KEYS_MAX):
+    if may_prune(state.signing_keys, limits.SIGNING_KEYS_MAX):
         for key_id, key in state.signing_keys.items_in(partitions):
             if key.valid_until_ms is not None and key.valid_until_ms < before_ms:
                 state.signing_keys.drop(key_id)
@@ -124,6 +133,8 @@ def _prune_removed_files(state: State, before_ms: int, partitions: frozenset[int
 
 def _prune_offline_peers(state: State, draft: Draft, before_ms: int, partitions: frozenset[int]) -> int:
     """Remove the swarm entries of peers that have long been offline. A returning peer announces them again."""
+    # `offline_since_ms` is when the peer's lease last ended, or 0 if it never has. It is not reset when the
+    # peer returns, so the lease must be checked too. The peer's own row stays.
     gone = [
         peer_id
         for peer_id, peer in state.peers.items_in(partitions)

@@ -61,7 +61,7 @@ def enter_group(state: State, command: EnterGroup, draft: Draft) -> Any:
         return {"asked": False, "is_invite_void": is_void}
     invite = _require_invite(state, GroupGrant, group, command.secret_hash, command.at_ms)
     if invite.grant.ask and state.join_requests.get(group, user) is not None:
-        return {"asked": True}
+        return {"asked": True}  # The user has asked already, so no use of the invite is counted.
     return _admit(state, draft, invite, user, command.at_ms)
 
 
@@ -79,7 +79,8 @@ def register_with_invite(state: State, command: RegisterWithInvite, draft: Draft
 def _admit(state: State, draft: Draft, invite: Invite[GroupGrant], user: str, at_ms: int) -> Any:
     """Count one use of a group invite, and add the user as a member or add a join request."""
     grant, group = invite.grant, invite.grant.group
-    if uses_left := grant.uses - invite.used - 1:
+    uses_left = grant.uses - invite.used - 1  # Never negative, because the last use removes the invite.
+    if uses_left:
         state.put_invite(replace(invite, used=invite.used + 1))
         value = {"id": invite.id, "uses_left": uses_left}
         draft.emit("invite.used", f"/groups/{group}/invites/{invite.id}", value)
@@ -125,8 +126,9 @@ def redeem_device_invite(state: State, command: RedeemDeviceInvite, draft: Draft
         session_expiry_ms=command.session_expiry_ms,
         token_expiry_ms=command.token_expiry_ms,
     )
-    put_peer(state, binding, draft)
-    # The origin is read only now, because the new device may just have evicted the one that invited it.
+    put_peer(state, binding, draft)  # This rejects a peer of another user.
+    # The device's origin is `copy_of`, `added_by` and `added_through` in the grant. The invite is read again,
+    # because `put_peer` may have evicted the inviting device, which rewrites the origin in its invites.
     invite = state.invites_of(DeviceGrant, user)[command.secret_hash]
     peer, grant = find_own_peer(state, peer_id, user), invite.grant
     if before is None:  # The origin of a known device never changes, so that an attacker cannot hide it.
@@ -143,11 +145,13 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     invite = _require_invite(state, TrackerGrant, "", command.secret_hash, command.at_ms)
     grant, node = invite.grant, command.node
     is_taken = grant.used_by is not None and grant.used_by.key_fingerprint != node.key_fingerprint
+    # `ca_pin` identifies a CA: in the grant the one at the invite's creation, in the command the current one.
     # The node receives the CA's private key, and an invite must not release the key of a later CA.
     if is_taken or grant.ca_pin != command.ca_pin:
         raise RuleError(Error.INVITE_INVALID)
     if grant.only_for is not None and grant.only_for != (node.node_id, node.raft):
         raise RuleError(Error.INVITE_FOR_OTHER_NODE, node=grant.only_for[0], address=grant.only_for[1])
+    # `account` is the name and password hash of a new user. A repeated redemption does not create it again.
     if grant.used_by is None and command.account is not None:
         check_new_user(state, *command.account)
         add_user(state, draft, *command.account, command.at_ms)

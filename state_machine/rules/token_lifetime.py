@@ -1,7 +1,8 @@
 """The token lifetime of a group, which is also how long members can transfer files without a tracker.
 
 The tracker service uses the lifetime to issue tokens, and the rules use it to decide how long to store
-revocations. A group without its own lifetime uses the nodes' `token_seconds` setting.
+revocations. A group without its own lifetime uses the maximum in a cluster with a founder, and otherwise the
+nodes' `token_seconds` setting.
 
 A *token* is a tracker's signed statement that a peer may download a group's files. Peers verify it offline,
 so a *revocation* must be stored until every token that it covers has expired. The times returned here may
@@ -15,7 +16,10 @@ from state_machine.state.state import State
 
 
 def group_token_lifetime(state: State, group: str) -> int:
-    """Return the group's token lifetime, or 0 if the nodes' setting applies."""
+    """Return the group's token lifetime in seconds, or 0 if the nodes' setting applies.
+
+    The lifetime that the group has chosen comes first, and then the default of a self-hosted cluster.
+    """
     row = state.groups.get(group)
     chosen_seconds = 0 if row is None else row.settings.token_lifetime_seconds
     return chosen_seconds or _default_seconds(state)
@@ -23,9 +27,10 @@ def group_token_lifetime(state: State, group: str) -> int:
 
 def longest_token_lifetime_seconds(state: State) -> int:
     """Return an upper bound on the current and past token lifetimes of all groups."""
-    # The table has a row for each group that has ever changed its lifetime. A result of 0 means that only the
-    # nodes' setting applies.
-    return TOKEN_LIFETIME_SECONDS_MAX if len(state.earlier_token_expiries) else _default_seconds(state)
+    # The table has a row for each existing group that has ever changed its lifetime. A result of 0 means that
+    # only the nodes' setting applies.
+    has_own_lifetimes = len(state.earlier_token_expiries) > 0
+    return TOKEN_LIFETIME_SECONDS_MAX if has_own_lifetimes else _default_seconds(state)
 
 
 def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
@@ -34,7 +39,9 @@ def last_token_expiry_ms(state: State, group: str, token_expiry_ms: int) -> int:
     A command's `token_expiry_ms` covers only the node's `token_seconds`. The group's lifetime is added here,
     because it may change between the proposal and the application of the command.
     """
+    # If the group has changed its lifetime, this is when the last token from before the change expires.
     earlier_ms = state.earlier_token_expiries.get(group)
+    # The sum counts both lifetimes although a token has only one. That errs on the late side, which is safe.
     expiry_ms = token_expiry_ms + group_token_lifetime(state, group) * 1000
     return expiry_ms if earlier_ms is None else max(expiry_ms, earlier_ms)
 

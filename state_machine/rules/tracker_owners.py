@@ -33,13 +33,18 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     """
     if command.node_id in state.tracker_owners:
         return
+    # "open" is also the default, so only the operator audit log shows that someone has chosen it. The action
+    # has the name of the API operation `SetPolicy`.
     has_explicit_policy = any(act.action == "set_policy" for _, act in state.operator_actions.items())
-    if not len(state.tracker_owners) and not has_explicit_policy:
+    is_first_claim = len(state.tracker_owners) == 0
+    if is_first_claim and not has_explicit_policy:
         state.registration = "invitation"
+    # A row whose `user` is None has no owner. It is stored anyway, so that the node cannot be claimed again.
     user: str | None = command.user
     if command.user not in state.users:
         if command.invite_hash is None:
-            # The account is gone, and a new user with the same name must not become an owner.
+            # A founder who has yet to register sends an invite hash. Without one, the account is gone, and a
+            # new user with the same name must not become an owner.
             user = None
         else:
             state.put_invite(
@@ -96,7 +101,7 @@ def may_invite_newcomers(state: State, user: str) -> bool:
 
 def is_uninvited(state: State, user: str) -> bool:
     """Return whether the user registered before the cluster was closed, and shares no group with a tracker owner."""
-    user = state.creator_of(user)
+    user = state.creator_of(user)  # An access key is judged by the user who created it.
     if not _is_closed(state) or user in state.invited_users or user in _owners(state):
         return False
     return not _shared_groups(state, user)
@@ -136,14 +141,17 @@ def _shared_groups(state: State, user: str) -> list[tuple[Member, Member]]:
     ]
 
 
-def _was_appointed(member: Member, by: Member) -> bool:
-    """Return whether `by` has promoted the member, or has transferred the group to the member.
+def _was_appointed(member: Member, tracker_owner: Member) -> bool:
+    """Return whether a tracker owner has promoted the member, or has transferred the group to the member.
 
-    The roles alone are not sufficient: any user can transfer a group to a tracker owner, and so become its
-    admin.
+    Both rows are of the same group, and the role "owner" means the owner of that group. The roles alone are
+    not sufficient: any user can transfer a group to a tracker owner, and so become its admin.
     """
-    # `role_epoch` is the revision at which a role began. A promotion comes after the owner's role began,
-    # whereas a transfer changes both roles at the same revision.
-    if (member.role, by.role) == ("admin", "owner"):
-        return member.role_epoch > by.role_epoch
-    return (member.role, by.role) == ("owner", "admin") and member.role_epoch == by.role_epoch
+    # `role_epoch` is the revision at which a role began.
+    if member.role == "admin" and tracker_owner.role == "owner":
+        # Only the group's owner promotes. Equal epochs would mean that the member gave the group away.
+        return member.role_epoch > tracker_owner.role_epoch
+    if member.role == "owner" and tracker_owner.role == "admin":
+        # A transfer makes the previous owner an admin, and changes both roles at the same revision.
+        return member.role_epoch == tracker_owner.role_epoch
+    return False
