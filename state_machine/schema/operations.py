@@ -14,6 +14,7 @@ declaration:
 
 - The class name in snake case names the operation, and the first paragraph of the docstring is its summary.
 - The type argument of `Operation` is the response: an `ApiResponse`, or `bytes` if it is not JSON.
+  `Operation[...]` must be the last base class.
 - A field that the path names is a path parameter.
 - The tracker fills in the `SUPPLIED_FIELDS`. A client cannot send them.
 - The other fields are the query of a GET or DELETE, and otherwise the JSON body. If there is a field named
@@ -140,14 +141,16 @@ class Route:
     _: KW_ONLY
 
     # Authorization
-    # The role that is required in {group}. Rules check roles themselves.
+    # The role that the caller needs in {group}, checked before the handler runs. "member" admits every role,
+    # including readers. None checks nothing, which suits a command, because its rule checks the role.
     role: Literal["member", "admin"] | None = None
     own_peer: bool = False  # {peer_id} must be the peer of the caller's session.
     allows_keys: bool = False  # Sessions of access keys may call the route.
     # Cluster nodes may call the route like operators, because they have all data anyway.
     allows_nodes: bool = False
     # A request that revokes its own session must be retryable with that session. Its handler then makes the
-    # remaining checks.
+    # remaining checks. "ignore_revocation" accepts a revoked session, and "signature_only" also an expired
+    # one.
     session_check: Literal["full", "ignore_revocation", "signature_only"] = "full"
 
     # How a request is retried. "key": with an Idempotency-Key; "safe": it is idempotent. A GET is always
@@ -169,6 +172,7 @@ class Route:
     stream_of: type | None = None  # The message type of a streaming response.
 
     def __call__(self, operation: _Declaration) -> _Declaration:
+        """Bind this route to the decorated class, and register it. This sets `operation` and `name`."""
         self.operation: type[Operation[Any]] = operation
         self.name = re.sub("(?<!^)(?=[A-Z])", "_", operation.__name__).lower()
         operation.route = self
@@ -201,7 +205,8 @@ class Route:
     @cached_property
     def answer(self) -> type[ApiResponse] | None:
         """The type of the response, or None if the response is not JSON."""
-        [answer] = get_args(vars(self.operation)["__orig_bases__"][-1])
+        operation_base = vars(self.operation)["__orig_bases__"][-1]  # `Operation[Response]`, as declared.
+        [answer] = get_args(operation_base)
         return None if answer is bytes else answer
 
     @cached_property
@@ -210,6 +215,7 @@ class Route:
 
     @cached_property
     def query_type(self) -> type[Query]:
+        """The type of the query. A user's JSON read also gets `ReadQuery`, and a paged one `cursor`."""
         is_read = self.method == "GET" and self.access is Access.SESSION and self.answer is not None
         fields = self._fields["query"]
         if self.answer is not None and issubclass(self.answer, Page):
@@ -218,8 +224,10 @@ class Route:
 
     @cached_property
     def body(self) -> type[Body] | None:
+        """The type of the JSON body, or None if the request has none."""
         if self.has_body_field:
-            body: type[Body] = self._fields["body"][0][1]
+            body: type[Body]
+            _name, body, _options = self._fields["body"][0]  # The field `body` is the only one located there.
             return body
         return self._derive("Body", Body, self._fields["body"]) if self._fields["body"] else None
 
@@ -246,6 +254,11 @@ class Route:
 
 
 def _request_field(field: FieldInfo) -> tuple[str, Any, Any]:
+    """Return (name, type, options) for a field as a client sends it.
+
+    A command's field may be annotated with `InRequest(T)`. Requests are then checked against the stricter
+    type T, while the log keeps the plain type, so that old entries still decode after a limit has changed.
+    """
     stricter = [note.type for note in getattr(field.type, "__metadata__", ()) if isinstance(note, InRequest)]
     options = msgspec.field(  # type: ignore[call-overload]
         default=field.default, default_factory=field.default_factory, name=field.encode_name
