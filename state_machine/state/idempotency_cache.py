@@ -82,7 +82,11 @@ def request_key(caller: str, request_id: str) -> bytes:
 
 
 class _Queue(msgspec.Struct):
-    """A FIFO queue of requests. It is cheap to copy for a snapshot, because the chunks in `middle` never change."""
+    """A FIFO queue of requests: first `oldest`, then the chunks of `middle`, then `newest`.
+
+    `newest` moves to `middle` when it is full, and `oldest` is refilled with a copy of the first chunk. The
+    chunks in `middle` therefore never change, and a copy of the queue for a snapshot can share them.
+    """
 
     oldest: deque[CachedOutcome]
     middle: deque[list[CachedOutcome]]
@@ -102,6 +106,7 @@ class _Queue(msgspec.Struct):
             self._end_chunk()
 
     def pop_oldest(self) -> CachedOutcome:
+        """Remove and return the oldest request. The queue must not be empty."""
         if not self.oldest:
             if not self.middle:
                 self._end_chunk()
@@ -152,7 +157,10 @@ class IdempotencyCache:
         return created_ms <= (self.floor_ms if forgotten_ms is None else max(forgotten_ms, self.floor_ms))
 
     def remember(self, request: CachedOutcome) -> None:
-        """Evict requests until the new one fits within the limits, and add it. This cannot be rolled back."""
+        """Evict requests until the new one fits within the limits, and add it.
+
+        The queues bypass the undo log, so call this only after the command's transaction has ended.
+        """
         bytes_max = limits.REQUESTS_KEPT_BYTES_MAX - request.memory_bytes
         while self._by_key and (len(self) >= limits.REQUESTS_KEPT_MAX or self.kept_bytes > bytes_max):
             self._evict_oldest()
@@ -184,11 +192,15 @@ class IdempotencyCache:
         return len(old)
 
     def freeze(self) -> tuple[Iterable[CachedOutcome], tuple[dict[str, int], ...]]:
-        """Return a snapshot of the requests and of the shards of `forgotten`, in constant time."""
+        """Return a snapshot of the requests and of the shards of `forgotten`. It shares the full chunks."""
         return _FrozenQueues([queue.copy() for queue in self._queues]), self.forgotten.freeze()
 
     def free_rows(self, rows_max: int) -> bool:
-        """Free some requests of a state that is no longer used. Return False once there are none."""
+        """Free some requests of a state that is no longer used. Return False once there are none.
+
+        Each request is referenced by `_by_key` and by a queue. A call frees up to `rows_max` entries of the
+        former, and one chunk of the latter. The two no longer match afterwards, so the cache is unusable.
+        """
         for _ in range(min(rows_max, len(self._by_key))):
             self._by_key.popitem()
         if self._queues and self._queues[-1].middle:
@@ -198,6 +210,8 @@ class IdempotencyCache:
         return bool(self._by_key or self._queues)
 
     def _evict_oldest(self) -> None:
+        """Evict the oldest request of the largest queue, and raise its caller's watermark."""
+        # Of equally large queues, `max` picks the first, so all nodes evict the same request.
         request = max(self._queues, key=attrgetter("memory_bytes")).pop_oldest()
         del self._by_key[request.key]
         self.kept_bytes -= request.memory_bytes

@@ -50,7 +50,7 @@ class UndoLog:
                 mapping[key] = previous
         for owner, name, previous in reversed(self._attributes):
             setattr(owner, name, previous)
-        self.commit()
+        self.commit()  # This only meters and clears the log, and ends the transaction.
 
     def put(self, mapping: dict[str, Any], key: str, value: object) -> None:
         if self._is_recording:
@@ -64,15 +64,20 @@ class UndoLog:
         del mapping[key]
 
     def on_rollback(self, owner: object, name: str, value: object) -> None:
-        """Set an attribute to `value` if the current transaction is rolled back."""
+        """Set an attribute to `value` if the current transaction is rolled back.
+
+        Call this with the old value before assigning the attribute. Of several calls, the first one wins.
+        Unlike a dict entry, an attribute does not count for `has_changes`.
+        """
         if self._is_recording:
             self._attributes.append((owner, name, value))
 
     def add(self, counts: dict[str, int], key: str, change: int) -> None:
         """Change a counter. Counters that reach zero are removed."""
-        if total := counts.get(key, 0) + change:
+        total = counts.get(key, 0) + change
+        if total != 0:
             self.put(counts, key, total)
-        elif change:
+        elif change != 0:  # Adding 0 to a missing counter leaves nothing to remove.
             self.remove(counts, key)
 
     def add_nested(self, counts: dict[str, dict[str, int]], outer: str, inner: str, change: int) -> None:
