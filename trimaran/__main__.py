@@ -14,7 +14,7 @@ def main() -> None:
     if sys.argv[1:] == ["--on-demand-daemon"]:  # The daemon skips the CLI's imports.
         from peer.daemon.on_demand import main as run_daemon  # noqa: PLC0415
 
-        run_daemon()
+        run_daemon()  # This never returns.
     try:
         from trimaran_cli.cli.main import main as run_command  # noqa: PLC0415
     except KeyboardInterrupt:
@@ -32,15 +32,18 @@ def _prefer_installed_modules() -> None:
     libraries = tuple(os.path.join(prefix, "lib") for prefix in (sys.prefix, sys.base_prefix))
     python_path = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     try:
-        current = {os.path.abspath(entry) for entry in (".", *python_path) if not os.path.isabs(entry)}
+        # The directories that depend on the working directory, as they appear in `sys.path`.
+        relative = {os.path.abspath(entry) for entry in (".", *python_path) if not os.path.isabs(entry)}
     except OSError:  # The working directory was deleted.
-        current = set()
+        relative = set()
+    # This package's root and Python's libraries keep their places, even if one is the working directory.
     foreign = {entry for entry in sys.path if entry != package_root and not entry.startswith(libraries)}
-    dropped = foreign & current
+    dropped = foreign & relative
     deferred = foreign & set(map(os.path.normpath, python_path))
-    sys.path[:] = sorted(
-        (entry for entry in sys.path if entry not in dropped), key=lambda entry: entry in deferred
-    )
+    kept = [entry for entry in sys.path if entry not in dropped]
+    first = [entry for entry in kept if entry not in deferred]
+    last = [entry for entry in kept if entry in deferred]
+    sys.path[:] = first + last
 
 
 if __name__ == "__main__":

@@ -37,8 +37,9 @@ def child_options(environment: Mapping[str, str] | None = None) -> ChildOptions:
         variables["TRIMARAN_MACHINE"] = device_name
     variables.update(environment or {})
     if python_path := variables.get("PYTHONPATH"):
-        # Installed packages take precedence. The directory of a user's script is in `sys.path` too, but is not passed
-        # on.
+        # Python searches PYTHONPATH before the installed packages. To reverse that, the child's PYTHONPATH
+        # starts with the installed locations. Other entries of our `sys.path`, such as the directory of a
+        # user's script, are not passed on, and neither are relative entries of PYTHONPATH.
         package_root = str(Path(__file__).parents[1])
         libraries = (
             *(str(Path(prefix, "lib")) for prefix in (sys.prefix, sys.base_prefix)),

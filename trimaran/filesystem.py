@@ -51,7 +51,7 @@ LINKED_BYTES_MAX: Final = 128 << 20
 # The estimated size of one `Info` in memory.
 _INFO_BYTES: Final = 500
 
-# Both are keyed by URL; see `_generation_of`.
+# For `_generation_of`: the generation of each URL, and its pinned file systems by (URL, `id` of the object).
 _generations: Final[Counter[str]] = Counter()
 _live_file_systems: Final[WeakValueDictionary[tuple[str, int], TrimaranFileSystem]] = WeakValueDictionary()
 
@@ -81,17 +81,19 @@ class TrimaranFileSystem(AbstractFileSystem):
         # Maps GROUP/NAME to GROUP/NAME@N. None disables pinning.
         self._pins: dict[str, str] | None = {} if one_version else None
         self._url = url
-        self._is_ready_for_workers = False
+        self._is_ready_for_workers = False  # Whether `_pin_for_workers` has run since the pins were cleared.
         if url and one_version:
             _live_file_systems[url, id(self)] = self
 
     def __reduce__(self) -> tuple[Any, ...]:
         if not self._is_ready_for_workers:
             self._pin_for_workers()
-        return *super().__reduce__(), {
-            "_pins": self._pins and self._pins.copy(),
+        # fsspec pickles only the constructor's arguments. Pickle sets these attributes on the new object.
+        attributes = {
+            "_pins": self._pins and self._pins.copy(),  # None, which disables pinning, stays None.
             "_is_ready_for_workers": True,
         }
+        return *super().__reduce__(), attributes
 
     def _pin_for_workers(self) -> None:
         """Pin versions before pickling. Otherwise each Dask task could resolve a different version.
@@ -117,6 +119,8 @@ class TrimaranFileSystem(AbstractFileSystem):
 
     def _is_outdated(self) -> bool:
         """Return whether a pinned share has a newer version, or whether that cannot be checked."""
+        # A share that the user has named with @N cannot become outdated. Of the other pins, those that match
+        # a current version are crossed off, so any that remains is outdated.
         pins = {pin for share, pin in (self._pins or {}).copy().items() if split_version(share)[1] is None}
         try:
             for group in {pin.partition("/")[0] for pin in pins}:
@@ -154,17 +158,23 @@ class TrimaranFileSystem(AbstractFileSystem):
             return lookup(path)
         share = "/".join(path.split("/")[:2])
         key = unicodedata.normalize("NFC", share)
-        pin = self._pins.get(key) or self._pins.setdefault(key, self._client.files.stat(share).shared)
+        pin = self._pins.get(key)
+        if not pin:
+            current = self._client.files.stat(share).shared  # GROUP/NAME@N
+            pin = self._pins.setdefault(key, current)  # If another thread was faster, its pin wins.
         try:
             return lookup(pin + path.removeprefix(share))
         except NotFoundError as error:
-            if error.code == "no-such-path":
+            if error.code == "no-such-path":  # The pinned version exists, but has no such path.
                 raise
+            # The version itself is gone. Its files must not look missing, so this is a read failure.
             raise ConflictError(
                 f"{pin} was removed or renamed while it was read.", code="withdrawn"
             ) from error
 
     # --- listing --------------------------------------------------------------------------------
+
+    # Without its scheme, a path is "" for the root, GROUP for a group, and contains "/" if it is in a share.
 
     def info(self, path: str, **_: Any) -> Info:
         path = self._strip_protocol(path)
@@ -172,10 +182,15 @@ class TrimaranFileSystem(AbstractFileSystem):
             if "/" in path:
                 return _describe(path, self._reach(path, 0).top)
             if path:
-                self._client.ls(path)
+                self._client.ls(path)  # This raises if the group cannot be listed.
         return {"name": path, "size": 0, "type": "directory"}
 
     def _reach(self, path: str, depth: int | None) -> ResolvedTree:
+        """Resolve a path in a share, and return the first page of the entries up to `depth` levels below it.
+
+        The result's `top` is the path itself, `steps` is the page, and `total` counts the entries of all
+        pages.
+        """
         return self._look_up(path, lambda path: self._client.files._reach(path, depth, 0, ENTRIES_MAX))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
@@ -194,7 +209,7 @@ class TrimaranFileSystem(AbstractFileSystem):
             names = {own_group.name for own_group in own if own_group.role}
             return [{"name": name, "size": 0, "type": "directory"} for name in names]
         files = self._client.ls(group)
-        if any(file.as_of for file in files):  # The daemon's cached listing may be incomplete.
+        if any(file.as_of for file in files):  # `as_of` marks the daemon's cached listing.
             raise UnavailableError(
                 f"No tracker is reachable, so the listing of {group} may be incomplete.",
                 code="unavailable",
@@ -235,6 +250,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         return dict(sorted(found.items())) if detail else sorted(found)
 
     def _find(self, path: str, depth: int | None) -> list[Info]:
+        """Return the info of a path and of its descendants. Empty if the path is known not to exist."""
         with suppress(FileNotFoundError), _translated_errors(path):
             if "/" in path:
                 top, below = self._list(path, depth)
@@ -245,7 +261,7 @@ class TrimaranFileSystem(AbstractFileSystem):
                 if is_leaf:
                     found.append(info)
                 else:
-                    found += self._find(info["name"], depth and depth - 1)
+                    found += self._find(info["name"], None if depth is None else depth - 1)
             return found
         return []
 
@@ -299,7 +315,7 @@ class TrimaranFileSystem(AbstractFileSystem):
         """Return `find(path)` with translated errors. Raises IsADirectoryError for the root or a group."""
         path = self._strip_protocol(path)
         if "/" not in path:
-            self.info(path)
+            self.info(path)  # An error about the group takes precedence.
             raise IsADirectoryError(errno.EISDIR, "Name a file: trimaran://GROUP/NAME.", path)
         with _translated_errors(path, may_name_a_share=True):
             return find(path)
@@ -364,6 +380,7 @@ class _Walk(AbstractFileSystem):
         return path
 
     def ls(self, path: str, **_: Any) -> list[Info]:
+        # The first call is for the top of the walk, and fetches the listings of all folders.
         if self._folders is None:
             with _translated_errors(path):
                 top, below = self._fs._list(path, self._depth)
@@ -413,6 +430,7 @@ class _LazyFiles(Files):
 
 
 def _target_of(step: ResolvedEntry) -> Entry:
+    """Return the final target of a symbolic link that resolves, and otherwise the entry itself."""
     return step.leads_to or step.entry
 
 
@@ -435,6 +453,9 @@ def _expand_links(
 ) -> Iterator[Info]:
     """Yield the info of each entry below a folder, under every name by which symbolic links reach it.
 
+    `top_name` is the folder's path as the caller wrote it, and `top_path` its real path within the share.
+    `steps` has each reachable entry once, under its real path.
+
     Raises ConflictError (`link-loop`) rather than return an incomplete listing.
     """
     children = defaultdict(list)
@@ -450,6 +471,8 @@ def _expand_links(
             name = f"{folder_name}/{last_name}"
             if links:
                 linked_bytes += _INFO_BYTES + sys.getsizeof(name)
+            # Meeting a link again on the same path is a cycle. With a `depth`, it ends and is listed
+            # normally.
             is_cycle = depth is None and step.entry.path in links
             if is_cycle or len(links) > LINKS_MAX or linked_bytes > LINKED_BYTES_MAX:
                 why = "in a cycle" if is_cycle else "to too many entries"
@@ -467,7 +490,11 @@ def _expand_links(
 
 @functools.lru_cache(maxsize=8)
 def _connect(home: Path | None, key: str | None, _variables: object) -> Client:
-    """Return a cached client. A worker unpickles a file system for each task, but should log in only once."""
+    """Return a cached client. A worker unpickles a file system for each task, but should log in only once.
+
+    `_variables` is only part of the cache key: `connect` reads the environment, so a change needs a new
+    client.
+    """
     return connect(home, key=key)
 
 

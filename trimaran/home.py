@@ -104,7 +104,11 @@ def is_kept_running(home: Path) -> bool:
 
 
 def lock_holder(home: Path) -> LockHolder | None:
-    """Return the process that holds this home's lock, or None."""
+    """Return the process that holds this home's lock, or None.
+
+    This probes the lock by briefly taking it in shared mode. The holder first locks the file and then writes
+    its pid into it. Between those two steps, the result is None or has the pid of the previous holder.
+    """
     try:
         descriptor = os.open(home / "lock", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:

@@ -70,7 +70,9 @@ class OpenFile(io.BufferedIOBase):
             parts.append(self._buffer[offset : offset + end - position])
             position += len(parts[-1])
         self._position = position
-        if len(self._buffer) > AHEAD_BYTES_MAX:  # Such a large block holds no read-ahead, so it can be freed.
+        # Such a large block holds no read-ahead, so it can be freed. The empty buffer is placed at the
+        # position, so that the next read still counts as sequential.
+        if len(self._buffer) > AHEAD_BYTES_MAX:
             self._buffer, self._buffer_start = b"", position
         return b"".join(parts)
 
@@ -81,9 +83,10 @@ class OpenFile(io.BufferedIOBase):
         position, end, line = self.tell(), self._end_of(size), bytearray()
         while position + len(line) < end and not line.endswith(b"\n"):
             offset = self._fetch(position + len(line), end=0)  # Any block size will do.
-            limit = end - self._buffer_start
-            newline_end = self._buffer.find(b"\n", offset, limit) + 1  # This is 0 if there is no newline.
-            line += self._buffer[offset : newline_end or limit]
+            end_offset = end - self._buffer_start  # This may lie beyond the buffer.
+            newline = self._buffer.find(b"\n", offset, end_offset)
+            stop = end_offset if newline == -1 else newline + 1
+            line += self._buffer[offset:stop]
         self._position += len(line)
         return bytes(line)
 
@@ -92,15 +95,20 @@ class OpenFile(io.BufferedIOBase):
         super().close()
 
     def _end_of(self, size: int | None) -> int:
+        """Return the offset at which a read of `size` bytes ends. None or a negative size has no limit."""
         return min(
             self._position + (sys.maxsize if size is None or size < 0 else size), self.entry.size_bytes
         )
 
     def _fetch(self, start: int, end: int) -> int:
-        """Return the offset of `start` in the buffer. On a miss, first fetch a block that reaches at least to `end`."""
+        """Make the buffer contain the byte at the file offset `start`, and return its offset in the buffer.
+
+        On a miss, the new block reaches at least to `end`. On a hit, the buffer may end before `end`, so
+        callers loop. `start` must be before the end of the file.
+        """
         buffer_end = self._buffer_start + len(self._buffer)
         if not self._buffer_start <= start < buffer_end:
-            if start != buffer_end:
+            if start != buffer_end:  # The reader has jumped, so a new run begins with the smallest block.
                 self._run_start = start
             # A call costs milliseconds, so the block grows with the length of the sequential run.
             size_bytes = max(FETCH_BYTES_MIN, min((start - self._run_start) // 2, AHEAD_BYTES_MAX))

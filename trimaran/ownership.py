@@ -33,9 +33,13 @@ def is_own(status: os.stat_result, folder: Path) -> bool:
 
 
 def is_trusted(status: os.stat_result, home: Path) -> bool:
-    """Return whether a home, or an entry in it, has a trusted owner. Root may use another user's home. Raises OSError."""
-    is_for_root = os.geteuid() == 0 and status.st_uid == home.stat().st_uid
-    return status.st_uid == 0 or is_for_root or is_own(status, home)
+    """Return whether a home, or an entry in it, has a trusted owner. Raises OSError.
+
+    Everyone trusts root and themselves. Root also trusts the owner of `home`, so that it can use another
+    user's home. `is_own` is stricter, and accepts only this user.
+    """
+    is_root_in_owners_home = os.geteuid() == 0 and status.st_uid == home.stat().st_uid
+    return status.st_uid == 0 or is_root_in_owners_home or is_own(status, home)
 
 
 def make_own_folder(path: Path) -> None:
@@ -66,9 +70,12 @@ def reject_planted(path: Path) -> None:
     for component in (path, *path.parents):
         with suppress(OSError):  # A missing or unreadable path is reported when it is used.
             status, parent_status = component.lstat(), component.parent.stat()
-            is_public = parent_status.st_mode & stat.S_ISVTX and parent_status.st_mode & 0o022
+            is_sticky = parent_status.st_mode & stat.S_ISVTX
+            is_writable_by_others = parent_status.st_mode & 0o022
+            # The owner of the shared directory is accepted too, because it can replace any entry anyway.
             if (
-                is_public
+                is_sticky
+                and is_writable_by_others
                 and status.st_uid != parent_status.st_uid
                 and not is_trusted(status, component.parent)
             ):
@@ -81,7 +88,7 @@ def reject_foreign_home(home: Path) -> None:
     with suppress(OSError):  # A missing or unreadable home is reported when it is used.
         is_writable_by_others = home.stat().st_mode & 0o022
         _reject_untrusted(home.resolve(), home)
-        if is_writable_by_others:
+        if is_writable_by_others:  # Otherwise only the trusted owner can add entries.
             for entry in home.iterdir():
                 _reject_untrusted(entry, home)
 

@@ -101,7 +101,13 @@ def find_setting(key: str) -> Setting:
 
 @dataclass(frozen=True, kw_only=True)
 class HomeOptions:
-    """A home, its cluster, and the settings that override its `config.toml`. An empty string means "not given"."""
+    """A home, its cluster, and the settings that override its `config.toml`. An empty string means "not given".
+
+    `trackers`, `ca` and `insecure` change their meaning. In new options they hold only what the user passed.
+    `resolved` moves those values into `overrides`, and fills the three fields with the effective values from
+    all layers. Call it once: a second call would mistake the effective values for flags. To pick up later
+    changes to `config.toml`, call `reloaded`. All other settings are read through `entries`.
+    """
 
     home: str = ""
     trackers: str = ""  # Comma-separated URLs.
@@ -151,6 +157,7 @@ class HomeOptions:
         """
         home = home_folder(self.home or os.environ.get("TRIMARAN_HOME", ""))
         config = absolute_path(self.config or os.environ.get("TRIMARAN_CONFIG", ""))
+        # Later layers replace earlier ones: the named file, then the environment, then the flags.
         overrides = _read_named_file(Path(config)) if config else {}
         for key in SETTINGS:
             if text := os.environ.get(variable_of(key)):
@@ -162,7 +169,7 @@ class HomeOptions:
             trackers=self.trackers, ca=absolute_path(self.ca), insecure=self.insecure
         )
         for entry in options.overrides.values():
-            entry.parse()
+            entry.parse()  # This raises for an invalid value.
             if entry.key in PATH_KEYS and entry.value:
                 reject_planted(Path(entry.value))
         return options.reloaded()
@@ -182,7 +189,11 @@ def options_of_home(home: Path) -> HomeOptions:
 
 
 def uses_cluster_of_home(options: HomeOptions) -> bool:
-    """Return whether the options match the home's own cluster settings exactly, and name no other settings file."""
+    """Return whether the options match the home's own cluster settings exactly, and name no other settings file.
+
+    This tells whether the user has overridden the cluster settings. To decide whether the home's saved
+    credentials may be sent to the cluster, use `is_cluster_of_home`.
+    """
     own = options_of_home(options.home_folder)
     return (
         options.tracker_urls == own.tracker_urls
@@ -198,11 +209,13 @@ def is_cluster_of_home(options: HomeOptions) -> bool:
     Clusters are compared by their CA certificate or, without one, by their URLs.
     """
     saved = options_of_home(options.home_folder)
-    own_cas = [Path(path) for path in (saved.ca, saved_ca_path(options.home_folder)) if path]
-    if own := [path.read_bytes() for path in own_cas if path.exists()]:
-        return options.ca_file is not None and options.ca_file.read_bytes() in own
-    urls = replace(options, trackers=saved.trackers).tracker_urls
-    return not urls or set(options.tracker_urls) <= set(urls)
+    ca_paths = [Path(path) for path in (saved.ca, saved_ca_path(options.home_folder)) if path]
+    own_certificates = [path.read_bytes() for path in ca_paths if path.exists()]
+    if own_certificates:
+        return options.ca_file is not None and options.ca_file.read_bytes() in own_certificates
+    # The saved URLs are parsed with the caller's `insecure`, so that both sides get the same default scheme.
+    saved_urls = replace(options, trackers=saved.trackers).tracker_urls
+    return not saved_urls or set(options.tracker_urls) <= set(saved_urls)
 
 
 def key_in_environment() -> str:
