@@ -65,6 +65,7 @@ class Connection:
 
     @property
     def options(self) -> HomeOptions:
+        """The options for the next call. With `follows_home`, this reads `config.toml` and may raise."""
         if not self.follows_home:
             return self._options
         return replace(options_of_home(self._options.home_folder), overrides=self._options.overrides)
@@ -100,8 +101,11 @@ class Connection:
             # restarting the daemon would not help.
             # `build()` is cached, and `build.__wrapped__()` reads the files again.
             is_daemon_outdated = error.code == "other-version" and build() == build.__wrapped__()
-            if not is_daemon_outdated or not ask_to_exit(self._options.home_folder, if_idle=False):
+            if not is_daemon_outdated:
                 raise
+            if not ask_to_exit(self._options.home_folder, if_idle=False):
+                raise  # A foreground daemon declines.
+        # The outdated daemon is exiting or gone, so this starts one of our build.
         return self._call_when_accepted(method, arguments)
 
     def _call_when_accepted(self, method: RpcMethod, arguments: dict[str, Any]) -> Any:
@@ -114,6 +118,7 @@ class Connection:
                 with self._open(options) as sock:
                     self._calls[sock] = os.getpid()
                     try:
+                        # Another thread's `close` may have run before the socket was in `_calls`.
                         if not self.is_closed:
                             message = encode_message(Call(method.name, data, build(), options))
                             return _exchange(sock, method, message, arguments, options.home_folder)
@@ -121,6 +126,7 @@ class Connection:
                         del self._calls[sock]
             except TrimaranError as error:
                 may_retry = error.code == "not-accepted" and time.monotonic() < deadline
+                # After `close`, every error is replaced: the loop ends, and `interrupted` is raised below.
                 if not may_retry and not self.is_closed:
                     raise
             time.sleep(RETRY_SECONDS)
@@ -139,11 +145,16 @@ class Connection:
 def _exchange(
     sock: socket.socket, method: RpcMethod, message: bytes, arguments: dict[str, Any], home: Path
 ) -> Any:
-    """Send a call, run its callbacks, and return its result."""
+    """Send a call, run its callbacks, and return its result.
+
+    The daemon sends `Accepted`, any number of events and data blocks, and then `Result` or `Failure`. It may
+    also reject the call with an immediate `Failure`. `arguments` supplies the callbacks, by parameter name.
+    """
     with _cancelled_on_error(sock):
         with suppress(OSError):  # A failed send shows up below as a missing response.
             sock.sendall(message)
-        accepted = response = _receive(sock)
+        response = _receive(sock)
+        was_accepted = isinstance(response, Accepted)
         while isinstance(response, Accepted | Event | bytes):
             if isinstance(response, bytes):
                 arguments["on_data"](response)
@@ -154,13 +165,10 @@ def _exchange(
             response = _receive(sock)
     if isinstance(response, Result):
         return msgspec.convert(response.result, method.types["return"])
-    # `accepted` is the daemon's first message, or None if there was none.
-    if not isinstance(accepted, Accepted):
-        if response is None:
-            raise _not_accepted()
+    if response is not None:  # A `Failure`.
         raise response.to_error(response.exit_code)
-    if response is not None:
-        raise response.to_error(response.exit_code)
+    if not was_accepted:  # The connection closed before the call began, so it is safe to retry.
+        raise _not_accepted()
     # The connection closed without a result. A crashed daemon leaves its socket file behind. A stopped daemon removes
     # the file, but cannot deliver its error to a client that is not reading.
     raise _daemon_died() if (home / CONTROL_SOCKET).exists() else daemon_stopped()
@@ -187,7 +195,11 @@ def has_daemon(home: Path) -> bool:
 
 
 def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
-    """Ask a daemon of any build to exit, and wait for it. Return False if it declines, as a foreground daemon does."""
+    """Ask a daemon of any build to exit, and wait for it. Return False if it declines, as a foreground daemon does.
+
+    With `if_idle`, a busy daemon declines too. True does not prove that the daemon is gone: it is also the
+    result if the daemon does not respond.
+    """
     daemon, sock = lock_holder(home), connect_to_daemon(home)
     if sock is None:
         return True
@@ -196,6 +208,7 @@ def ask_to_exit(home: Path, *, if_idle: bool) -> bool:
         sock.sendall(encode_message(Call(EXIT, {"if_idle": if_idle}, build())))
         if _receive(sock) == Result(False):
             return False
+    # `wait_for_exit` eventually kills the process, so call it only once nothing accepts calls in the home.
     if daemon is not None and not has_daemon(home):
         wait_for_exit(daemon.pid)
     return True

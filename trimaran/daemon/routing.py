@@ -26,7 +26,10 @@ from trimaran.settings import options_of_home
 
 
 class Clusters:
-    """Routes each call to the right daemon. `first` is the connection for the home's primary cluster."""
+    """Routes each call to the right daemon. `first` is the connection for the home's primary cluster.
+
+    With `has_others=False`, nested homes are ignored, and every call goes to `first`.
+    """
 
     def __init__(self, first: Connection, *, has_others: bool = True) -> None:
         self._has_others = has_others
@@ -38,8 +41,9 @@ class Clusters:
         homes = []
         if self._has_others and self.first.follows_home:
             homes = other_homes(self.first.options.home_folder)
+        # The homes are listed on each call, because `join` adds them. Their connections are kept for `close`.
         others = [self._others.setdefault(home, self.first.to(options_of_home(home))) for home in homes]
-        if self.first.is_closed:
+        if self.first.is_closed:  # Connections that were created after `close` must be closed too.
             self.close()
         return others
 
@@ -63,13 +67,15 @@ class Clusters:
             for other in self.others():
                 with suppress(NotFoundError):
                     return other.call(method, arguments)
+            # No additional cluster has it. The primary cluster is tried below, and its error is final.
         # An optional `group` that is None stands for the user's only group.
-        if arguments.get("group", "") is None and NoneType in get_args(method.types["group"]):
+        is_group_none = "group" in arguments and arguments["group"] is None
+        if is_group_none and NoneType in get_args(method.types["group"]):
             arguments = arguments | {"group": self.only_group()}
         target = arguments.get("group") or arguments.get("shared")
         if "entry" in arguments:
             target = arguments["entry"].group
-        if not isinstance(target, str):
+        if not isinstance(target, str):  # The call names no group.
             return self.first.call(method, arguments)
         group = target.partition("/")[0]
         connection = self.of_group(group)
@@ -83,7 +89,7 @@ class Clusters:
             (group.name, connection)
             for connection in (self.first, *self.others())
             for group in Groups(connection).list(own=True)
-            if group.role
+            if group.role  # Without a role, the user has only asked to join.
         ]
         names = [name for name, _ in found]
         if not names:
