@@ -97,6 +97,7 @@ class Files(RpcNamespace):
         entry, restarts = self.find_file(entry), 0
         end = entry.size_bytes if end is None else min(end, entry.size_bytes)
 
+        # `deliver` advances `start`, so a retry continues after the last byte that `on_data` has received.
         def deliver(data: bytes) -> None:
             nonlocal start, restarts
             on_data(data)
@@ -123,7 +124,7 @@ class Files(RpcNamespace):
 
     def entries(self, folder: r.Entry, *, recursive: bool = False) -> Iterator[r.Entry]:
         """Yield all entries of a folder from `stat` or `browse`, fetching further pages as needed."""
-        offset, total = 0, 1
+        offset, total = 0, 1  # The real total comes with the first page, which this placeholder forces.
         while offset < total:
             found = self.browse(folder.shared, recursive=recursive, offset=offset, limit=ENTRIES_MAX)
             yield from found.entries

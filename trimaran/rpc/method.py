@@ -1,8 +1,9 @@
 """The `@rpc` decorator, which turns a method's signature into an RPC declaration and a client stub.
 
 A declared method has only a docstring, and calling it sends the arguments to the daemon. Parameters and results must
-be paths or types that msgspec can convert. A parameter named `on_...` is a callback with one argument. A parameter
-named `group`, `entry` or `shared` (GROUP/NAME) selects the cluster.
+be paths or types that msgspec can convert. A parameter named `group`, `entry` or `shared` (GROUP/NAME)
+selects the cluster. A parameter named `on_...` is a callback, and must be annotated as `Callable[[Value],
+None] | None`. The exception is `on_data`, which receives raw bytes.
 
 The daemon is the background process of a home, a device's state directory. A home may have accounts in
 several tracker clusters, each with its own daemon, and its first cluster is the primary one. A method is
@@ -67,13 +68,14 @@ class RpcMethod:
         data = {name: value for name, value in arguments.items() if not name.startswith("on_")}
         try:
             for name, value in data.items():
-                kinds = get_args(self.types[name])
-                # This selects the parameters of type `AnyPath`, except an optional one that is None.
-                if os.PathLike[str] in kinds and (value is not None or NoneType not in kinds):
+                union_members = get_args(self.types[name])
+                is_path = os.PathLike[str] in union_members  # The annotation includes `AnyPath`.
+                is_omitted = value is None and NoneType in union_members
+                if is_path and not is_omitted:
                     if not os.fspath(value):  # `Path("")` would mean the working directory.
                         raise usage_error(f"The path `{name}` is empty.", "Name a file or a folder.")
                     data[name] = str(Path(value).expanduser().absolute())
-            msgspec.msgpack.encode(data)
+            msgspec.msgpack.encode(data)  # A trial run, so that a bad argument becomes a usage error here.
         except UnicodeEncodeError as error:
             raise not_utf8(error) from None
         except (TypeError, OverflowError, OSError, RuntimeError) as error:
