@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from peer.daemon.lifecycle import RETRY_SECONDS, running_daemon
 from peer.daemon.log import showing_log
-from peer.web.welcome import welcome as welcome
+from peer.web.welcome import welcome as welcome  # Re-exported for the `ui` command.
 from trimaran.errors import UnavailableError
 from trimaran.settings import HomeOptions
 
@@ -35,6 +35,7 @@ async def run_in_foreground(
                 on_note(f"{error.message} Retrying in {RETRY_SECONDS:.0f} seconds.")
             await asyncio.sleep(RETRY_SECONDS)
 
+    # Ctrl-C cancels this task, and is the normal way to stop. The logger is that of the synced folders.
     with suppress(asyncio.CancelledError), showing_log("trimaran.peer.follow", on_note):
         async with running_daemon(options, is_on_demand=False) as daemon:
             daemon.on_note = on_note

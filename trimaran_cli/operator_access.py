@@ -163,7 +163,11 @@ def remembered_data_dir(common: CommonOptions) -> Path | None:
 
 
 def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
-    """Return the options with the trackers and CA from a node's or operator's directory, unless they name trackers."""
+    """Return the options with the trackers and CA from a node's or operator's directory, unless they name trackers.
+
+    Trackers from the home's own settings count as named, so `data_dir` never replaces a configured cluster.
+    The options are also returned unchanged if the directory has neither a node nor a list of trackers.
+    """
     if common.tracker_urls:
         return common
     for folder in (data_dir, data_dir / "n1"):  # `tracker local` creates a subdirectory for each node.
@@ -174,8 +178,9 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
         except ConfigError as error:
             raise usage_error(f"{folder} is not a node's data folder: {error}.") from error
         ca = "" if config.insecure else str(config.folder.ca)
-        noted = config.folder.trackers
-        others = noted.read_text(encoding="utf-8").split() if noted.exists() else []
+        # This file lists the cluster's trackers, so that a command works while this node is down.
+        trackers_file = config.folder.trackers
+        others = trackers_file.read_text(encoding="utf-8").split() if trackers_file.exists() else []
         urls = ",".join(dict.fromkeys([config.http, *others]))
         return replace(common, trackers=urls, ca=common.ca or ca, insecure=config.insecure)
     own = DataFolder(data_dir)  # An operator's directory without a node lists the trackers in a file.
@@ -187,6 +192,7 @@ def with_cluster_of(common: CommonOptions, data_dir: Path) -> CommonOptions:
 
 def _certificate(common: CommonOptions, data_dir: Path) -> tuple[Path, Path] | None:
     """Return the paths of the operator's certificate and key, or None for a cluster without TLS."""
+    # The output of `cluster operator add` has the files at its top, and a data directory in a subdirectory.
     for folder in (data_dir, data_dir / "operator"):
         certificate, key = folder / "operator.pem", folder / "operator.key"
         if certificate.exists() and key.exists():

@@ -162,13 +162,18 @@ def _fitted_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: 
         table.add_row(*(Text(cell) for cell in row))
     # Rich ignores a changed width on dumb terminals unless a height is given.
     console = Console(height=25, highlight=False)
+    # Measure the table on a very wide console, to learn its width without wrapping.
     terminal_width, console.width = console.width, _UNLIMITED_WIDTH
     needed_width = max(20, console.measure(table).maximum)
     console.width = min(terminal_width, needed_width)
+    excess_width = needed_width - terminal_width
+    # In a table that is too wide, a wrappable column gives up the whole excess, down to a minimum width. The
+    # console is then sized to the table, so the other columns are not cut even if the table still does not
+    # fit. The arithmetic assumes one wrappable column. Without any, Rich truncates the cells.
     for column, head, cells in zip(table.columns, heads, zip(*rows, strict=True), strict=True):
-        if needed_width > terminal_width and head in _WRAPPED_COLUMNS:
+        if excess_width > 0 and head in _WRAPPED_COLUMNS:
             longest = max(map(cell_len, cells))
-            column.width = min(longest, max(_WRAPPED_WIDTH_MIN, longest - (needed_width - terminal_width)))
+            column.width = min(longest, max(_WRAPPED_WIDTH_MIN, longest - excess_width))
             column.no_wrap, column.overflow = False, "fold"
             console.width = needed_width - longest + column.width
     with console.capture() as captured:

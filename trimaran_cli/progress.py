@@ -102,7 +102,8 @@ class _WaitNotes:
     def __init__(self, out: Output, clock: Callable[[], float]) -> None:
         self._out = out
         self._clock = clock
-        # The current reason for waiting, and when it began.
+        # Both are keyed by (group, name): the current reason with the time at which it began, and the reason
+        # that was last printed.
         self._current: dict[tuple[str, str], tuple[str, float]] = {}
         self._printed: dict[tuple[str, str], str] = {}
 
@@ -112,7 +113,11 @@ class _WaitNotes:
         reason = progress.message if progress.state is State.WAITING else ""
         if key not in self._current or self._current[key][0] != reason:
             self._current[key] = reason, now
-        if now - self._current[key][1] < WAIT_SECONDS_MIN or self._printed.get(key, "") == reason:
+        _, since = self._current[key]
+        if now - since < WAIT_SECONDS_MIN:
+            return
+        # A download that has never waited counts as reported, so it does not get the note "continues".
+        if self._printed.get(key, "") == reason:
             return
         self._printed[key] = reason
         name = "/".join(part for part in key if part)  # Send links and torrents have no group.
