@@ -35,7 +35,11 @@ _FLAGS = frozenset({"--insecure", "--json", "--quiet", "-q"})
 
 
 def command_first(arguments: Sequence[str]) -> list[str]:
-    """Move the command in front of any global options. Users may write those first, but the parser expects them last."""
+    """Move the command in front of any global options. Users may write those first, but the parser expects them last.
+
+    For example, `--home H group --json list -q` becomes `group list --home H --json -q`. The scan stops once
+    the command is complete, or at an unknown option. The rest of the line keeps its order.
+    """
     command: list[str] = []
     options: list[str] = []
     index = 0
@@ -62,7 +66,8 @@ def command_first(arguments: Sequence[str]) -> list[str]:
 def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
     """Convert global options such as `--home DIR` to environment variables for the menu.
 
-    None if anything else is given.
+    An empty command line gives an empty dict. Return None if the line has anything else, such as a command,
+    `--json` or an option without a value. The menu is not started then.
     """
     variables = {}
     words = iter(arguments)
@@ -80,6 +85,8 @@ def menu_environment(arguments: Sequence[str]) -> dict[str, str] | None:
 
 def with_streams(words: Sequence[str]) -> list[str]:
     """Replace `-` with /dev/stdin or /dev/stdout, because the parser would read it as an option."""
+    # `words[0]` is the command, because `command_first` has run. The options listed for `share` and `send`
+    # take text, so a `-` after one of them is its value.
     changed = list(words)
     for index, (before, word) in enumerate(pairwise(words), start=1):
         if words[0] in ("share", "send") and word == "-" and before not in ("--name", "--message", "-m"):

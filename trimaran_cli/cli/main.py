@@ -88,6 +88,7 @@ def _run(arguments: list[str]) -> int:
     if arguments in (["--help"], ["-h"]):
         print(overview(), flush=True)
         return 0
+    # A line without a command opens the menu on a terminal. `variables` is None for all other lines.
     variables = menu_environment(arguments)
     if variables is not None and sys.stdin.isatty() and sys.stdout.isatty():
         from trimaran_cli.menu.main import run_menu  # noqa: PLC0415
@@ -98,6 +99,7 @@ def _run(arguments: list[str]) -> int:
     if not arguments:
         print(overview(), flush=True)
         return 2  # A missing command is a usage error.
+    # From here on, `words[0]` is the command if there is one, and `-` has become /dev/stdin or /dev/stdout.
     words = with_streams(command_first(arguments))
     if words[0] == "help":
         words = [*words[1:], "--help"]
@@ -106,9 +108,10 @@ def _run(arguments: list[str]) -> int:
     # `common` stays None for the few commands without global options, such as `--help`.
     common = None
     if "common" in bound.signature.parameters:
+        # `resolved` completes the flags from the environment and the settings files.
         common = bound.arguments["common"] = bound.arguments.get("common", DEFAULTS).resolved()
     for folder in filter(None, map(bound.arguments.get, _FOLDERS_WITH_KEYS)):
-        reject_planted(Path(folder))
+        reject_planted(Path(folder))  # This raises if another user has created it in a place such as /tmp.
     if (
         common is not None
         and common.home_folder == NO_HOME
@@ -119,7 +122,9 @@ def _run(arguments: list[str]) -> int:
     # An empty `key` means that no access key is set. `_use_key` unsets it, so `_run` recurses only once.
     key = "" if common is None else key_in_environment()
     if common is not None and words[0] == "cluster":
-        restart_daemon(common)  # If the home hosts a tracker, that tracker runs only while the daemon does.
+        # If the home hosts a tracker, that tracker runs only while the daemon does. This starts a daemon that
+        # `start` asked for and that has died. It leaves a running one alone.
+        restart_daemon(common)
     if common is not None and key and words[0] not in _WITHOUT_ACCOUNT:
         _use_key(common, key)
         return _run(arguments)  # Parse again, because logging in has saved the cluster's settings.
@@ -154,7 +159,9 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
             shown = error
         case KeyboardInterrupt():
             shown = interrupted()
-            # Notes mean that input came from a pipe, which cannot be resumed.
+            # `share` and `send` attach notes to the exception if their input came from a pipe, which cannot
+            # be read again. The notes say what became of the input, and replace the hint to repeat the
+            # command.
             if notes := getattr(error, "__notes__", None):
                 shown.message, shown.hint = "Interrupted.", " ".join(notes)
                 shown.outcome = "definite" if INPUT_DISCARDED in notes else "indefinite"
@@ -173,6 +180,7 @@ def _report(error: BaseException, arguments: Sequence[str]) -> int:
     )
     try:
         out.error(shown)
+        # The commands in a hint lack `--home`. `home_of([])` is the home that they would use.
         if shown.hint and not out.json and not isinstance(error, CycloptsError) and home != home_of([]):
             out.note(f"  For this home, add to each command: {shell_line('--home', home)}")
     except BrokenPipeError:
