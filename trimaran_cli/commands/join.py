@@ -63,6 +63,7 @@ def join(
     with CommandClient(common) as client:
 
         def use_link(name: str | None, *, takes_group_name: bool = False) -> JoinResult:
+            """Redeem the invite. With `takes_group_name`, the group's name moves to the invite's cluster."""
             try:
                 return client.join(
                     text,
@@ -80,8 +81,9 @@ def join(
                     f"{error.message} Files shared under that name will go to different people. Join?",
                     yes=False,
                 )
-            return use_link(name, takes_group_name=True)
+            return use_link(name, takes_group_name=True)  # `confirm` has raised if the user declined.
 
+        # `with_name` prompts for a user name and calls again, if an account needs one or the name is taken.
         report = with_name(name, use_link)
     tracker = report.tracker
     if report.group is None and tracker is None:
@@ -109,6 +111,7 @@ def join(
             "Open that port in the firewall, and the tracker will join automatically.",
         )
     with CommandClient(common) as client:
+        # This suggests storing the group's files on this device for redundancy, and may prompt.
         offer_replica(client, out, report)
 
 

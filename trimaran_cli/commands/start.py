@@ -77,10 +77,16 @@ def start(
     )
 
     def begin() -> None:
+        """Tell the daemon to keep running, create an account if necessary, and print the result.
+
+        Normally the call starts a background daemon. With `--foreground`, this runs in a thread once the
+        daemon in this process accepts calls, and is repeated while no tracker is reachable.
+        """
         with CommandClient(options) as client:
             start_as = partial(
                 client.start, tracker_port=base_port or None, at_login=at_login, on_note=out.note
             )
+            # `with_name` prompts for a user name if one is needed. A service has nobody to answer.
             report = start_as(name=name) if foreground else with_name(name, lambda name: start_as(name=name))
         if foreground:
             out.result(
