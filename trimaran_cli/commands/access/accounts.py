@@ -114,6 +114,8 @@ def passwd(
         trimaran passwd
     """
     out = Output.of(common)
+    # `dry_run` finds the access keys that the change revokes. `revoking_keys` asks for confirmation before
+    # the block if devices use them, and lists them after it.
     with (
         CommandClient(common) as client,
         revoking_keys(out, dry_run(out, client.devices.impact, yes=yes).keys, yes=yes),
@@ -127,11 +129,13 @@ def passwd(
         try:
             done = client.account.change_password(new, password=password)
         except TrimaranError as error:
-            if error.code != "bad-credentials" or password is not None:
+            was_stored_password_rejected = error.code == "bad-credentials" and password is None
+            if not was_stored_password_rejected:
                 raise
             # This device was added by invite, and its stored password is not the one that the user chose for the
-            # account. The first line of stdin was then the current password.
+            # account. Retry with the current password from the user.
             if password_stdin:
+                # The line that was read as the new password was the current one. The new one is on the next.
                 password, new = new, new_password(password_stdin)
             else:
                 password = current_password(password_stdin, "Current password: ")

@@ -74,8 +74,9 @@ def remove(
         trimaran device remove laptop
     """
     out = Output.of(common)
-    # Each stays None if its lookup fails. None means unknown, whereas an empty list means that there are
-    # none.
+    # `removed` is the device's row from before the removal, `added` the devices that it may have added, and
+    # `after` the access that it may still have. Each stays None if its lookup fails. None means unknown,
+    # whereas an empty list means that there are none.
     removed = added = after = None
     question = f"Remove the device {device}, and the homes that were copied from it?"
     with CommandClient(common) as client:
@@ -122,12 +123,17 @@ def _origin(device: OwnDevice, names: dict[str, str]) -> str:
 
 
 def _possibly_added_by(removed: OwnDevice, devices: list[OwnDevice]) -> list[OwnDevice]:
-    """Return the devices that a thief of `removed` may have added, with an invite or with its password."""
+    """Return the devices that a thief of `removed` may have added, with an invite or with its password.
+
+    `devices` must be the list from after the removal. By then, the trackers have changed the devices that
+    `removed` invited: `added_through` is its name, and `added_by` is the peer id of its own inviter, if any.
+    """
     found = {
         device.peer_id
         for device in devices
         if device.added_through == (removed.name or removed.peer_id)
-        # A newer device without an inviter may have logged in with a stolen password.
+        # A newer device without an inviter may have logged in with a stolen password. The times are RFC 3339
+        # strings in UTC, so they sort as text.
         or (not device.added_by and device.since >= removed.since)
     }
     # Add the devices that those devices added, transitively.
