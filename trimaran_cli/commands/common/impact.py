@@ -44,8 +44,13 @@ def dry_run(out: Output, fetch_impact: Callable[[], Impact], *, yes: bool) -> Im
 def revoking_keys(out: Output, keys: list[AccessKey], *, yes: bool, question: str = "") -> Iterator[None]:
     """Wrap a change that revokes these access keys: confirm it first, and report the revoked keys afterwards.
 
-    `question` is asked even if no key is in use. Scripts are normally not asked, but must pass `--yes` to disconnect
-    online devices.
+    This revokes nothing itself: the `with` block makes the change. Without `yes`, the cases are:
+
+    - On a terminal, the user is asked if a key has online devices, or if there is a `question`.
+    - Without a terminal, online devices cause a `UsageError`. Otherwise the change goes ahead unconfirmed,
+      even if there is a `question`.
+
+    If the block raises, nothing is reported.
     """
     online = sum(key.running for key in keys)
     names = format_names([f"{key.name} of {key.group} ({key.running} online)" for key in keys], shown=10)
