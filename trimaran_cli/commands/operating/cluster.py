@@ -73,6 +73,7 @@ async def status(
         trimaran cluster status --watch
     """
     out = Output.of(common)
+    # What the previous poll saw: a summary of the status, or the code of its error. Only changes are printed.
     last_seen: object = None
     printed = 0
     async with tracker_client(with_remembered_cluster(common)) as client:
@@ -80,7 +81,7 @@ async def status(
             try:
                 current = await fetch_status(client, node_seconds_max=1.0 if watch else 2.0)
             except TrackerError as error:
-                if not printed:
+                if not printed:  # An outage ends the command only on the first poll.
                     raise _explain_outage(error) from None
                 if last_seen != error.code:
                     out.note(f"No node is reachable: {error.message}")
@@ -294,9 +295,10 @@ async def snapshot(
         target.mkdir(mode=0o700, parents=True)
     async with operator_client(common, operator) as client:
         path, about = await save_snapshot(client, target, ca=ca, ca_key=ca_key, passphrase=passphrase)
-        # Only a snapshot that loads counts as a backup and replaces older ones.
+        # Only a snapshot that loads counts as a backup and replaces older ones. This raises if it does not.
         about, state = read_snapshot(path)
         try:
+            # This adds an entry to the audit log, from which `tracker doctor` learns of the last backup.
             await client.confirm_snapshot()
         except TrackerError as error:
             out.note(f"The cluster has not recorded this snapshot: {error.message}")
@@ -334,8 +336,10 @@ async def rotate_ca(
                     code="conflict",
                     hint="Finish the upgrade first.",
                 )
+            # One node generates the new CA. Each attempt gets a fresh key, so a repeated command starts over.
             key_pem = (await client.next_ca(nodes[0].address)).key_pem
-            # Every node must have the new CA before any node publishes it.
+            # First every node reissues its certificates from the new CA. Only then do the nodes publish it,
+            # which makes clients trust only the new CA, and revokes all invites and access keys.
             for node in nodes:
                 await client.use_ca(node.address, key_pem, publish=False)
                 out.note(f"{node.id} has certificates from the new CA.")

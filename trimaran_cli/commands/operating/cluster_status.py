@@ -29,7 +29,7 @@ class NodeStatus:
     view: NodeView
     unready_reason: str  # Empty if the node can serve all requests.
     version: str | None = None  # None if the node is unreachable.
-    clock_ahead_ms: int = 0
+    clock_ahead_ms: int = 0  # As the node reports it. Negative if its clock is behind, and 0 if unreachable.
     cut_off_from: tuple[str, ...] = ()  # The nodes to which this node has no connection.
 
     @property
@@ -67,7 +67,8 @@ class ClusterStatus:
     def tolerates_one_failure(self) -> bool:
         """Whether the cluster keeps a quorum if one more node fails, whichever it is."""
         ready = sum(not node.unready_reason for node in self.voters)
-        return self.has_quorum and ready - 1 > len(self.voters) // 2
+        majority = len(self.voters) // 2 + 1
+        return self.has_quorum and ready - 1 >= majority
 
 
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:

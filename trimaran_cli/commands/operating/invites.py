@@ -40,6 +40,7 @@ from trimaran_cli.output import Output
 
 def _client(common: CommonOptions, operator: str) -> AbstractAsyncContextManager[TrackerClient]:
     """Return a client with an operator's certificate. A home's tracker that has none uses its node certificate."""
+    # The home's tracker runs in its daemon. This starts a daemon that `start` asked for and that has died.
     restart_daemon(common)
     if operator or not has_tracker(common.home_folder):
         return operator_client(common, operator)
@@ -58,7 +59,12 @@ async def create(
     raft: str,
     show: Callable[[Invite], None],
 ) -> None:
-    """Create an account invite or a tracker invite. The cluster gets only the hash of its secret."""
+    """Create an account invite or a tracker invite. The cluster gets only the hash of its secret.
+
+    `node_id` and `raft` restrict a tracker invite to the node with that id and Raft address. Both are given,
+    or both are empty. An account invite is the bare secret, whereas a tracker invite is a link that also has
+    the cluster's addresses and identifies its CA.
+    """
     if invite_type == "account":
         secret = secrets.token_hex(16)  # It never begins with a dash, so it can be the value of an option.
         async with _client(common, operator) as client:
@@ -71,7 +77,7 @@ async def create(
         link = (await new_link(client, "tracker"))._replace(node=node)
         grant = TrackerGrantBody(only_for=node)
         response = await client.create_cluster_invite(grant, hash_of(link.secret), valid_seconds)
-        is_second_node = len((await client.status()).nodes) == 1
+        invites_second_node = len((await client.status()).nodes) == 1
     # The invite is probably for another device of this user. The same secret therefore also becomes a device
     # invite, which logs that device in. `subject` is the user's name.
     if node is None and has_tracker(common.home_folder):
@@ -81,7 +87,7 @@ async def create(
             out.note(f"This invite cannot log in the other device as you. {sentence(error.message)}")
     details = {"link": str(link), "user": link.subject, "warning": reach_warning(link)}
     show(msgspec.convert(asdict(response.invite) | details, Invite))
-    if is_second_node:
+    if invites_second_node:
         out.note(
             "Two nodes are worse than one: if either fails, nothing can be changed. Add a third one soon."
         )
@@ -102,7 +108,10 @@ async def revoke(
     invite_id: str,
     show: Callable[[int, int], None],
 ) -> None:
+    """Revoke one invite, or with `ALL` every one of the type. `show` gets their number and the revision."""
     async with _client(common, operator) as client:
+        # The list is fetched first for the warning below. `invite.node` is the node that has redeemed an
+        # invite.
         invites = (await client.list_cluster_invites(invite_type)).invites
         done = await client.revoke_cluster_invite(invite_type, invite_id)
     show(done.invites_revoked, done.revision)

@@ -72,8 +72,10 @@ async def restore(
         trimaran tracker restore backups --data-dir /var/lib/trimaran --http host1:7000 --raft host1:7100
     """
     home = common.home_folder
+    # The source defaults to this home's tracker. `--data-dir` implies a snapshot, which has no default.
     if not source and (data_dir or not has_tracker(home)):
         raise usage_error("Name a stopped node's data directory, or a snapshot.", "Nothing was done.")
+    # `path` is what is restored, and `target` the new node's directory. For a node they must be the same.
     path = Path(source or tracker_folder(home)).expanduser().absolute()
     target = Path(data_dir).expanduser().absolute() if data_dir else path
     is_home_tracker = target.resolve() == tracker_folder(home).resolve()
@@ -110,7 +112,8 @@ async def restore(
         )
 
     config, state = cluster.config, cluster.state
-    record_data_folder(home, config.data_dir)
+    record_data_folder(home, config.data_dir)  # Later operator commands then default to this directory.
+    # `state` is what was restored. Its `changed_at_ms` is the time of its last change, if that is known.
     lost_since = rfc3339(state.changed_at_ms) if state.changed_at_ms else None
     out = Output.of(common)
     out.result(
