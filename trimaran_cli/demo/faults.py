@@ -25,6 +25,7 @@ class FaultInjector:
     def __init__(self, network: Network, narrator: Narrator) -> None:
         self._network = network
         self._narrator = narrator
+        # The kills that have not started yet, in ascending order of their fractions.
         self._planned: list[tuple[float, Callable[[], Awaitable[None]]]] = [
             (LEADER_DIES_AT, self._kill_leader),
             (SEEDER_DIES_AT, self._kill_seeder),
@@ -34,8 +35,13 @@ class FaultInjector:
 
     def on_progress(self, progress: Progress) -> None:
         """Start the kills that are due at this progress of the download."""
-        while self._planned and progress.done_bytes >= self._planned[0][0] * progress.size_bytes > 0:
-            _, kill = self._planned.pop(0)
+        if progress.size_bytes <= 0:  # The size is not known yet.
+            return
+        while self._planned:
+            fraction, kill = self._planned[0]
+            if progress.done_bytes < fraction * progress.size_bytes:
+                break
+            del self._planned[0]
             self._tasks.append(asyncio.ensure_future(kill()))
 
     async def finish(self) -> None:
