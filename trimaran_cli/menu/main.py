@@ -49,7 +49,8 @@ def run_menu(dispatch: Dispatch) -> int:
 
 
 def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None:
-    # The menu on the screen. None means that it must be printed again.
+    # `shown` is the menu on the screen, and None means that it must be printed again. `sections` below is the
+    # menu that applies now. They differ after a command has logged the user in or out.
     shown: tuple[Section, ...] | None = None
     wants_more = False
     while True:
@@ -60,7 +61,7 @@ def _loop(console: Console, background: MenuSession, dispatch: Dispatch) -> None
                 continue
             user = background.signed_in_user()
             if user:
-                background.start_peer()
+                background.start_peer()  # This keeps the daemon running, and does nothing if repeated.
             if not user:
                 sections = SIGNED_OUT
             elif wants_more:
@@ -128,7 +129,8 @@ def _print_menu(console: Console, sections: tuple[Section, ...], user: str | Non
     number = 0
     columns = [Text(), Text()]
     for index, section in enumerate(sections):
-        column = columns[index * 2 // len(sections)]
+        is_in_first_half = 2 * index < len(sections)
+        column = columns[0 if is_in_first_half else 1]
         column.append(f"\n{section.title}\n", "bold cyan")
         for choice in section.choices:
             number += 1
@@ -137,7 +139,7 @@ def _print_menu(console: Console, sections: tuple[Section, ...], user: str | Non
         console.print(*columns, sep="")
         return
     table = Table.grid(padding=(0, 4))
-    table.add_row(*(column[:-1] for column in columns))
+    table.add_row(*(column[:-1] for column in columns))  # Without the final line break.
     console.print(table)
 
 
@@ -159,6 +161,6 @@ def _choose_cluster(console: Console, background: MenuSession, dispatch: Dispatc
         addresses = questions.text("The trackers' addresses, separated by commas (like https://host:7000)")
         ca = questions.text("The file with the cluster's CA certificate (empty for plain HTTP)", "")
         background.use_trackers(addresses, ca)
-    elif number:
+    elif number:  # 0 is an empty reply, after which the caller shows these choices again.
         _run_command(console, questions, [{1: "start", 2: "join", 4: "demo"}[number]], dispatch)
     return True
