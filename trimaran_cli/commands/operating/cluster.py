@@ -318,13 +318,14 @@ async def rotate_ca(
     """Replace the cluster's CA, so that a leaked key cannot be used to impersonate a tracker.
 
     All nodes must be running, and keep serving. After an interruption, run the command again. Online peers switch to the
-    new CA within minutes, and the others when they next start. Unused invites stop working.
+    new CA within minutes, and the others when they next start. All unused invites and all access
+    keys are revoked.
 
     For example:
 
         trimaran cluster rotate-ca
     """
-    confirm("Replace the cluster's CA, and revoke all unused invites?", yes=yes)
+    confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
     out = Output.of(common)
     async with operator_client(common, operator) as client:
         nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
