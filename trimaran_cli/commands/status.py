@@ -29,9 +29,15 @@ PROBLEMS_SHOWN_MAX = 3
 def status(*, common: CommonOptions = DEFAULTS) -> int:
     """Show the state of this device, its trackers and its groups.
 
-    **Network** says whether other peers can connect to this device. **Trackers** says how many tracker nodes are online;
-    changes need a majority of them. **Redundancy** says whether a group would survive the loss of any one device, which
-    takes two replicas and three trackers. **Requests** are users who ask to join a group that you administer.
+    - **User**: your account and this device's name. Other devices are shown as USER/DEVICE.
+    - **Network**: whether other peers can connect to this device.
+    - **Trackers**: how many tracker nodes are online. Sharing and joining need a majority of them. With three, the cluster
+      keeps working when one is lost (failover). An operator is someone who runs a tracker.
+    - **Redundancy**: whether a group would survive the loss of any one device. That takes two replicas and three trackers.
+    - **Requests**: users who ask to join a group that you administer.
+    - **Sync**, **Replicas**, **Transfers**: this device's synced folders, its replicas, and downloads that need attention.
+
+    A row is left out if it is empty, or if it needs a tracker and none is reachable.
 
     For example:
 
