@@ -1,7 +1,8 @@
 """The messages that Raft nodes exchange. `RaftCore` dispatches each type to its handler.
 
 Messages are encoded as tagged msgpack arrays, and nodes of different versions must understand each other.
-Never change a tag or the order of fields, and give every new message type a new tag.
+Never change a tag or the order of fields. Add a new field at the end, with a default for senders that lack
+it. Give a new message type a new tag, and add it to `Message` and to the handlers in `RaftCore`.
 
 `sent_at` is the sender's monotonic clock in seconds, which the receiver echoes in its response. The leader
 thus knows when it sent the request, and relies on no clock but its own (Raft thesis, 6.2 and 6.4).
@@ -57,8 +58,8 @@ class Ack(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
     success: bool
     reset: bool
     sent_at: float
-    disk_full: bool = False
-    applied_index: int = 0
+    disk_full: bool = False  # Whether the follower's disk is full, so that it cannot append.
+    applied_index: int = 0  # The last entry that the follower has applied.
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3):
@@ -81,7 +82,7 @@ class RequestPreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     term: int
     last_log_index: int
     last_log_term: int
-    round: int
+    round: int  # Numbers the sender's attempts. `PreVote` echoes it, so that late responses are ignored.
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6):
@@ -122,8 +123,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     index_term: int  # The paper's lastIncludedTerm.
     config: bytes  # The encoded configuration at `index`.
     size_bytes: int  # The size of the whole snapshot payload.
-    digest: bytes
-    offset: int
+    digest: bytes  # The digest of the whole snapshot, verified after the last chunk.
+    offset: int  # The position of `data` in the payload.
     data: bytes
     commit_index: int
     sent_at: float
@@ -135,7 +136,7 @@ class SnapshotAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=11
     term: int
     index: int
     offset: int
-    installed: bool
+    installed: bool  # Always false. The follower reports the installation with an `Ack`.
     sent_at: float
 
 
@@ -153,15 +154,15 @@ class ForwardRejected(msgspec.Struct, frozen=True, array_like=True, gc=False, ta
 
     origin: int
     sequence: int
-    rejection: str
-    message: str
+    rejection: str  # The value of a `RejectionReason`.
+    message: str  # The explanation for the client.
 
 
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=14):
     """A follower's request for a read index, at which a read is linearizable (Raft thesis, 6.4)."""
 
     term: int
-    request: int
+    request: int  # A number that the response echoes.
 
 
 class ReadIndexAck(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=15):
@@ -178,7 +179,7 @@ class ControlRequest(msgspec.Struct, frozen=True, array_like=True, gc=False, tag
     request: int
     action: str
     argument: bytes
-    deadline_seconds: float
+    deadline_seconds: float  # The time that remained when the request was sent.
 
 
 class ControlResponse(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=17):
@@ -208,7 +209,7 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1
     wall_ms: int = 0
     """The sender's wall clock, in milliseconds since the Unix epoch."""
     last_index: int = -1
-    """The index of the sender's last log entry."""
+    """The index of the sender's last log entry; -1 if the sender's version does not report it."""
     incarnation: int = 0
     """A random number that identifies the sender's process, and changes on every restart."""
     has_clone: bool = False

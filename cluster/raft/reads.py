@@ -50,12 +50,13 @@ class ReadBarriers:
         self._confirmed: list[_ConfirmedRead] = []  # A min-heap, ordered by read index.
         self._confirmed_numbers = itertools.count()
         self._is_scheduled = False
+        # The number of the latest round. A follower's round consists of one `ReadIndex` request.
+        self._round = origin
         # On the leader:
-        self._round = origin  # Also numbers a follower's `ReadIndex` requests.
-        self._round_index = 0
+        self._round_index = 0  # The commit index when the round began, which becomes its read index.
         self._round_term = 0
-        self._round_sent_at = 0.0
-        # Voters that have confirmed the current round; None between rounds.
+        self._round_sent_at = 0.0  # When probes were last sent.
+        # The other voters that have confirmed the current round; None between rounds.
         self._responded: set[str] | None = None
         # On a follower:
         self._request: int | None = None  # The number of the outstanding `ReadIndex` request, if any.
@@ -107,7 +108,7 @@ class ReadBarriers:
         self._round_term = self._state.term
         self._responded = set()
         self._send_probes()
-        self._count_responses()
+        self._count_responses()  # A single voter is its own majority.
 
     def _send_probes(self) -> None:
         """Probe the voters that have not responded in this round."""
@@ -143,8 +144,9 @@ class ReadBarriers:
         state = self._state
         if self._responded is None:
             return
-        voters = len(state.other_voters) + state.is_voter
-        if len(self._responded) + state.is_voter > voters / 2:
+        own_vote = 1 if state.is_voter else 0
+        voters = len(state.other_voters) + own_vote
+        if len(self._responded) + own_vote > voters / 2:
             self._responded = None
             self._end_round(self._round_index)
 
@@ -159,6 +161,7 @@ class ReadBarriers:
     # -- requests from followers
 
     def on_read_index(self, node_id: str, m: ReadIndex) -> None:
+        """As leader, queue a follower's request like a local read, and respond when its round ends."""
         state = self._state
         if not state.is_leader or m.term != state.term:
             state.host.send(node_id, ReadIndexAck(m.request, index=0, ok=False))
@@ -210,6 +213,7 @@ class ReadBarriers:
             read.on_confirmed(None)
 
     def tick(self, now: float) -> None:
+        """Retry a stalled round, and fail the reads whose deadline has passed."""
         if (
             self._responded is not None
             and now - self._round_sent_at >= self._state.settings.heartbeat_seconds
@@ -222,6 +226,7 @@ class ReadBarriers:
                 reads.remove(read)
                 read.on_confirmed(None)
         if not self._in_round:
+            # No read is left in the round, so end it. A late response is then ignored.
             self._responded = None
             self._request = None
         late = [read for read in self._confirmed if read.deadline <= now]

@@ -41,7 +41,7 @@ class RunningProcesses:
     def record(self, node_id: str, incarnation: int, *, has_clone: bool) -> bool:
         """Record an `Introduction`, and return whether it comes from a process that has not been seen before.
 
-        `has_clone` is the sender's verdict on this node, not on the sender.
+        The argument `has_clone` is the sender's verdict on this node, which `is_duplicated` then reports.
         """
         now = self._runtime.now()
         if has_clone:
@@ -51,22 +51,29 @@ class RunningProcesses:
                 )
             self._reported_at = now
         incarnations = self._incarnations.setdefault(node_id, [])
-        if incarnations[-1:] == [incarnation]:
-            return False
+        if incarnations and incarnations[-1] == incarnation:
+            return False  # The same process as last time.
         is_new = incarnation not in incarnations
         if not is_new:
+            # A process that another one had replaced is back, which a restart cannot explain.
             incarnations.remove(incarnation)
-            was_known = self.has_clone(node_id)
-            reappeared_at = self._reappeared_at.setdefault(node_id, [])
-            reappeared_at[:] = [*(at for at in reappeared_at if now - at < DUPLICATE_SECONDS), now]
-            if not was_known and self.has_clone(node_id):
-                log.error("node %s runs twice, possibly on a cloned device: stop one of the two", node_id)
+            self._record_reappearance(node_id, now)
         incarnations.append(incarnation)
         del incarnations[:-_INCARNATIONS_MAX]
         return is_new
 
+    def _record_reappearance(self, node_id: str, now: float) -> None:
+        had_clone = self.has_clone(node_id)
+        recent = [at for at in self._reappeared_at.get(node_id, ()) if now - at < DUPLICATE_SECONDS]
+        self._reappeared_at[node_id] = [*recent, now]
+        if not had_clone and self.has_clone(node_id):
+            log.error("node %s runs twice, possibly on a cloned device: stop one of the two", node_id)
+
     def check_for_clone(self, connected_at: Iterable[float], *, is_alone: bool) -> None:
-        """Clear `may_be_clone` if the startup check passes. `connected_at` has each connection's start time."""
+        """Clear `may_be_clone` if the startup check passes. `connected_at` has each connection's start time.
+
+        `is_alone` means that there is no other voter. Nobody could report a clone then, so the check passes.
+        """
         now = self._runtime.now()
         has_lasted = any(now - at >= self._copy_check_seconds for at in connected_at)
         if is_alone or (has_lasted and not self.is_duplicated()):

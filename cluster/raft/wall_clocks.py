@@ -20,8 +20,9 @@ class WallClocks:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._send_at = runtime.now() + SEND_SECONDS
-        self._connecting_until = 0.0
-        # Each node's wall clock minus this node's monotonic clock.
+        self._connecting_until = 0.0  # Until then, more nodes may be about to report their clocks.
+        # Each node's wall clock minus this node's monotonic clock. The difference stays constant as time
+        # passes, and is not affected when this node's wall clock jumps.
         self._others_ms: dict[str, float] = {}
 
     def is_sending_due(self, now: float) -> bool:
@@ -50,7 +51,9 @@ class WallClocks:
         the farther value, and so distrusts its own clock until it has heard from the others.
         """
         own_ms = self._runtime.wall_ms() - self._runtime.now() * 1000
+        # How far this node is ahead of each node, including 0 for itself.
         ahead = sorted([0.0, *(own_ms - other_ms for other_ms in self._others_ms.values())])
+        # The two middle values, which are the same if the number of clocks is odd.
         low, high = ahead[(len(ahead) - 1) // 2], ahead[len(ahead) // 2]
         smaller, larger = sorted((low, high), key=abs)
         return round(larger if self._runtime.now() < self._connecting_until else smaller)
