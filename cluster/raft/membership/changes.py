@@ -47,17 +47,17 @@ class MembershipChanges:
     def add(self, node: NodeInfo, deadline: float, on_outcome: OnOutcome) -> None:
         """Add a node as a learner, or update a member's addresses. The outcome is `done` once it is a voter."""
         current = self._membership.current
-        rejection = self._reason_to_reject()
         found = current.find(node.node_id)
+        # Without TLS all fingerprints are empty, so a removed node cannot be told from a new one.
+        was_removed = bool(node.key_fingerprint) and any(
+            removed.node_id == node.node_id and removed.key_fingerprint == node.key_fingerprint
+            for removed in current.removed
+        )
+        # The first two reasons take precedence over `_reason_to_reject`, because a retry cannot help.
+        rejection = self._reason_to_reject()
         if found is not None and found.key_fingerprint != node.key_fingerprint:
             rejection = f"Node {node.node_id} is already a member with a different key. Remove it first."
-        elif any(
-            # Without TLS all fingerprints are empty, so a removed node cannot be told from a new one.
-            removed.node_id == node.node_id
-            and removed.key_fingerprint == node.key_fingerprint
-            and removed.key_fingerprint
-            for removed in current.removed
-        ):
+        elif was_removed:
             rejection = f"Node {node.node_id} was removed. Empty its data folder to add it as a new node."
         elif rejection is None and current.learners and found is None:
             rejection = "Another node is being added. Try again when it has become a voter."
@@ -65,6 +65,7 @@ class MembershipChanges:
             on_outcome("refused", rejection)
             return
         if found == node:
+            # A repeated request. The log already has the change, so only wait for its outcome.
             is_appended = True
         elif found is not None:
             is_appended = self._append(current.with_address(node))
@@ -77,7 +78,11 @@ class MembershipChanges:
         self.advance()
 
     def remove(self, node_id: str, deadline: float, on_outcome: OnOutcome) -> None:
-        """Remove a voter or learner. Rejected if no majority of the remaining voters is reachable."""
+        """Remove a voter or learner. Rejected if no majority of the remaining voters is reachable.
+
+        Removing a node that was recently removed succeeds without a new entry. Unlike `add`, this method
+        reports transient obstacles as "busy", because it may directly follow a leadership transfer.
+        """
         if (reason := self._reason_to_wait()) is not None:
             on_outcome("busy", reason)
             return
@@ -105,7 +110,10 @@ class MembershipChanges:
         self.advance()
 
     def _reason_to_reject(self) -> str | None:
-        """Return the reason why no change can start now, or None."""
+        """Return the reason why no change can start now, or None. Check this before every `_append`.
+
+        Includes the reasons of `_reason_to_wait`.
+        """
         state = self._state
         if not state.is_leader:
             return "This node is not the leader."
@@ -159,6 +167,7 @@ class MembershipChanges:
         state, current = self._state, self._membership.current
         for node in current.learners:
             match_index = state.match_index(node.node_id)
+            # A match index of 0 means that the learner has acknowledged nothing, even if the log is short.
             has_caught_up = (
                 match_index > 0 and match_index + state.settings.learner_lag_entries > state.last_index
             )
@@ -167,6 +176,7 @@ class MembershipChanges:
                 return
 
     def _report_committed(self) -> None:
+        """Report the changes that the active configuration contains. That configuration must be committed."""
         current = self._membership.current
         waiting, self._waiting = self._waiting, []
         for change in waiting:

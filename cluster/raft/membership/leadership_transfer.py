@@ -29,15 +29,16 @@ _ELECTION_SECONDS_MAX = 20.0
 
 class _Transfer(NamedTuple):
     successor: str
-    term: int
-    paused_until: float
-    deadline: float
+    term: int  # The term in which this node started the transfer.
+    paused_until: float  # When the leader resumes proposals, even if the outcome is still open.
+    deadline: float  # When the outcome becomes `unknown`.
     on_outcome: OnOutcome
 
 
 class LeadershipTransfer:
     def __init__(self, state: RaftState) -> None:
         self._state = state
+        # Set until the outcome is reported, which may be long after `is_running` has turned false.
         self._transfer: _Transfer | None = None
         self._has_sent_timeout_now = False
 
@@ -58,6 +59,7 @@ class LeadershipTransfer:
         if self.is_running:
             on_outcome("refused", "A leadership transfer is already in progress.")
             return
+        # An earlier transfer may be past its pause, but still waiting for its outcome.
         self._end("unknown", "Another leadership transfer has started. Check the status.")
         if successor == state.node_id:
             on_outcome("done", state.node_id)
@@ -104,6 +106,7 @@ class LeadershipTransfer:
         if not state.is_leader:
             self._end("done", state.leader_id)
         elif state.term > transfer.term:
+            # An election took place, and this node won it.
             self._end("refused", f"Node {transfer.successor} lost the election, so the leader is unchanged.")
 
     def tick(self, now: float) -> None:

@@ -21,6 +21,7 @@ class MemberConnections:
     def __init__(self, connections: Connections, state: RaftState) -> None:
         self._connections = connections
         self._state = state
+        # The nodes being dialled, by id, with their configured addresses. Includes those in `_leaving`.
         self._dialled: dict[str, NodeInfo] = {}
         self._leaving: set[str] = set()  # Former members whose connections will be closed shortly.
         # Addresses from `tracker run --peers`, by node id, for nodes that have moved.
@@ -47,8 +48,12 @@ class MemberConnections:
     def _with_address_override(self, node: NodeInfo) -> NodeInfo:
         """Apply the operator's address override, unless the node's address in the configuration has since changed."""
         moved_to = self._address_overrides.get(node.node_id)
-        if moved_to is None or self._replaced_addresses.setdefault(node.node_id, node.raft) != node.raft:
+        if moved_to is None:
             return node
+        # The override replaces the address that the node had when this process first dialled it.
+        replaced_address = self._replaced_addresses.setdefault(node.node_id, node.raft)
+        if node.raft != replaced_address:
+            return node  # The configuration has a newer address, which supersedes the override.
         return replace(node, raft=moved_to)
 
     def _hang_up(self, node_id: str) -> None:
