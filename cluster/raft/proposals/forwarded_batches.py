@@ -24,10 +24,10 @@ class ForwardedBatches:
         self._state = state
         self._batches: deque[tuple[str, int, Batch]] = deque()  # (sender id, term, batch)
         self._size_bytes = 0
-        # The highest sequence number appended in `_appended_term`, by origin.
+        # The highest sequence number that `take` has returned in `_appended_term`, by origin.
         self._appended: dict[int, int] = {}
-        # A restarted node does not know what it appended in its current term. Starting one term ahead makes
-        # `_reject` stay silent about batches from that term.
+        # What this node appended in earlier terms is unknown. After a restart that includes the current term,
+        # so this starts one term ahead.
         self._appended_term = state.term + 1
 
     def __len__(self) -> int:
@@ -50,7 +50,11 @@ class ForwardedBatches:
         return False
 
     def take(self, bytes_max: int) -> tuple[list[Batch], int]:
-        """Take batches for the next entry until they reach `bytes_max`. Return them and their size in bytes."""
+        """Take batches for the next entry until they reach `bytes_max`. Return them and their size in bytes.
+
+        The batches count as appended from now on. If the caller fails to append them, their senders get no
+        rejection, and learn the outcome from the log.
+        """
         term = self._state.term
         if self._appended_term != term:
             self._appended_term = term
@@ -73,6 +77,7 @@ class ForwardedBatches:
         return batches, taken_bytes
 
     def reject_all(self, rejection: Rejected) -> None:
+        """Empty the queue, and reject every batch that has certainly not been appended."""
         while self._batches:
             node_id, term, (origin, sequence, _) = self._batches.popleft()
             self._reject(node_id, term, origin, sequence, rejection)
@@ -83,9 +88,11 @@ class ForwardedBatches:
 
         In that case the sender learns the outcome from the log.
         """
-        if (term, sequence) <= (self._appended_term, self._appended.get(origin, 0)):
-            return
+        if term < self._appended_term:
+            return  # There is no record of what was appended in that term.
+        if term == self._appended_term and sequence <= self._appended.get(origin, 0):
+            return  # This batch, or a later one from the same process, was appended.
         if any((origin, sequence) == batch[:2] for _, _, batch in self._batches):
-            return
+            return  # A duplicate is still queued.
         message = ForwardRejected(origin, sequence, rejection.rejection.value, rejection.message)
         self._state.host.send(node_id, message)

@@ -51,14 +51,15 @@ class _Batch:
         self, sequence: int, term: int, items: list[QueuedCommand], forwarded_to: str | None
     ) -> None:
         self.sequence = sequence
-        self.term = term
+        self.term = term  # Only the leader of this term may append the batch.
         # An item becomes None when its deadline passes.
         self.items: list[QueuedCommand | None] = [*items]
         self.forwarded_to = forwarded_to  # None if this node appended the batch itself, as leader.
-        self.deadline = min(item.deadline for item in items)
+        self.deadline = min(item.deadline for item in items)  # The earliest deadline of a waiting item.
 
     def commands(self) -> list[bytes]:
-        # An expired command leaves a placeholder, so that the results still line up with `items`.
+        # When a batch is resent, an expired command is replaced with an empty one. The results then line up
+        # with `items`, whichever copy of the batch the leader appends.
         return [b"" if item is None else item.command for item in self.items]
 
     def waiting(self) -> list[QueuedCommand]:
@@ -76,11 +77,13 @@ class Proposals:
         self._is_paused = is_paused
         self._queue = CommandQueue()
         self._forwarded = ForwardedBatches(state)  # Batches that followers have sent to this node.
-        self._in_flight: dict[int, _Batch] = {}  # This node's batches, by sequence number.
+        # This node's batches, by sequence number. Add with `_take_batch` and delete with `_remove`, which
+        # also maintain the count below.
+        self._in_flight: dict[int, _Batch] = {}
         self._in_flight_to_leader = 0  # The number of batches in `_in_flight` that were forwarded.
         self._last_sequence = 0
         self._last_position = 0  # The journal position of the latest entry that contains proposals.
-        self._applied_term = 0
+        self._applied_term = 0  # The term of the last applied entry.
         self._is_scheduled = False
         self._results: list[tuple[OnOutcome, ProposalOutcome]] = []  # Applied, but not yet reported.
         self._rejection: Rejected | None = None  # If set, the outcome of every new proposal.
@@ -162,6 +165,7 @@ class Proposals:
             try:
                 self._raft.replication.append(encode_batches(batches))
             except DiskFullError:
+                # The senders of the forwarded batches requeue them once they apply an entry of a later term.
                 if own_batch is not None:
                     self._end_batch(own_batch, DISK_FULL)
                 state.set_disk_full(True)
@@ -243,10 +247,14 @@ class Proposals:
                 self._results.append((item.on_outcome, Applied(index, term, result)))
 
     def on_term_applied(self, term: int) -> None:
-        """Requeue the batches from terms before `term`, which can no longer be applied."""
+        """Requeue the batches from terms before `term`, which can no longer be applied.
+
+        Call this for every applied entry, after `on_applied` for the entry's batches.
+        """
         if term <= self._applied_term:
             return
         self._applied_term = term
+        # Newest first, because each batch goes to the head of the queue.
         for sequence in sorted(self._in_flight, reverse=True):
             batch = self._in_flight[sequence]
             if batch.term < term:
@@ -313,8 +321,8 @@ class Proposals:
     def _put_back(self, batch: _Batch) -> None:
         """Requeue the commands of a batch that is known not to have been applied.
 
-        This method does not propose them again, because the same leader might reject them. The next tick
-        does.
+        This method does not propose them again, because the same leader might reject them. `RaftCore` calls
+        `propose_soon` on every tick.
         """
         self._remove(batch)
         self._queue.put_back(batch.waiting())
@@ -327,6 +335,7 @@ class Proposals:
             self._in_flight_to_leader -= 1
 
     def _end_batch(self, batch: _Batch, outcome: ProposalOutcome) -> None:
+        """Report one outcome for all commands of a batch. Pass `Rejected` only if no log can contain it."""
         self._remove(batch)
         for item in batch.waiting():
             self._end(item, outcome)
