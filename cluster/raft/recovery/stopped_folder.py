@@ -54,6 +54,7 @@ def read_folder(folder: Path, identity: Identity, state_machine: ReplicatedState
     disk = _ReadOnlyDisk(folder)
     content = FolderContent()
     problems: list[str] = []
+    # Load the newest snapshot that is intact. Names sort by index.
     for name in reversed([name for name in disk.list() if is_snapshot(name)]):
         try:
             stored = open_stored(disk, name, identity.cluster_id)
@@ -65,21 +66,23 @@ def read_folder(folder: Path, identity: Identity, state_machine: ReplicatedState
         content.members = decode_snapshot_configuration(stored.meta.config).members
         stored.file.close()
         break
+    # Recovery fills `replay` as it reads, so the entries before any corruption survive the exception.
     replay = Replay([])
     try:
         journal_recovery.recover(disk, identity, replay).file.close()
     except ConsensusStartError as error:
         problems.append(str(error))
-    for command, index, term in replay.log:
+    for payload, index, term in replay.log:
         if index <= content.last_index:
             continue
         if index != content.last_index + 1:
             problems.append(f"The entries from {content.last_index + 1} to {index - 1} are missing.")
             break
-        if command[:1] == COMMANDS:
-            state_machine.apply([command for _, _, batch in decode_batches(command) for command in batch])
-        elif command[:1] == CONFIGURATION:
-            content.members = decode_configuration(command).members
+        if payload[:1] == COMMANDS:
+            batches = decode_batches(payload)
+            state_machine.apply([command for _, _, commands in batches for command in commands])
+        elif payload[:1] == CONFIGURATION:
+            content.members = decode_configuration(payload).members
         content.last_index, content.last_term = index, term
     # Strip the usual advice to empty the folder, because this folder may hold the last copy of the data.
     content.damage = " ".join(problem.replace(RECOVERY_HINT, "").strip() for problem in problems)
@@ -96,7 +99,8 @@ async def write_folder(
 ) -> None:
     """Create the data folder of a new single-node cluster, with a snapshot of `state_machine` at (index, term).
 
-    Raises `ConsensusStartError` or `OSError`.
+    `member` is the cluster's only voter. `folder` must not contain a journal. Raises `ConsensusStartError` or
+    `OSError`.
     """
     disk = FolderDisk(folder)
     loop = asyncio.get_running_loop()
