@@ -50,13 +50,14 @@ class SnapshotInstallation:
         self._installing: SnapshotMeta | None = None
         # The sender and `sent_at` of the latest chunk, for the acknowledgement after installation.
         self._latest_chunk: tuple[str, float] | None = None
-        self._loader: StateLoader | None = None
-        self._load_offset = 0
+        self._loader: StateLoader | None = None  # Set once the snapshot is durable, until it is loaded.
+        self._load_offset = 0  # The payload bytes passed to `_loader` so far.
         self.installed = 0  # The number of installed snapshots, for tests.
 
     # -- receiving
 
     def on_chunk(self, node_id: str, m: SnapshotChunk) -> None:
+        """Store a chunk and respond with the next offset needed. The leader resends unanswered chunks."""
         state, follower = self._state, self._raft.follower
         if not follower.accept_leader(node_id, m.term):
             follower.reject(node_id, m.sent_at)
@@ -71,8 +72,10 @@ class SnapshotInstallation:
             follower.request_from_commit(node_id, m.sent_at)
             return
         if self._installing is not None:
+            # Store nothing during an installation. A different snapshot must wait at offset 0 until it ends.
             self._latest_chunk = node_id, m.sent_at
-            self._acknowledge(node_id, m, m.size_bytes if self._installing.index == m.index else 0)
+            is_same_snapshot = self._installing.index == m.index
+            self._acknowledge(node_id, m, m.size_bytes if is_same_snapshot else 0)
             return
         meta = SnapshotMeta(
             index=m.index, term=m.index_term, config=m.config, size_bytes=m.size_bytes, digest=m.digest
@@ -88,14 +91,18 @@ class SnapshotInstallation:
             return
         self._acknowledge(node_id, m, receiver.offset)
         if receiver.offset >= m.size_bytes:
+            # `_load_slice` reads the store's latest snapshot, so no local snapshot may replace it meanwhile.
             self._creation.suspend()
             self._installing, self._receiver = meta, None
             self._latest_chunk = node_id, m.sent_at
             receiver.finish(self._on_received)
 
     def _is_needed(self, index: int) -> bool:
+        """Whether this node needs a snapshot whose last included index is `index`."""
         state = self._state
-        return index >= state.applied_index if state.is_diverged else index > state.commit_index
+        if state.is_diverged:
+            return index >= state.applied_index  # It must replace everything that was applied.
+        return index > state.commit_index
 
     def _acknowledge(self, node_id: str, m: SnapshotChunk, offset: int) -> None:
         self._state.host.send(
@@ -124,18 +131,21 @@ class SnapshotInstallation:
             self._load_slice()
             return
         self._end()
+        # After a full disk or a digest mismatch (`ValueError`), the transfer simply starts over.
         if not isinstance(outcome, DiskFullError | ValueError):
             self._state.host.fail(f"The disk failed while writing a snapshot: {outcome}.")
 
     def _load_slice(self) -> None:
+        """Load the snapshot for one time slice, then install it or schedule the next slice."""
         meta, loader = self._installing, self._loader
         if meta is None or loader is None or self._state.stopped:
             return
         until = self._runtime.now() + self._settings.snapshot_slice_seconds
         try:
+            # The first slice reads at least one chunk, even if its time is already up.
             while self._runtime.now() < until or self._load_offset == 0:
                 if loader.work():
-                    continue
+                    continue  # The loader is still decoding the bytes that it has.
                 if self._load_offset >= meta.size_bytes:
                     self._install(meta, loader)
                     return
@@ -150,11 +160,15 @@ class SnapshotInstallation:
         self._runtime.call_later(0.001, self._load_slice)
 
     def _install(self, meta: SnapshotMeta, loader: StateLoader) -> None:
+        """Replace the state machine's state with the loaded snapshot, and resume from its last entry."""
         self._end()
+        # A snapshot beyond the applied index always helps, even if its entries have been committed meanwhile.
+        # Only a diverged node needs one at exactly the applied index.
         if meta.index <= self._state.applied_index and not self._is_needed(meta.index):
             return  # The missing entries arrived while the snapshot was loading.
         loader.finish()
         self.installed += 1
+        # Check this first, because `Raft.install` resets a log that lacks the entry.
         keeps_log = self._state.has_entry(meta.index, meta.term)
         self._raft.install(meta.index, meta.term)
         self._creation.reset_triggers()

@@ -5,7 +5,7 @@
 sliding window. The follower responds to each chunk with the offset that it needs next.
 
 A follower has diverged if a bug has made its state machine differ from the majority's. A normal transfer ends
-when the follower acknowledges the snapshot's index like a log entry (`on_log_acknowledged`), and a repair
+when the follower's match index reaches the start of the leader's log (`on_log_acknowledged`), and a repair
 ends when `repair` no longer names the follower. `state.host` is the rest of the node, and its `fail` stops
 the node.
 """
@@ -32,9 +32,10 @@ class _Transfer:
     # The follower has all bytes before this offset. Decreases if the follower starts over.
     acknowledged: int = 0
     acknowledged_at: float  # When `acknowledged` last changed.
+    # Never decreases, so that a follower which keeps starting over does not count as making progress.
     highest_acknowledged: int = 0
-    progress_at: float  # When `highest_acknowledged` last changed.
-    resent_at: float
+    progress_at: float  # When `highest_acknowledged` last changed. Used only by `is_progressing`.
+    resent_at: float  # When `tick` last resent chunks.
 
 
 class SnapshotSending:
@@ -49,7 +50,7 @@ class SnapshotSending:
         self.sent = 0  # The number of transfers started, for tests.
 
     def is_progressing(self) -> bool:
-        """Whether any transfer has made progress recently."""
+        """Whether any transfer has made progress recently. `SnapshotCreation` waits while this is true."""
         now = self._runtime.now()
         return any(now - transfer.progress_at < _STALLED_SECONDS for transfer in self._transfers.values())
 
@@ -78,7 +79,10 @@ class SnapshotSending:
             self.send_to(node_id)
 
     def _send_chunks(self, node_id: str, transfer: _Transfer) -> None:
-        """Send chunks until the window is full."""
+        """Send chunks until the window is full, but always at least one.
+
+        At the end of the snapshot that chunk is empty, and only prompts the follower to respond.
+        """
         state, meta = self._state, transfer.meta
         if not state.is_leader:
             return
@@ -128,7 +132,8 @@ class SnapshotSending:
             if m.offset < transfer.meta.size_bytes:
                 self._send_chunks(node_id, transfer)
         elif m.offset < transfer.acknowledged and m.sent_at >= transfer.acknowledged_at:
-            # The follower restarted the transfer. Continue from its offset.
+            # The follower restarted the transfer, so continue from its offset. `sent_at` echoes this node's
+            # clock, and shows that this is not merely a late response to an earlier chunk.
             transfer.acknowledged, transfer.acknowledged_at = m.offset, now
             transfer.next_offset = m.offset
             self._send_chunks(node_id, transfer)
