@@ -104,7 +104,10 @@ class Journal(pysyncobj.journal.Journal):
 
     @property
     def next_index(self) -> int:
-        """The index that the next entry must have; 0 if any is allowed. Truncating the whole log keeps it valid."""
+        """The index that the next entry must have; 0 if any is allowed, in a new journal or after `clear`.
+
+        Unlike `last_index + 1`, this is also correct after `deleteEntriesFrom` has removed every entry.
+        """
         return self.writer.next_index
 
     def term_at(self, index: int) -> int | None:
@@ -125,7 +128,7 @@ class Journal(pysyncobj.journal.Journal):
         writer = self.writer
         if writer.disk_full:
             raise DiskFullError("no space left for the log")
-        assert (writer.next_index or idx) == idx, f"entry {idx} cannot follow entry {self.last_index}"
+        assert writer.next_index in (0, idx), f"entry {idx} cannot follow entry {self.last_index}"
         assert term <= writer.term, (
             f"entry {idx} has term {term}, which is after the current term {writer.term}"
         )
@@ -164,10 +167,12 @@ class Journal(pysyncobj.journal.Journal):
         journal remain for lagging followers. The entry at `index` is always kept.
         """
         self.writer.remove_segments(index, keep_tail_bytes)
-        first = self.writer.first_stored_index
-        if first and self._log and self.first_index < first:
-            self._hash.drop(first - self.first_index)
-            del self._log[: first - self.first_index]
+        # Drop from memory what is no longer on disk.
+        first_stored = self.writer.first_stored_index  # 0 if no segment contains an entry.
+        if first_stored and self._log and self.first_index < first_stored:
+            count = first_stored - self.first_index
+            self._hash.drop(count)
+            del self._log[:count]
 
     def reset_to(self, index: int, term: int) -> None:
         """Make the log start at (index, term), the last entry of a durable snapshot.
@@ -190,6 +195,7 @@ class Journal(pysyncobj.journal.Journal):
         self.writer.commit_hint = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
+        """Return the commit hint. Entry 1 always counts as committed, because each node writes it itself."""
         return max(1, self.writer.commit_hint)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
@@ -240,6 +246,7 @@ class Journal(pysyncobj.journal.Journal):
         self.writer.when_synced(position, callback)
 
     def onOneSecondTimer(self) -> None:
+        """Retry a write that hit a full disk, and flush or seal the journal. Call this every second."""
         self.writer.retry_or_seal()
 
     def close(self) -> None:

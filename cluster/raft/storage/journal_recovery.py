@@ -132,6 +132,7 @@ def recover(disk: Disk, identity: Identity, replay: Replay | None = None) -> Rec
 
 
 def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal:
+    """Check that no file is missing, replay the segments in order, and then repair the tail."""
     names = disk.list()
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     head = _read_head(disk, names, numbers)
@@ -149,11 +150,10 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
         header, start = _read_header(data, number, identity)
         salt = header.salt
         if not segments:
-            replay.position, replay.checksum, replay.next_index = (
-                header.position,
-                header.chain,
-                header.next_index,
-            )
+            # Compaction may have deleted earlier segments, so start from the state in this header.
+            replay.position = header.position
+            replay.checksum = header.chain
+            replay.next_index = header.next_index
         elif (header.position, header.chain) != (replay.position, replay.checksum):
             raise startup_error(
                 "The journal is damaged: a segment does not follow from the previous one",
@@ -165,22 +165,27 @@ def _recover(disk: Disk, identity: Identity, replay: Replay) -> RecoveredJournal
         try:
             replay.read(data, start, salt, segments)
         except RecordInvalidError as error:
-            synced = highest_mark(data, error.offset + 1, salt)
-            if number != numbers[-1] or synced > replay.position + 1:
+            # The invalid record was once durable if a later batch follows it, in another segment or in this
+            # one. A mark at the record's own position starts its own batch, and proves nothing.
+            invalid_position = replay.position + 1
+            last_batch_position = highest_mark(data, error.offset + 1, salt)  # 0 if no mark follows.
+            if number != numbers[-1] or last_batch_position > invalid_position:
                 raise startup_error(
                     f"The journal is damaged: {error.reason}, and newer records follow it",
                     f"{segment_name(number)}, byte {error.offset} of {len(data)}",
                 ) from error
+            # A torn write in the last batch, which was never acknowledged.
             dropped = len(data) - error.offset
             segments[-1].size_bytes = error.offset
-    replay.commit_hint = min(replay.commit_hint, max(replay.next_index - 1, 0))
+    last_index = max(replay.next_index - 1, 0)
+    replay.commit_hint = min(replay.commit_hint, last_index)  # The hint must not point past the log.
 
     file = disk.open_append(segment_name(numbers[-1]))
     if dropped:
         file.truncate(segments[-1].size_bytes)
     file.sync()
     disk.sync_folder()
-    if head.last_segment != numbers[-1]:
+    if head.last_segment != numbers[-1]:  # Complete an interrupted rollover.
         write_head(disk, identity, numbers[-1])
     return RecoveredJournal(replay, segments, salt, file, dropped)
 
@@ -217,6 +222,10 @@ def _check_identity(name: str, node_id: str, cluster_id: str, identity: Identity
 
 
 def _check_numbers(numbers: list[int], last: int) -> None:
+    """Check that the sorted segment numbers are consecutive, and end at the head file's `last` segment.
+
+    One more segment is allowed, because a rollover creates the segment before it updates the head file.
+    """
     if not numbers:
         raise startup_error("The journal is incomplete: all of its segments are missing", segment_name(last))
     for number, following in itertools.pairwise(numbers):

@@ -65,6 +65,16 @@ class _Batch:
     seconds: float = 0.0  # The duration of the write and fsync. Set by the sync thread.
 
 
+class _LogState(NamedTuple):
+    """The journal's state between two records. The fields are in the order of `SegmentHeader`."""
+
+    position: int
+    checksum: int
+    next_index: int
+    term: int
+    voted_for: str | None
+
+
 class _Removable(NamedTuple):
     """A segment file that is scheduled for deletion."""
 
@@ -98,11 +108,13 @@ class JournalWriter:
         """Called after each batch with the duration of its write and fsync, in seconds."""
 
         replay = recovered.replay
-        self.next_index = replay.next_index
+        # The state after the last record, including the records that are still buffered.
+        self.next_index = replay.next_index  # 0 if the next entry may have any index.
         self.term = replay.term
         self.voted_for = replay.voted_for
         self.commit_hint = replay.commit_hint
         self.last_position = replay.position
+        # The last durable record and entry. A truncation lowers the index, but never the position.
         self.synced_position = replay.position
         self.synced_index = self._last_index
         self.disk_full = False
@@ -111,14 +123,15 @@ class JournalWriter:
         self._segments = recovered.segments
         self._salt = recovered.salt
         self._file = recovered.file
+        # The newest segment that is durable. During a rollover, `_segments` already lists the next one.
         self._last_stored_segment = self._segments[-1].number
-        self._buffer = bytearray()
-        self._buffer_entries = IndexRange()
-        self._buffer_start = self._state()
+        self._buffer = bytearray()  # The encoded records for the next batch.
+        self._buffer_entries = IndexRange()  # The log entries in `_buffer`.
+        self._buffer_start = self._state()  # The state before the first record in `_buffer`.
         # The batch that is being written, or is waiting for disk space.
         self._batch: _Batch | None = None
-        self._is_writing = False
-        self._is_sealed = False  # Whether a mark follows the last record.
+        self._is_writing = False  # Whether the sync thread has `_batch`. False while it waits for space.
+        self._is_sealed = False  # Whether the latest batch is only a mark; see `retry_or_seal`.
         self._last_truncation = 0  # The position of the last record that truncated the log.
         self._removable: deque[_Removable] = deque()
         # A min-heap of (position, tie-breaker, callback).
@@ -213,36 +226,41 @@ class JournalWriter:
             self._begin_batch()
 
     def close(self) -> None:
+        """Write the buffered records if possible, and close the file. Does not wait, and ignores errors.
+
+        Losing these records is safe, because they were never reported as synced.
+        """
         if self._is_closed:
             return
         self._is_closed = True
         pending = self._batch
-        last = None
+        final_batch = None
         if pending is None and not self._has_failed and (self._buffer or not self._is_sealed):
-            last = self._next_batch()
-        rest = bytes(self._buffer)
+            final_batch = self._next_batch()
+        unbatched = bytes(self._buffer)  # The records that were buffered behind `pending`.
 
         def finish() -> None:
+            # The sync thread works in order, so the write of `pending` has succeeded or failed by now.
             file = self._file if pending is None else pending.file
-            if last is not None:
-                self._write(last)
-                file = last.file
-            elif pending is not None and pending.on_disk and rest:
+            if final_batch is not None:
+                self._write(final_batch)
+                file = final_batch.file
+            elif pending is not None and pending.on_disk and unbatched:
                 # These records have no mark of their own, so recovery treats them as part of the previous
                 # batch, which is already durable.
-                file.append(rest)
+                file.append(unbatched)
                 file.sync()
             file.close()
 
         self._syncer.submit(finish, lambda _outcome: None)
 
-    def _state(self) -> tuple[int, int, int, int, str | None]:
-        """Return the state after the last record, in the field order of `SegmentHeader`."""
-        return self.last_position, self._checksum, self.next_index, self.term, self.voted_for
+    def _state(self) -> _LogState:
+        """Return the state after the last record."""
+        return _LogState(self.last_position, self._checksum, self.next_index, self.term, self.voted_for)
 
     def _next_batch(self) -> _Batch:
         """Turn the buffer into a batch, rolling over to a new segment if the current segment is full."""
-        position, *_ = self._buffer_start
+        previous_position = self._buffer_start.position
         # Limit the hint to durable entries, because it must stay valid even if this batch is torn.
         commit_hint = min(self.commit_hint, self.synced_index)
         header = None
@@ -256,8 +274,8 @@ class JournalWriter:
                 segment.number, node_id, cluster_id, self._salt, *self._buffer_start, commit_hint
             )
         data = self._buffer
-        data[:0] = encode_mark(self._salt, position + 1, commit_hint)
-        self._is_sealed = self.last_position == position
+        data[:0] = encode_mark(self._salt, previous_position + 1, commit_hint)  # Prepends the mark.
+        self._is_sealed = self.last_position == previous_position  # The buffer had no records.
         segment.size_bytes += len(data)
         segment.entries.extend(self._buffer_entries.first, self._buffer_entries.last)
         self._buffer = bytearray()

@@ -24,22 +24,23 @@ class RunningHash:
     """Lazily computed hashes for a prefix of `log`. The owner must call `cut` or `drop` when it removes entries."""
 
     def __init__(self, log: list[tuple[bytes, int, int]]) -> None:
-        self._log = log
-        self._hashes = array("Q")
+        self._log = log  # The owner's list of (command, index, term), which it must change in place.
+        self._hashes = array("Q")  # `_hashes[offset]` belongs to `_log[offset]`.
 
     def at(self, offset: int) -> int:
         """Return the hash up to the entry at this list offset; 0 if it is unknown."""
         hashes = self._hashes
         for command, index, term in self._log[len(hashes) : offset + 1]:
+            previous_hash = hashes[-1] if hashes else 0
+            seed = _BEGIN if index % WINDOW == 0 else previous_hash
             if index == 1:
                 value = _BEGIN  # Each node writes entry 1 itself, so its contents may differ.
             elif not command:
                 value = 0  # An empty command is the placeholder for a snapshot.
+            elif seed == 0:
+                value = 0  # An unknown hash stays unknown until the next window starts.
             else:
-                previous_hash = hashes[-1] if hashes else 0
-                before = _BEGIN if index % WINDOW == 0 else previous_hash
-                head = _HEAD.pack(before, term)
-                value = int.from_bytes(blake2b(head + command, digest_size=8).digest()) if before else 0
+                value = int.from_bytes(blake2b(_HEAD.pack(seed, term) + command, digest_size=8).digest())
             hashes.append(value)
         return hashes[offset]
 

@@ -41,9 +41,10 @@ HEADER_MAGIC = b"TRIMSNAP"
 FOOTER_MAGIC = b"TRIMSNPF"
 CHECKED_BYTES = 64 * 1024
 
+# The suffixes of unfinished files: a snapshot of this node's state, and one from the leader.
 WRITING, RECEIVING = ".tmp", ".part"
 _PREFIX, _SUFFIX = "snapshot-", ".snap"
-_LENGTH = struct.Struct("<I")
+_U32 = struct.Struct("<I")  # Encodes the footer's length and each checksum.
 
 
 class SnapshotDamagedError(ConsensusStartError, ValueError):
@@ -81,8 +82,8 @@ class Sums:
 
     def __init__(self, header: Header) -> None:
         self._digest = hashlib.sha256(msgspec.msgpack.encode((header.index, header.term, header.config)))
-        self._checksums = bytearray()
-        self._crc = 0
+        self._checksums = bytearray()  # The CRCs of the complete blocks of `CHECKED_BYTES`.
+        self._crc = 0  # The CRC of the incomplete block after them.
         self._size_bytes = 0
 
     def update(self, data: bytes) -> None:
@@ -94,20 +95,20 @@ class Sums:
             self._crc = crc32(part, self._crc)
             self._size_bytes += len(part)
             if self._size_bytes % CHECKED_BYTES == 0:
-                self._checksums += _LENGTH.pack(self._crc)
+                self._checksums += _U32.pack(self._crc)
                 self._crc = 0
 
     def digest(self) -> bytes:
         return self._digest.digest()
 
     def checksums(self) -> bytes:
-        rest = _LENGTH.pack(self._crc) if self._size_bytes % CHECKED_BYTES else b""
+        rest = _U32.pack(self._crc) if self._size_bytes % CHECKED_BYTES else b""
         return bytes(self._checksums) + rest
 
     def encode_footer(self) -> bytes:
         footer = _Footer(self._size_bytes, self.digest(), self.checksums())
         block = encode_block(FOOTER_MAGIC, FORMAT, msgspec.msgpack.encode(footer))
-        return block + _LENGTH.pack(len(block))
+        return block + _U32.pack(len(block))
 
 
 def snapshot_name(index: int, term: int) -> str:
@@ -126,6 +127,11 @@ def is_unfinished(name: str) -> bool:
     return name.startswith(_PREFIX) and name.endswith((WRITING, RECEIVING))
 
 
+def _block_count(size_bytes: int) -> int:
+    """Return the number of checksummed blocks in this many payload bytes, counting an incomplete one."""
+    return (size_bytes + CHECKED_BYTES - 1) // CHECKED_BYTES
+
+
 class Stored:
     """A complete snapshot and its open file."""
 
@@ -133,8 +139,8 @@ class Stored:
         self.name = name
         self.meta = meta
         self.file = file
-        self._start = start
-        self._checksums = checksums
+        self._start = start  # The file offset of the payload.
+        self._checksums = checksums  # One u32 per `CHECKED_BYTES` of payload.
 
     def read(self, offset: int, length: int) -> bytes:
         """Return a verified range of the payload, clipped at its end. Raises `SnapshotDamagedError`."""
@@ -142,12 +148,13 @@ class Stored:
         end = min(offset + length, size)
         if offset >= end:
             return b""
+        # Checksums cover whole blocks, so widen the range to block boundaries. The last block may be short.
         first = offset - offset % CHECKED_BYTES
-        last = min(end + -end % CHECKED_BYTES, size)
+        last = min(_block_count(end) * CHECKED_BYTES, size)
         data = self.file.read_at(self._start + first, last - first)
         view = memoryview(data)
         for at in range(first, last, CHECKED_BYTES):
-            (expected,) = _LENGTH.unpack_from(self._checksums, at // CHECKED_BYTES * _LENGTH.size)
+            (expected,) = _U32.unpack_from(self._checksums, at // CHECKED_BYTES * _U32.size)
             if crc32(view[at - first : at - first + CHECKED_BYTES]) != expected or len(data) != last - first:
                 raise SnapshotDamagedError(
                     f"The snapshot is damaged: its checksum does not match ({self.name}, byte {self._start + at}). "
@@ -167,20 +174,19 @@ def open_stored(disk: Disk, name: str, cluster_id: str) -> Stored:
         prefix = file.read_at(0, PREFIX_BYTES + BODY_BYTES_MAX)
         body, start = decode_block(HEADER_MAGIC, FORMAT, prefix)
         header = msgspec.msgpack.decode(body, type=Header)
-        if size < start + _LENGTH.size:
+        if size < start + _U32.size:
             raise BlockInvalidError("it is truncated")
-        (length,) = _LENGTH.unpack(file.read_at(size - _LENGTH.size, _LENGTH.size))
-        if not 0 < length <= size - _LENGTH.size - start:
+        (length,) = _U32.unpack(file.read_at(size - _U32.size, _U32.size))
+        if not 0 < length <= size - _U32.size - start:
             raise BlockInvalidError("its footer length is invalid")
-        footer_at = size - _LENGTH.size - length
+        footer_at = size - _U32.size - length
         block = file.read_at(footer_at, length)
         body, end = decode_block(FOOTER_MAGIC, FORMAT, block)
         footer = msgspec.msgpack.decode(body, type=_Footer)
-        chunks = -(-footer.size_bytes // CHECKED_BYTES)
         if (
             footer.size_bytes != footer_at - start
             or end != length
-            or len(footer.checksums) != chunks * _LENGTH.size
+            or len(footer.checksums) != _block_count(footer.size_bytes) * _U32.size
         ):
             raise BlockInvalidError("its length does not match")
     except BlockNewerError as error:

@@ -50,18 +50,19 @@ class _Output:
         self.name = name
         self.header = header
         self._piece_bytes = store.piece_bytes
-        self.failed: OSError | None = None
-        self.closed = False
+        self.failed: OSError | None = None  # The event loop's copy of `_error`.
+        self.closed = False  # Whether `finish` or `abort` was called.
         self.taken_bytes = 0  # The payload bytes accepted so far.
         self.pending_bytes = 0  # The accepted bytes that are not on disk yet.
         self._buffer = bytearray()
+        # The (work, done) pairs that have not been passed to the sync thread yet.
         self._operations: deque[tuple[Callable[[], None], Callable[[OSError | None], None]]] = deque()
-        self._busy = False
-        self._error: OSError | None = None
+        self._busy = False  # Whether the sync thread has one of this file's operations.
+        self._error: OSError | None = None  # The first failed write. Later writes are skipped.
         self._file: File | None = None
         self._sums = Sums(header)
-        self._start = 0
-        self._submit(self._create, size=0)
+        self._start = 0  # The file offset of the payload.
+        self._queue_write(self._create, size=0)
 
     def take(self, data: bytes) -> None:
         self.taken_bytes += len(data)
@@ -80,13 +81,13 @@ class _Output:
                 self._buffer += piece
                 return
             data = bytes(piece)
-            self._submit(lambda data=data: self._append(data), len(data))  # type: ignore[misc]
+            self._queue_write(lambda data=data: self._append(data), len(data))  # type: ignore[misc]
 
     def finish(self, digest: bytes | None, callback: Callable[[OSError | ValueError | None], None]) -> None:
         """Verify the payload against `digest`, if given, and make this file the latest snapshot."""
         self.closed = True
         self._flush()
-        stored: list[Stored] = []
+        stored: list[Stored] = []  # Carries the result of `work` from the sync thread to `done`.
 
         def work() -> None:
             if self._error is None:
@@ -99,19 +100,24 @@ class _Output:
                 callback(None)
                 return
             self._discard()
-            other = isinstance(failure, _DigestMismatchError)
-            callback(ValueError("the received snapshot does not match its digest") if other else failure)
+            if isinstance(failure, _DigestMismatchError):
+                callback(ValueError("the received snapshot does not match its digest"))
+            else:
+                callback(failure)
 
         self._queue(work, done)
 
     def abort(self) -> None:
+        """Drop the queued writes and delete the file. Has no effect after `finish`."""
         if not self.closed:
             self.closed = True
             self._buffer.clear()
             self._operations.clear()
             self._discard()
 
-    def _submit(self, work: Callable[[], None], size: int) -> None:
+    def _queue_write(self, work: Callable[[], None], size: int) -> None:
+        """Queue a write of `size` payload bytes, which is skipped if an earlier write has failed."""
+
         def guarded() -> None:
             if self._error is None:
                 try:
@@ -128,11 +134,12 @@ class _Output:
         self._queue(guarded, done)
 
     def _queue(self, work: Callable[[], None], done: Callable[[OSError | None], None]) -> None:
+        """Run `work` on the sync thread after this file's earlier operations, even if they have failed."""
         self._operations.append((work, done))
         if not self._busy:
-            self._next()
+            self._start_next_operation()
 
-    def _next(self) -> None:
+    def _start_next_operation(self) -> None:
         work, done = self._operations.popleft()
         self._busy = True
 
@@ -140,7 +147,7 @@ class _Output:
             self._busy = False
             done(outcome)
             if self._operations and not self._busy:
-                self._next()
+                self._start_next_operation()
 
         self.store.syncer.submit(work, reported)
 
@@ -180,6 +187,8 @@ class _Output:
         return Stored(name, meta, file, self._start, self._sums.checksums())
 
     def _discard(self) -> None:
+        """Schedule the deletion of the temporary file. Unlike its neighbours, this runs on the event loop."""
+
         def work() -> None:
             self._close()
             if self.name in self.store.disk.list():
@@ -193,7 +202,7 @@ class _Output:
 
 
 class _DigestMismatchError(OSError):
-    """The received payload does not match the digest."""
+    """The received payload does not match the digest. An `OSError`, so that the syncer passes it on as is."""
 
 
 class SnapshotWriter:
@@ -356,6 +365,7 @@ class SnapshotStore:
         return temporary_name(index, term, self._count, suffix)
 
     def _adopt(self, stored: Stored) -> None:
+        """Make a completed snapshot the latest, which `read` uses from now on, unless a newer one exists."""
         latest = self._latest
         if latest is not None and latest.meta.index > stored.meta.index:
             # A newer snapshot was installed in the meantime. The next start or snapshot deletes this file.
