@@ -47,13 +47,14 @@ class TransportLimits:
     queue_bytes_max: int = 64 * 1024 * 1024  # A connection is closed if its send queue exceeds this size.
     # The maximum number of incoming connections that have not completed the greeting.
     pending_max: int = 64
-    handshake_seconds: float = 3.0
-    greeting_seconds: float = 2.0
-    connect_seconds: float = 0.7
+    handshake_seconds: float = 3.0  # The timeout for the TLS handshake.
+    greeting_seconds: float = 2.0  # The timeout for the greeting, which follows that handshake.
+    connect_seconds: float = 0.7  # The timeout for name resolution and the TCP connection.
+    # The pause between attempts to dial a node doubles from the minimum to the maximum.
     backoff_seconds_min: float = 0.05
     backoff_seconds_max: float = 0.5
     silence_seconds: float = 2.0  # The TCP timeout for unacknowledged data and keepalive probes.
-    close_seconds: float = 0.5
+    close_seconds: float = 0.5  # The time allowed for flushing queued messages when closing.
 
 
 class ConnectionOwner(Protocol):
@@ -72,7 +73,11 @@ class ConnectionOwner(Protocol):
         """Return why an incoming connection must be rejected, or None if the node is authenticated and authorized."""
 
     def established(self, connection: Connection, held: list[int] | None) -> None:
-        """Called when the greeting is complete. `held` is `Hello.held`, or None if this node dialled."""
+        """Called when the greeting is complete.
+
+        `held` has the numbers of the other connections that the dialling node still has open to this node. It
+        is None if this node dialled.
+        """
 
     def ended(self, connection: Connection, reason: str) -> None: ...
 
@@ -87,7 +92,7 @@ class Connection(asyncio.Protocol):
         self.dialled = dialled
         self.node_id: str | None = None  # The remote node's id, set when the greeting is complete.
         self.number = 0  # A random connection id, chosen by the dialling node.
-        self.fingerprint = ""
+        self.fingerprint = ""  # The fingerprint of the remote key; "" without TLS.
         loop = asyncio.get_running_loop()
         self.greeted: asyncio.Future[None] = loop.create_future()
         """Resolves when the greeting is complete, or fails with `FrameError`."""
@@ -95,12 +100,13 @@ class Connection(asyncio.Protocol):
         """Resolves when the socket is closed."""
         self._loop = loop
         self._transport: asyncio.Transport | None = None
+        # An incoming connection may send only small frames until its greeting has been accepted.
         self._reader = FrameReader(GREETING_BYTES_MAX if dialled is None else FRAME_BYTES_MAX)
         self._queue: deque[bytes | bytearray] = deque()
         self._queued_bytes = 0
-        self._is_paused = False
-        self._is_scheduled = False
-        self._has_ended = False
+        self._is_paused = False  # Whether asyncio's write buffer is full.
+        self._is_scheduled = False  # Whether a call of `_flush` is scheduled.
+        self._has_ended = False  # Whether `end` was called. The socket may close later.
 
     # -- `asyncio.Protocol`
 
@@ -150,6 +156,7 @@ class Connection(asyncio.Protocol):
     # -- called by `Transport`
 
     def send(self, frame: bytearray) -> None:
+        """Queue an encoded message. Never calls the owner synchronously, even if the queue overflows."""
         self._queue.append(frame)
         self._queued_bytes += len(frame)
         if self._queued_bytes > self.owner.limits.queue_bytes_max:
@@ -219,17 +226,17 @@ class Connection(asyncio.Protocol):
         self._is_scheduled = False
         queue, transport = self._queue, self._transport
         while queue and not self._is_paused and not self._has_ended and transport is not None:
-            first = queue.popleft()
-            size = len(first)
-            if queue:
-                parts = [first]
+            data = queue.popleft()
+            size = len(data)
+            if queue:  # Combine frames into one write. A lone frame is written without a copy.
+                parts = [data]
                 while queue and size < _WRITE_BYTES:
                     part = queue.popleft()
                     parts.append(part)
                     size += len(part)
-                first = b"".join(parts)
+                data = b"".join(parts)
             self._queued_bytes -= size
-            transport.write(first)
+            transport.write(data)
 
 
 async def connect(loop: asyncio.AbstractEventLoop, host: str, port: int) -> socket.socket:

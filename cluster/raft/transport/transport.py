@@ -186,6 +186,7 @@ class Transport:
             raise FrameError(f"the node at this address does not have the key of node {node.node_id}")
 
     def reason_to_reject(self, hello: Hello, fingerprint: str) -> str | None:
+        """Return why an incoming connection must be rejected, or None. The remote node sees the reason."""
         if hello.protocol != PROTOCOL:
             return f"node {self.node_id} speaks protocol {PROTOCOL}, not {hello.protocol}"
         if hello.cluster_id != self.cluster_id:
@@ -216,6 +217,7 @@ class Transport:
         self._events.on_message(node_id, message)
 
     def ended(self, connection: Connection, reason: str) -> None:
+        """Forget a closed connection. Ignores one that never completed its greeting."""
         remote = None if connection.node_id is None else self._remote_nodes.get(connection.node_id)
         if remote is None or connection not in remote.connections:
             return
@@ -226,6 +228,8 @@ class Transport:
             if remote.info is None:
                 self._remote_nodes.pop(remote.node_id, None)
         if was_sending:
+            # Messages may have been lost, so report a reconnection even if another connection takes over.
+            # Raft then resends what is needed.
             log.info("connection down: %s, %s", remote.node_id, reason)
             self._events.on_disconnected(remote.node_id)
             if remote.connections:
@@ -238,6 +242,7 @@ class Transport:
             remote.task = asyncio.create_task(self._keep_dialling(remote))
 
     async def _keep_dialling(self, remote: _RemoteNode) -> None:
+        """Dial whenever there is no connection to the node, until the task is cancelled."""
         limits = self.limits
         loop = asyncio.get_running_loop()
         pause = limits.backoff_seconds_min
@@ -256,6 +261,7 @@ class Transport:
             else:
                 begun = loop.time()
                 await remote.disconnected.wait()
+                # Redial at once if the connection lasted. One that broke immediately counts as a failure.
                 if loop.time() - begun > limits.backoff_seconds_max:
                     pause = limits.backoff_seconds_min
                     continue
@@ -319,6 +325,7 @@ class Transport:
             if connection.node_id is None:
                 connection.end("no greeting in time")
         except asyncio.CancelledError:
+            # The acceptor cancels this task when it stops, or to make room for another connection.
             if connection.node_id is None:  # Keep the connection if its greeting has just completed.
                 connection.end("too many pending connections")
             raise
