@@ -10,8 +10,8 @@ never waits behind other kinds of request. This state is local to the node, and 
 command.
 
 A caller is a user or an *access key*, with which many servers use one group without an account. A key's
-*creator* is the admin who made it. An empty user name is neither queued nor charged. Costs are counted in
-accesses to the state's rows.
+*creator* is the admin who made it. An empty user name is neither queued nor charged. Costs are measured in
+accesses to the state's tables, and charged in *rows*, the unit of the rate limits.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from state_machine.state.rows import file_key
 from state_machine.state.state import State
 
 WAIT_SECONDS_MAX: Final = 3.0  # The longest wait in a queue. Well below the client's timeout per attempt.
-# A row access costs more than in a read, because a command delays writes on every node.
+# This many accesses cost one row. Reads get more per row, because a command delays writes on every node.
 _ACCESSES_PER_ROW: Final = 4
 _FREE_ACCESSES_MAX: Final = 200  # Cheaper commands are not charged: they cost less than the request overhead.
 _SMALL_FILE_ROWS_MAX: Final = 100  # Versions plus swarm entries of a file that is still cheap to publish.
@@ -54,6 +54,7 @@ def is_small(state: State, command: c.AnyCommand) -> bool:
                 len(state.versions.rows(key)) + state.entry_counts_by_file.get(key, 0) <= _SMALL_FILE_ROWS_MAX
             )
         case c.PutKeyPeer():  # A key at its peer limit scans all its peers to find one to evict.
+            # The creator's peers include this key's, so their number is an upper bound.
             peers = state.key_peers_by_creator.get(state.creator_of(command.user), ())
             return len(peers) + _KEY_PEERS_HEADROOM < limits.PEERS_PER_KEY_MAX
         case _:
@@ -76,6 +77,7 @@ class CommandBudget:
         self._per_user = bucket(settings.user_rows_per_second)
         self._per_key = bucket(settings.key_rows_per_second)
         self._per_creator = bucket(creator_quota(settings.key_rows_per_second))
+        # Each account's queue is a lock, which is fair. It disappears once nobody holds or awaits it.
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def charge(self, user: str, command_type: type[c.Command], accesses: int) -> None:

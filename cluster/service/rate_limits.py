@@ -49,7 +49,8 @@ class RateLimit:
     """A token bucket per caller, which holds `burst_max` tokens and refills at `per_second`.
 
     Each bucket is stored as the time at which it will be full again, as in the generic cell rate algorithm
-    (GCRA). `what` completes the error message "Too many ...".
+    (GCRA). A bucket is empty when that time is `_burst_seconds` away, and in debt when it is further away.
+    `what` completes the error message "Too many ...".
     """
 
     def __init__(self, what: str, burst_max: int, per_second: float, monotonic: Callable[[], float]) -> None:
@@ -65,7 +66,7 @@ class RateLimit:
         now = self._monotonic()
         full_at = self._full_at_after(caller, times, now)
         wait_seconds = full_at - now - self._burst_seconds
-        if wait_seconds > 1e-6:
+        if wait_seconds > 1e-6:  # Tolerates rounding errors.
             raise ProblemError(
                 kind,
                 f"Too many {self._what}; nothing was done.",
@@ -80,11 +81,13 @@ class RateLimit:
         method only reports the current debt.
         """
         now = self._monotonic()
-        full_at = min(self._full_at_after(caller, times, now), now + 2 * self._burst_seconds)
+        latest_full_at = now + 2 * self._burst_seconds  # An empty bucket, plus one burst of debt.
+        full_at = min(self._full_at_after(caller, times, now), latest_full_at)
         self._store(caller, full_at)
         return max(0.0, full_at - now - self._burst_seconds)
 
     def _full_at_after(self, caller: str, times: int, now: float) -> float:
+        """Return when the bucket would be full again after taking `times` tokens, but at most one burst."""
         seconds = min(times * self._seconds_per_token, self._burst_seconds)
         return max(now, self._full_at.get(caller, now)) + seconds
 
@@ -122,7 +125,10 @@ class KeyRateLimit:
         )
 
     def take(self, user: str, times: int, kind: kinds.Kind) -> None:
-        """Take tokens from the key's bucket and from its creator's bucket. See `RateLimit.take`."""
+        """Take tokens from the key's bucket and from its creator's bucket. See `RateLimit.take`.
+
+        Both are charged at most the key's burst. The key's tokens stay taken if the creator has too few.
+        """
         self._per_key.take(user, times, kind)
         self._per_creator.take(self._creator_of(user), min(times, self._burst_max), kind)
 
@@ -190,7 +196,7 @@ class Pool:
         """Hold `amount` during the `with` block. Raises `ProblemError` (`overloaded`) if it is not available.
 
         `quotas` maps a name, such as an access key, to the maximum that the name may hold. The amount counts
-        against every quota.
+        against every quota. Owners and quota names share one namespace, and equal names share one count.
         """
         may_use_reserve = self._held[owner] <= self.size // _RESERVE_SHARE_DIVISOR
         available = self.size if may_use_reserve else self.size * 3 // 4

@@ -46,6 +46,7 @@ async def in_slices(
     """
 
     def charge(rows: int) -> float:
+        """Charge the payer, and return the seconds that it must wait."""
         return service.row_rate.owe(payer, rows) if payer else 0
 
     if group not in service.machine.state.groups:
@@ -54,7 +55,10 @@ async def in_slices(
     for item in items:
         accesses_before = METER.accesses
         yield copy_counter, item
-        accesses += ACCESSES_PER_ROW + METER.accesses - accesses_before
+        # `METER` counts the table accesses of the whole process. If the loop body awaited, the payer would be
+        # charged for other tasks' work.
+        body_accesses = METER.accesses - accesses_before
+        accesses += ACCESSES_PER_ROW + body_accesses  # Every item costs at least one row.
         rows = accesses // ACCESSES_PER_ROW
         if rows >= SLICE_ROWS:
             await asyncio.sleep(charge(rows))
@@ -94,13 +98,13 @@ async def replication_metrics(service: Service) -> list[Metric]:
         for peer_id, replica in rows.items():
             if not replica.is_accepted:
                 replicas_by_state["waiting"] += 1
-            elif copy_counter.offline_ms(peer_id):
+            elif copy_counter.offline_ms(peer_id):  # 0 while the peer is online.
                 replicas_by_state["stale" if copy_counter.is_stale(peer_id) else "offline"] += 1
             else:
                 replicas_by_state["full" if replica.is_full else "online"] += 1
     for group in groups:
         async for copy_counter, name, history in file_histories(service, group, payer=None):
-            file = history[-1]
+            file = history[-1]  # Only the newest version counts.
             at_risk += copy_counter.is_at_risk(name, file)
             under_replicated += copy_counter.kept(name, file) < copy_counter.wanted_for(name, file)
     return [
