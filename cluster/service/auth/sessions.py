@@ -80,6 +80,7 @@ class Passwords:
             return self._hasher.hash(password, salt=salt.digest()[:16])
 
         if is_registration:
+            # All registrations also share one quota. Its name starts with "/", which no user name does.
             with self._queue.hold(owner, {"/registrations": (self._queue.size + 1) // 2}):
                 async with self._registration:
                     return await self._run(work)
@@ -129,7 +130,8 @@ class SignInThrottle:
     def begin(self, account: str, address: str, *, exists: bool) -> None:
         """Count an attempt as failed in advance, so that concurrent attempts cannot exceed the limit.
 
-        Call `succeed` or `cancel` to undo the count. Raises `ProblemError` if a limit is reached.
+        `exists` says whether the account exists. Call `succeed` or `cancel` to undo the count, and neither
+        after a wrong password. Raises `ProblemError`, and counts nothing, if a limit is reached.
         """
         now = self._monotonic()
         address_max = self._address_max
@@ -137,6 +139,7 @@ class SignInThrottle:
         if exists and failures < _FEW_FAILURES:
             address_max *= 2
         limits = {(account, address): self._account_max, (None, address): address_max}
+        # Check both limits before counting against either.
         for key, attempts_max in limits.items():
             started, count = self._windows.get(key, (now, 0))
             if count >= attempts_max and now < started + self._window_seconds:
@@ -145,7 +148,7 @@ class SignInThrottle:
                     "Too many failed attempts; this attempt was not checked.",
                     retry_after_seconds=started + self._window_seconds - now,
                 )
-        for key in limits:
+        for key in limits:  # Reinserting a window makes it the last to be evicted.
             started, count = self._windows.pop(key, (now, 0))
             if now >= started + self._window_seconds:
                 started, count = now, 0
@@ -172,7 +175,11 @@ class SignInThrottle:
 
 
 class Sessions:
-    """Validates the session token in a request's Authorization header."""
+    """Validates the session token in a request's Authorization header.
+
+    Use `check` to authenticate a request. `read` omits the revocation check. For claims that were verified
+    earlier, `is_active` checks both expiry and revocation again, and `is_valid` only revocation.
+    """
 
     def __init__(
         self,
@@ -194,8 +201,12 @@ class Sessions:
         claims = self.read(authorization)
         if not self.is_valid(claims):
             user = self._machine.state.users.get(claims.user)
-            # This node may not yet know the account, the new password or the device behind the session.
-            if user is None or user.session_epoch < claims.epoch or peer_of_session(claims.session_id):
+            may_be_stale = (
+                user is None  # The account may be new.
+                or user.session_epoch < claims.epoch  # The session is from after a new password.
+                or peer_of_session(claims.session_id)  # The session names a device, which may be new.
+            )
+            if may_be_stale:
                 revoked = session_ended(claims.user)
                 raise MaybeStaleError(revoked.kind, revoked.detail, hint=revoked.hint)
             raise session_ended(claims.user)

@@ -109,7 +109,11 @@ class NodeKeys:
             self._create()
 
     async def update(self) -> None:
-        """Advance the rotation: publish new keys, select the signing key, and retire or create keys."""
+        """Advance the rotation: publish new keys, select the signing key, and retire or create keys.
+
+        A key is *active* while it is published and not retired, that is, while its `valid_until_ms` is None.
+        A key that this call creates is published by the next call. Raises `OSError`.
+        """
         now_ms = self._wall_ms()
         published = self._machine.state.signing_keys
         for key_id, private in list(self._private.items()):
@@ -127,17 +131,19 @@ class NodeKeys:
             self._current = None
             self._create()
             return
-        # Until `is_settled`, some nodes and peers may not have received the newest key.
         newest = max(active, key=lambda key_id: (active[key_id].added_ms, key_id))
-        # The overlap is at most half of the rotation interval.
-        overlap_ms = min(OVERLAP_SECONDS * 1000, self._settings.signing_key_seconds * 500)
-        is_settled = now_ms - active[newest].added_ms >= overlap_ms
-        if self._current not in active or (is_settled and newest != self._current):
-            self._current = newest
-        if is_settled and newest == self._current:
-            await self._retire_others(now_ms)
-            if now_ms - active[newest].added_ms >= self._settings.signing_key_seconds * 1000:
-                self._create()
+        newest_age_ms = now_ms - active[newest].added_ms
+        rotation_ms = self._settings.signing_key_seconds * 1000
+        overlap_ms = min(OVERLAP_SECONDS * 1000, rotation_ms / 2)
+        if newest_age_ms < overlap_ms:
+            # Some nodes and peers may not have the newest key yet. Use it only if there is no current key.
+            if self._current not in active:
+                self._current = newest
+            return
+        self._current = newest
+        await self._retire_others(now_ms)
+        if newest_age_ms >= rotation_ms:
+            self._create()
 
     async def _retire_others(self, now_ms: int) -> None:
         """Retire this node's other keys, and delete their files. Stops at the first failed proposal."""
