@@ -51,6 +51,10 @@ class KeyPeers:
         wall_ms: Callable[[], int],
         monotonic: Callable[[], float],
     ) -> None:
+        """Both callbacks propose a command, and raise `ProblemError` unless it was applied.
+
+        `write` is for the node's own cleanup. `write_for(user, command)` queues and charges it as that key.
+        """
         self._machine = machine
         self._write = write
         self._write_for = write_for
@@ -99,13 +103,15 @@ class KeyPeers:
         peer = self._machine.state.peers.get(peer_id)
         if peer is None or peer.user != user:
             self.count_change(user)
-            if eviction_candidates(self._machine.state, user, peer_id) is not None:
+            must_evict_a_peer = eviction_candidates(self._machine.state, user, peer_id) is not None
+            if must_evict_a_peer:
                 self._evictions.take(self._creator_of(user), kind=kinds.OVERLOADED)
             await self._write_for(user, PutKeyPeer(peer_id, user, device_name, self._wall_ms()))
 
     async def expire_leases(self) -> None:
         """Expire the leases of all peers whose key was revoked or has expired. Raises `ProblemError`."""
         state, now_ms = self._machine.state, self._wall_ms()
+        # The user names of the revoked keys, then of the expired ones. A key is stored as a kind of invite.
         inactive_keys = [user for _, users in state.revoked_keys.items() for user in users]
         inactive_keys += [key.key_user for key in state.all_invites("key") if key.has_expired(now_ms)]
         leases = [
@@ -118,9 +124,9 @@ class KeyPeers:
             await self._write(ExpirePeers(tuple(leases[start : start + EXPIRED_PER_COMMAND_MAX]), now_ms))
 
     async def delete_offline_peers(self) -> None:
-        """Delete the peers that have been offline for too long.
+        """Delete the offline peers that have been gone for too long, or whose key was revoked.
 
-        After a `ProblemError`, the next round continues.
+        Spares the peers that this node has throttled. After a `ProblemError`, the next round continues.
         """
         due: list[str] = []
         state, now_ms = self._machine.state, self._wall_ms()

@@ -48,7 +48,7 @@ _BURST_SECONDS: Final = 0.05
 _POLL_SECONDS: Final = 0.01  # The polling interval while a ClientHello or ticket is incomplete.
 _GREETING_BYTES_MAX: Final = 5 + (16 << 10)  # The maximum size of a TLS record, including its header.
 _TICKET: Final = re.compile(rb"TRIMARAN-RELAY [0-9a-f]{32}\n")
-_TICKET_BYTES: Final = 48
+_TICKET_BYTES: Final = 48  # The length of every match of `_TICKET`.
 _TLS_HANDSHAKE: Final = b"\x16"
 # Matches a TLS server_name extension (RFC 6066, section 3) that holds a 52-character peer id.
 _PEER_NAME: Final = re.compile(rb"\x00\x00\x00\x39\x00\x37\x00\x00\x34([a-z2-7]{52})")
@@ -63,11 +63,14 @@ class _UserQuota:
         self._settings = settings
         self.slots: ConnectionSlots[_Circuit] = ConnectionSlots(settings.relay_user_connections_max)
         self._free_at = 0.0  # The loop time at which all counted bytes are paid for under the rate limit.
-        self._day = 0
+        self._day = 0  # Days are counted on the event loop's monotonic clock, not by the calendar.
         self._bytes_today = 0
 
     def has_quota(self, now: float) -> bool:
-        """Return whether any of the daily quota is left. Resets the counter when a new day has begun."""
+        """Return whether any of the daily quota is left at the loop time `now`.
+
+        Only this method resets the counter for a new day. `Relay.close_unserved` calls it regularly.
+        """
         day = int(now // DAY_SECONDS)
         if day != self._day:
             self._day, self._bytes_today = day, 0
@@ -102,7 +105,7 @@ class Relay:
     def __init__(self, settings: ServiceSettings, address: Callable[[], str]) -> None:
         self._settings = settings
         self._address = address
-        self._peers: dict[str, WaitingPeer] = {}
+        self._peers: dict[str, WaitingPeer] = {}  # The targets that accept new circuits, by peer id.
         self._users: defaultdict[str, _UserQuota] = defaultdict(lambda: _UserQuota(settings))
         # Each future resolves to the connection on which the target presents the ticket.
         self._pending_tickets: dict[bytes, asyncio.Future[socket.socket]] = {}
@@ -111,6 +114,7 @@ class Relay:
         connections_max = min(settings.relay_connections_max, max(1, descriptors // 16))
         self._is_enabled = settings.relay_connections_max > 0 and not settings.insecure
         self._slots: ConnectionSlots[_Circuit] = ConnectionSlots(max(1, connections_max))
+        # The target of each open circuit. A circuit can outlive its target's control request.
         self._circuits: dict[_Circuit, WaitingPeer] = {}
 
     def stop(self) -> None:
@@ -218,7 +222,11 @@ class Relay:
         user = self._users[peer.user]
         circuit = asyncio.create_task(self._run_circuit(caller, peer, address, user))
         self._circuits[circuit] = peer
-        for evicted in (user.slots.take(circuit, network_of(address)), self._slots.take(circuit, peer.user)):
+        # Callers' networks compete for the user's slots, and users for the node's. `take` never fails, and
+        # returns the circuit that must make room, if any.
+        evicted_from_user = user.slots.take(circuit, network_of(address))
+        evicted_from_node = self._slots.take(circuit, peer.user)
+        for evicted in (evicted_from_user, evicted_from_node):
             if evicted is not None:
                 evicted.cancel()
 
@@ -250,7 +258,10 @@ class Relay:
 
 
 async def _peek_greeting(connection: socket.socket) -> bytes:
-    """Return the first TLS record or the ticket, without consuming it from the socket. Raises OSError."""
+    """Return the first TLS record or the ticket, without consuming it from the socket. Raises OSError.
+
+    The socket must be readable. Returns b"" if it is closed. The caller must set a timeout.
+    """
     while True:
         data = connection.recv(_GREETING_BYTES_MAX, socket.MSG_PEEK)
         length = _TICKET_BYTES
@@ -259,7 +270,7 @@ async def _peek_greeting(connection: socket.socket) -> bytes:
             length = 5 + int.from_bytes(data[3:5], "big") if len(data) >= 5 else 5
         if not data or len(data) >= min(length, _GREETING_BYTES_MAX):
             return data[:length]
-        await asyncio.sleep(_POLL_SECONDS)
+        await asyncio.sleep(_POLL_SECONDS)  # Peeked bytes keep the socket readable, so it must be polled.
 
 
 async def _copy_both_ways(

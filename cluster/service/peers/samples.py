@@ -41,29 +41,30 @@ _random = random.Random()  # noqa: S311 - spreads the load
 
 @dataclass(slots=True)
 class _CachedSwarm:
-    """The peers of a large swarm, grouped for sampling."""
+    """The peers of a large swarm, grouped for sampling. There are more than `SWARM_SAMPLE_PEERS` in total."""
 
     seeders: list[SwarmPeer]
     leechers: list[SwarmPeer]
     seeders_by_user: list[list[SwarmPeer]]
-    sharers: list[SwarmPeer]
-    replicas: list[SwarmPeer]
+    sharers: list[SwarmPeer]  # The seeders on the device that published the version.
+    replicas: list[SwarmPeer]  # The seeders that are accepted replicas.
     event_count: int  # The file's count of swarm events when the list was built.
     expires_at: float  # In monotonic seconds.
-    uses_left: int
+    uses_left: int  # The number of further samples before the list is rebuilt.
 
     def draw(self, *, is_stuck: bool) -> list[SwarmPeer]:
         """Draw a sample of half seeders and half leechers. If one kind is scarce, the other fills the gap."""
         wanted_seeders = max(SWARM_SAMPLE_PEERS // 2, SWARM_SAMPLE_PEERS - len(self.leechers))
-        count = min(len(self.seeders), wanted_seeders)
-        users = _random.choices(self.seeders_by_user, k=_BY_USER_SEEDERS) if count else []
+        seeder_count = min(len(self.seeders), wanted_seeders)
+        users = _random.choices(self.seeders_by_user, k=_BY_USER_SEEDERS) if seeder_count else []
         drawn = [_random.choice(peers) for peers in users]
-        drawn += _random.sample(self.seeders, count)
+        drawn += _random.sample(self.seeders, seeder_count)
         if is_stuck:
             drawn = [*_sample_up_to(self.sharers, 1), *_sample_up_to(self.replicas, _REPLICAS_MAX), *drawn]
         # Remove duplicates. The preferred seeders are first, so they survive the truncation.
-        seeders = list({peer.peer_id: peer for peer in drawn}.values())[:count]
-        return seeders + _random.sample(self.leechers, SWARM_SAMPLE_PEERS - count)
+        seeders = list({peer.peer_id: peer for peer in drawn}.values())[:seeder_count]
+        # There are always enough leechers for the rest, because the swarm is larger than a sample.
+        return seeders + _random.sample(self.leechers, SWARM_SAMPLE_PEERS - seeder_count)
 
 
 def _sample_up_to(peers: list[SwarmPeer], count_max: int) -> list[SwarmPeer]:
@@ -132,14 +133,16 @@ class SwarmSamples:
                 if row and version.publisher_device_id in ("", row.machine):
                     sharers.append(peer)
         cached = self._cache[key] = _CachedSwarm(
-            seeders,
-            leechers,
-            list(by_user.values()),
-            sharers,
-            [peer for peer in seeders if peer.peer_id in replicas and replicas[peer.peer_id].is_accepted],
-            event_count,
-            now + _CACHE_SECONDS,
-            len(peers) // _PEERS_PER_USE,
+            seeders=seeders,
+            leechers=leechers,
+            seeders_by_user=list(by_user.values()),
+            sharers=sharers,
+            replicas=[
+                peer for peer in seeders if peer.peer_id in replicas and replicas[peer.peer_id].is_accepted
+            ],
+            event_count=event_count,
+            expires_at=now + _CACHE_SECONDS,
+            uses_left=len(peers) // _PEERS_PER_USE,
         )
         if len(self._cache) > _CACHED_SWARMS_MAX:
             self._cache.popitem(last=False)
