@@ -48,8 +48,11 @@ class Batch:
         self._is_ahead = is_ahead
         self._encoded: dict[tuple[View, frozenset[str]], bytes] = {}
         events = [event for change in changes for event in change.events]
-        self._work = len(events)
+        self._work = len(events)  # Not yet reported by `take_work`.
+        # The views that `encoded` takes must come from this scope. The scope caches them, so discard the
+        # batch when the state changes.
         self.scope = Scope(events, min((change.revision for change in changes), default=revision))
+        # Every prefix that matches an event. Watchers share more frames if they pass only these to `encoded`.
         self.prefixes = frozenset(prefix for event in events for prefix in prefixes_of(event.path))
 
     def take_work(self) -> int:

@@ -33,7 +33,7 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
 
@@ -101,8 +101,11 @@ class Watcher:
     owner: str  # The quota owner. See `quota_owner_of`.
     prefixes: frozenset[str]
     sink: Sink
-    revision: int  # All events up to this revision have been written.
-    ahead_revision: int  # All revocations up to this revision have been written, possibly out of order.
+    # All events up to this revision have been written, so the client may resume from it. A synced watcher may
+    # be further than this, because changes that it does not receive leave the field alone.
+    revision: int
+    # The revocations up to this revision were sent out of order. Matters only while it exceeds `revision`.
+    ahead_revision: int
     full_heartbeats: int = 0  # Consecutive heartbeat rounds in which the send buffer was full.
     has_ended: bool = False
     # The watcher gets a heartbeat in its first round, and then every this many rounds.
@@ -118,8 +121,8 @@ class _Topic(NamedTuple):
     """A key that groups the events of one change that have the same audience."""
 
     prefix: str
-    audience_path: str
-    former_members: frozenset[str]
+    audience_path: str  # The same for all paths that the same users may see.
+    former_members: frozenset[str]  # Users who may see the event although they are no longer members.
 
 
 def normalize_prefix(prefix: str) -> str | None:
@@ -143,8 +146,10 @@ class WatchHub:
         self._history = WatchHistory(settings, machine.revision)
         self._watchers: set[Watcher] = set()
         self._synced: set[Watcher] = set()  # The watchers that are not lagging.
+        # The lagging watchers that wait for their turn in `catch_up`. They keep their place between calls.
         self._due_events = FairQueue[Watcher]()
         self._due_revocations = FairQueue[Watcher]()
+        # Spent by `_frames`, refilled when `catch_up` has no backlog. When it runs out, all watchers lag.
         self._immediate_budget = _IMMEDIATE_DELIVERIES_MAX
         self.swarm_rate = SwarmEventLimiter(monotonic)
         self._by_prefix: dict[str, set[Watcher]] = {}
@@ -355,6 +360,7 @@ class WatchHub:
         lagging = self._watchers - self._synced if len(self._synced) < len(self._watchers) else set()
         floor, latest = self._history.floor, self._machine.revision
         for watcher in lagging:
+            # A watcher below the floor is queued even if it is full, so that `_send_events` closes it.
             if watcher.revision < floor or not self._is_full(watcher):
                 self._due_events.add(watcher.owner, watcher.user, watcher)
         has_more = self._send_events(self._due_events.drain())
@@ -368,7 +374,11 @@ class WatchHub:
         return has_more
 
     def _send_events(self, watchers: Iterable[Watcher]) -> bool:
-        """Send each watcher its next batch until the work budget is spent. Returns whether more is ready."""
+        """Send each watcher its next batch until the work budget is spent. Returns whether more is ready.
+
+        A watcher that reaches the latest revision becomes synced. `watchers` is consumed only as far as the
+        budget allows, so the rest of a `FairQueue` stays queued.
+        """
         latest = self._machine.revision
         has_more = False
         work = 0
@@ -381,6 +391,7 @@ class WatchHub:
                 batch = batches.get(watcher.revision)
                 if batch is None:
                     changes, is_complete = self._history.after(watcher.revision, _BATCH_EVENTS_MAX)
+                    # The history omits revisions without events, so its end stands for `latest`.
                     batch = Batch(changes, latest if is_complete else changes[-1].revision)
                     batches[watcher.revision] = batch
                 work += self._send(batch, watcher)
@@ -443,32 +454,31 @@ class WatchHub:
                         self.cut(watcher, "session-ended")
 
     def _mark_lagging(self, watcher: Watcher, change: Change) -> None:
-        """Leave `change` and all later changes to `catch_up`. The watcher has everything before `change`."""
+        """Leave `change` and all later changes to `catch_up`.
+
+        The watcher must be synced, so that it has everything before `change`.
+        """
         self._synced.discard(watcher)
         watcher.revision = change.revision - 1
 
-    def _frames(self, change: Change) -> Iterator[tuple[Watcher, bytes]]:
-        """Yield (watcher, SSE frame) for each synced watcher that should receive part of a change.
+    def _frames(self, change: Change) -> list[tuple[Watcher, bytes]]:
+        """Return (watcher, SSE frame) for each synced watcher that should receive part of a change.
 
-        A change can have thousands of events, so permissions are checked once per topic instead of once per
-        event. If the change is too expensive to deliver now, its watchers are marked as lagging instead.
+        Charges the work to `_immediate_budget`. This runs while the Raft log is applied, so if the change is
+        too expensive to deliver now, its watchers are marked as lagging and the result is empty.
         """
-        indexes_by_topic: defaultdict[_Topic, list[int]] = defaultdict(list)
-        for index, event in enumerate(change.events):
-            for prefix in prefixes_of(event.path):
-                if prefix in self._by_prefix:
-                    topic = _Topic(prefix, audience_path(event.path), event.former_members)
-                    indexes_by_topic[topic].append(index)
+        indexes_by_topic = self._group_by_topic(change)
 
-        # All events of a topic have the same audience, so the first event stands for the rest.
+        # Step 1: find the topics that each watcher may see. A change can have thousands of events, but all
+        # events of a topic have the same audience, so the first event stands for the rest.
         examples = {topic: change.events[indexes[0]] for topic, indexes in indexes_by_topic.items()}
         scope = Scope(examples.values(), change.revision)
-        if sum(len(self._by_prefix[topic.prefix]) for topic in examples) > _STEP_WORK_MAX:
-            # This code runs while the Raft log is applied, so a large fan-out is left to `catch_up`.
+        permission_checks = sum(len(self._by_prefix[topic.prefix]) for topic in examples)
+        if permission_checks > _STEP_WORK_MAX:
             for prefix in {topic.prefix for topic in examples}:
                 for watcher in self._by_prefix[prefix] & self._synced:
                     self._mark_lagging(watcher, change)
-            return
+            return []
         topics_by_watcher: defaultdict[Watcher, list[_Topic]] = defaultdict(list)
         for topic, example in examples.items():
             for watcher in self._by_prefix[topic.prefix] & self._synced:
@@ -476,21 +486,33 @@ class WatchHub:
                 if scope.view_of(self._machine.state, watcher.user).may_see(example, change.revision):
                     topics_by_watcher[watcher].append(topic)
 
-        # Watchers with the same topics share one encoded frame.
+        # Step 2: encode one frame for all watchers with the same topics.
         watchers_by_topics: defaultdict[tuple[_Topic, ...], list[Watcher]] = defaultdict(list)
         for watcher, visible_topics in topics_by_watcher.items():
             watchers_by_topics[tuple(visible_topics)].append(watcher)
         encoding_work = sum(len(indexes_by_topic[topic]) for topics in watchers_by_topics for topic in topics)
-        self._immediate_budget -= encoding_work // _WRITE_WORK
+        self._immediate_budget -= encoding_work // _WRITE_WORK  # The budget is in writes, not work units.
         if encoding_work > _STEP_WORK_MAX:
             for watcher in topics_by_watcher:
                 self._mark_lagging(watcher, change)
-            return
+            return []
+        frames: list[tuple[Watcher, bytes]] = []
         for topics, watchers in watchers_by_topics.items():
+            # An event can be in several of the topics. Send it once, and keep the original order.
             indexes = sorted({index for topic in topics for index in indexes_by_topic[topic]})
             data = frame(change.revision, [change.events[index] for index in indexes])
-            for watcher in watchers:
-                yield watcher, data
+            frames += [(watcher, data) for watcher in watchers]
+        return frames
+
+    def _group_by_topic(self, change: Change) -> dict[_Topic, list[int]]:
+        """Return the indexes into `change.events` for each topic whose prefix has a subscriber."""
+        indexes_by_topic: defaultdict[_Topic, list[int]] = defaultdict(list)
+        for index, event in enumerate(change.events):
+            for prefix in prefixes_of(event.path):
+                if prefix in self._by_prefix:
+                    topic = _Topic(prefix, audience_path(event.path), event.former_members)
+                    indexes_by_topic[topic].append(index)
+        return indexes_by_topic
 
     def _is_valid(self, session: SessionClaims) -> bool:
         return queries.is_session_valid(
