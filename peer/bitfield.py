@@ -48,7 +48,7 @@ def indices_of(mask: PieceSet) -> list[int]:
     """Return the piece indices in a set, in ascending order."""
     if not mask:
         return []
-    digits = bin(mask)[:1:-1]
+    digits = bin(mask)[:1:-1]  # Reversed and without "0b", so that `digits[i]` is bit i.
     indices = []
     index = digits.find("1")
     while index >= 0:
@@ -100,6 +100,8 @@ def from_wire(bitmap: bytes, pieces: int) -> PieceSet:
 
 def any_of(mask: PieceSet, rng: random.Random) -> int:
     """Return a uniformly random piece of a non-empty set, by binary search on the population count."""
+    # Invariant: the result is set bit number `position` among the `width` bits of `mask`, counted from 0.
+    # Bit 0 of `mask` is piece `base`.
     width = mask.bit_length()
     position = int(rng.random() * mask.bit_count())
     base = 0
@@ -127,24 +129,25 @@ class PieceCounts:
 
     def add(self, mask: PieceSet) -> None:
         """Increment the count of every piece in `mask`."""
-        planes = self._planes
+        # Binary addition on all counts at once, from the lowest bit.
+        planes, carry = self._planes, mask
         for level, plane in enumerate(planes):
-            if not mask:
+            if not carry:
                 return
-            planes[level] = plane ^ mask
-            mask &= plane
-        if mask:
-            planes.append(mask)
+            planes[level] = plane ^ carry
+            carry &= plane  # A bit that was 1 carries into the next plane.
+        if carry:
+            planes.append(carry)
 
     def remove(self, mask: PieceSet) -> None:
         """Decrement the count of every piece in `mask`."""
-        planes = self._planes
+        planes, borrow = self._planes, mask
         for level, plane in enumerate(planes):
-            if not mask:
+            if not borrow:
                 break
-            planes[level] = plane ^ mask
-            mask ^= mask & plane
-        assert not mask, "a copy was removed that was never counted"
+            planes[level] = plane ^ borrow
+            borrow ^= borrow & plane  # A bit that was 0 borrows from the next plane.
+        assert not borrow, "a copy was removed that was never counted"
         while planes and not planes[-1]:
             planes.pop()
 
@@ -161,11 +164,12 @@ class PieceCounts:
 
     def fewest(self, among: PieceSet) -> tuple[int, PieceSet]:
         """Return the lowest count in the non-empty set `among`, and the pieces with that count (the rarest)."""
-        count, mask = 0, among
+        # Determine the lowest count bit by bit, from the highest, and drop the pieces that exceed it.
+        count, candidates = 0, among
         for level in range(len(self._planes) - 1, -1, -1):
-            with_bit = mask & self._planes[level]
-            if with_bit == mask:
-                count |= 1 << level
+            with_bit = candidates & self._planes[level]
+            if with_bit == candidates:
+                count |= 1 << level  # Every candidate has this bit, so the lowest count has it too.
             else:
-                mask ^= with_bit
-        return count, mask
+                candidates ^= with_bit  # The candidates without this bit are rarer.
+        return count, candidates

@@ -80,13 +80,15 @@ class Tree:
         self._first_link = len(manifest.files)
         self._first_empty_folder = self._first_link + len(manifest.links)
         self._steps = 0
-        self._targets: dict[str, str] | None = None
+        self._targets: dict[str, str] | None = None  # Link targets by path. Built by the first `follow`.
 
     def row_at(self, path: str) -> int:
         """Return the row of a path without following links, or NOWHERE."""
         if not path:
             return 0
-        for start, end in ((path, path + "\0"), (path + "/", path + "0")):  # "0" is the character after "/"
+        exactly_this_path = (path, path + "\0")
+        below_this_path = (path + "/", path + "0")  # "0" is the character after "/".
+        for start, end in (exactly_this_path, below_this_path):
             for numbers in self._between(start, end):
                 if numbers:
                     return numbers.start * _LENGTHS + len(path)
@@ -101,15 +103,16 @@ class Tree:
         number, length = divmod(row, _LENGTHS)
         if number >= self._first_empty_folder or isinstance(leaf := self._leaf(number), str):
             return None
-        return leaf if len(leaf.path) == length else None
+        return leaf if len(leaf.path) == length else None  # A shorter row is one of the leaf's parents.
 
     def item(self, row: int) -> Item:
         """Return the entry at a row. For a folder, this takes time linear in the number of files below it."""
         if (leaf := self.leaf(row)) is not None:
             return leaf
         path, files, starts = self.path(row), self._manifest.files, self._manifest.starts
-        below = next(self._below(path))
+        below = next(self._below(path))  # The first range has the files.
         newest_ns = max(map(attrgetter("mtime_ns"), files[below.start : below.stop]), default=None)
+        # `starts[number]` is the total size of the files before that one.
         return Folder(path, starts[below.stop] - starts[below.start], newest_ns)
 
     def by_name(self, folder: str, is_recursive: bool) -> Iterator[int]:
@@ -118,13 +121,18 @@ class Tree:
         paths = list(map(self._leaf_path, numbers))
 
         def children(first: int, stop: int, name_start: int) -> list[tuple[str, int, int]]:
-            """Return each child's name and its range in `paths`, in reverse order for use as a stack."""
+            """Return (name, first, stop) for each child of a folder, in reverse order for use as a stack.
+
+            The folder's leaves are `paths[first:stop]`, and in each the child's name starts at `name_start`.
+            """
             found = []
             while first < stop:
                 path = paths[first]
                 name, slash, _ = path[name_start:].partition("/")
                 after = first + 1
-                if slash and after < stop:
+                if (
+                    slash and after < stop
+                ):  # The child is a folder, so skip all paths that start with "name/".
                     after = bisect_left(paths, f"{path[:name_start]}{name}0", after, stop)
                 found.append((name, first, after))
                 first = after
@@ -133,6 +141,7 @@ class Tree:
             return sorted(found, key=lambda child: _natural_key(child[0]))[::-1]
 
         name_start = len(folder) + 1 if folder else 0
+        # The open folders, innermost last, each with its `name_start` and the children not yet yielded.
         levels = [(name_start, children(0, len(paths), name_start))]
         while levels:
             name_start, remaining = levels[-1]
@@ -142,7 +151,7 @@ class Tree:
             name, first, stop = remaining.pop()
             length = name_start + len(name)
             yield numbers[first] * _LENGTHS + length
-            if is_recursive and length < len(paths[first]):
+            if is_recursive and length < len(paths[first]):  # The child is a folder with contents.
                 levels.append((length + 1, children(first, stop, length + 1)))
 
     def follow(self, path: str, *, is_last_followed: bool = True) -> int:
@@ -156,24 +165,31 @@ class Tree:
         resolved = ""
         pending = path.split("/")[::-1]  # A stack: the next component is last.
         links = 0
-        is_known = True  # Whether `resolved` is known to exist.
+        # Whether `resolved` is known to exist. Lookups are deferred to the end, except before a "..", which
+        # would hide a missing component.
+        is_known = True
         while pending:
             self._steps += 1
             name = pending.pop()
             if name == "..":
-                if not resolved or not (is_known or self.row_at(resolved) >= 0):
+                if not resolved:
+                    return NOWHERE  # The path leads above the root.
+                if not is_known and self.row_at(resolved) == NOWHERE:
                     return NOWHERE
                 resolved, is_known = resolved.rpartition("/")[0], True
             elif name not in ("", "."):
                 candidate = f"{resolved}/{name}" if resolved else name
                 if len(candidate) > PATH_BYTES_MAX:
                     return NOWHERE
-                if (target := self._targets.get(candidate)) is None or not (pending or is_last_followed):
+                target = self._targets.get(candidate)  # None unless the component is a link.
+                is_last = not pending
+                if target is None or (is_last and not is_last_followed):
                     resolved, is_known = candidate, False
                     continue
                 links += 1
                 if links > LINKS_MAX:
                     return LOOP
+                # The target replaces the link's name, and is relative to the link's folder, `resolved`.
                 pending += target.split("/")[::-1]
                 self._steps += target.count("/")
                 if self._steps > STEPS_MAX:
@@ -182,14 +198,15 @@ class Tree:
                         code="link-loop",
                         hint="Choose a file or a smaller folder inside it.",
                     )
-                is_known = True
+                is_known = True  # The folder exists, because it contains the link.
         return self.row_at(resolved)
 
     def reach(self, folder: int, depth: int | None) -> Iterator[int]:
         """Walk a folder breadth first, following links, to at most `depth` levels. Raises TrimaranError.
 
-        Yields two rows per entry: its own row, and the row it resolves to. Each entry appears once, even if
-        several links lead to it.
+        `folder` is a row, and a `depth` of None is unlimited. Yields two rows per entry: its own row, and the
+        row it resolves to, which may be NOWHERE or LOOP. Each entry appears once, even if several links lead
+        to it.
         """
         queue, seen = deque([(folder, 1)]), {self._first_row(folder)}
         while queue:
@@ -198,7 +215,8 @@ class Tree:
                 leaf = self.leaf(row)
                 leads_to = self.follow(leaf.path) if isinstance(leaf, LinkEntry) else row
                 yield from (row, leads_to)
-                if level != depth and leads_to >= 0 and self.leaf(leads_to) is None:
+                leads_to_folder = leads_to >= 0 and self.leaf(leads_to) is None
+                if leads_to_folder and level != depth:
                     if (first := self._first_row(leads_to)) not in seen:
                         queue.append((first, level + 1))
                     seen.add(first)
@@ -250,6 +268,8 @@ class Listings:
         tree, search = Tree(manifest), fold(search)
 
         def rows() -> Iterator[int]:
+            # Each listing is derived from a simpler cached one: any other order from the ascending order by
+            # name, and a search in that order from the unfiltered listing.
             by_name = order._replace(by="name", is_descending=False)
             if order != by_name:  # The sort is stable, so ties stay in name order.
                 found = list(self.find(manifest, by_name, search))
@@ -263,7 +283,7 @@ class Listings:
                 return (row for row in all_rows if search in fold(tree.path(row).rpartition("/")[2]))
             else:
                 found = list(tree.by_name(order.folder, order.is_recursive))
-            return iter(sorted(found, key=lambda row: tree.leaf(row) is not None))
+            return iter(sorted(found, key=lambda row: tree.leaf(row) is not None))  # Folders first.
 
         return self._cached((manifest.id, *order, search), rows)
 
@@ -283,7 +303,8 @@ class Listings:
                 self._cache[key] = rows, size_bytes
                 self._cache_bytes += size_bytes
             while self._cache_bytes > LISTING_CACHE_BYTES_MAX:
-                self._cache_bytes -= self._cache.popitem(last=False)[1][1]
+                _, (_, evicted_bytes) = self._cache.popitem(last=False)
+                self._cache_bytes -= evicted_bytes
         return rows
 
 
