@@ -82,19 +82,27 @@ class CloneDetector:
             log.warning("the check for a cloned home failed and will be retried: %s", error)
 
     async def _check(self, session: LocalSession, answer: t.AnnounceResponse) -> None:
-        if self._is_clone:  # The trackers may detect the duplicate node only later.
+        """Compare this run with the one that owns the key. Claim, reclaim or give up the key as needed."""
+        if self._is_clone:
+            # A clone may have a copy of the embedded tracker too, which must not run as a second Raft node.
+            # The trackers may detect that duplicate only later, so try again with every check.
             await set_aside_if_it_runs_twice(self._host.home.folder)
-        if answer.revision < self._run or session.engine is None:
-            return  # The tracker has not applied this run's claim yet.
-        # A clone of a running virtual machine has the same run number in memory, but gets different addresses.
-        addresses = session.engine.agent.announcer.own_addresses
-        if self._run != 0 and answer.run == self._run and addresses == self._addresses:
+        if session.engine is None:
             return
+        if answer.revision < self._run:
+            return  # The tracker has not applied this run's claim yet.
+        has_claimed = self._run != 0
+        # A clone of a running virtual machine has the same run number in memory, but gets different addresses.
+        # It then claims a new run, which the original contests.
+        addresses = session.engine.agent.announcer.own_addresses
+        if has_claimed and answer.run == self._run and addresses == self._addresses:
+            return  # This run still owns the key.
         account, peer_id = await session.account(), session.identity.peer_id
         if answer.run < self._run <= answer.copy_run:
-            # An earlier run has reclaimed the key from this one.
+            # An earlier run has reclaimed the key from this one, so this home is the clone.
             await self._get_own_key(session, account)
-        elif 0 < self._run < answer.run:
+        elif has_claimed and self._run < answer.run:
+            # A later run has taken the key although this one is alive. Reclaiming marks that run as a clone.
             log.warning("a clone of this home is also running")
             await account.trackers.claim_run(peer_id, run=self._run, later_run=answer.run)
         else:  # This is the first claim, or the addresses have changed, or the trackers have lost the claim.
@@ -126,19 +134,21 @@ class CloneDetector:
         options, staging, trackers = self._host.options, self._host.home.next_identity, account.trackers
         saved_password = await asyncio.to_thread(load_saved_password, options, account.user)
         key = await asyncio.to_thread(_next_key, staging)
-        if is_key_user(account.user):
+        if is_key_user(account.user):  # The saved password is the access key.
             answer = await sign_in_with_key(trackers, saved_password or "", key)
             return answer, answer.certificate_pem
-        own = await asyncio.to_thread(
+        # The new device's own password. It is staged before it is registered, and a retry reuses it.
+        credentials = await asyncio.to_thread(
             lambda: saved_credentials(staging) or generate_credentials(staging, account.user)
         )
+        # Invite the new device with the cloned login, then redeem the invite and log in as that device.
         secret = new_secret()
         grant = t.DeviceGrantBody(peer_id=session.identity.peer_id, is_for_copy=True)
         await trackers.create_invite(grant, hash_of(secret), INVITE_SECONDS, saved_password)
-        new = new_device_body(secret, own, key)
-        await trackers.redeem_device_invite(new)
-        login = await trackers.login(own.user, own.password)
-        peer = await trackers.as_session(login.session).put_peer(new.peer_id, new.csr_pem)
+        device = new_device_body(secret, credentials, key)
+        await trackers.redeem_device_invite(device)
+        login = await trackers.login(credentials.user, credentials.password)
+        peer = await trackers.as_session(login.session).put_peer(device.peer_id, device.csr_pem)
         return login, peer.certificate_pem
 
 

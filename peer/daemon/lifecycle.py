@@ -73,11 +73,11 @@ class Daemon(Host):
         self._signing_in: asyncio.Task[None] | None = None
         self._sign_in_at = 0.0  # The earliest `time.monotonic()` of the next automatic login.
         self._watching_groups: asyncio.Task[None] | None = None
-        self._requests_changed = asyncio.Event()
-        self._tracker = AsyncExitStack()
+        self._requests_changed = asyncio.Event()  # Wakes `_watch_groups` to list groups and join requests.
+        self._tracker = AsyncExitStack()  # Closing it stops the embedded tracker.
         # The `map_port` setting with which the embedded tracker runs, or None while it is not running.
         self._tracker_maps_port: bool | None = None
-        self._starting = asyncio.Lock()
+        self._starting = asyncio.Lock()  # Serializes `serve` and `run_tracker`. Not reentrant.
         self._must_exit = asyncio.Event()
         self._exit_error: TrimaranError | None = None
 
@@ -95,18 +95,20 @@ class Daemon(Host):
         """Merge the caller's options. Raises `ConflictError` if they point to a different cluster.
 
         An otherwise idle on-demand daemon adopts all of them. Any other daemon only adds new tracker addresses.
+        `is_alone` means that no other call is running.
         """
         own, home = self.options, self.home.folder
         if self.is_on_demand and is_alone and self.running_engine is None and not self.is_persistent:
             await self.reconfigure(caller)
         elif set(caller.tracker_urls) <= {*own.tracker_urls, *discovered_trackers(home, own.tracker_urls)}:
-            return
+            return  # The daemon already knows all of the caller's addresses.
         elif not own.trackers:  # The daemon has no cluster yet, and takes the caller's.
             await self.reconfigure(
                 replace(own, trackers=caller.trackers, ca=caller.ca, insecure=caller.insecure)
             )
         elif options_of_home(home).trackers and is_cluster_of_home(own) and is_cluster_of_home(caller):
-            # The caller knows new addresses of the home's own cluster.
+            # The caller knows new addresses of the home's own cluster. The first condition is needed because
+            # `is_cluster_of_home` accepts anything for a home without a cluster.
             urls = dict.fromkeys([*caller.tracker_urls, *own.tracker_urls])
             await self.reconfigure(replace(own, trackers=",".join(urls)))
         else:
@@ -119,6 +121,7 @@ class Daemon(Host):
     # --- starting -------------------------------------------------------------------------------
 
     async def serve(self) -> bool:
+        """Start the tracker and the engine, and keep them running. Return False if already serving."""
         await self.run_tracker()
         async with self._starting:
             if self.is_persistent and self.running_engine is not None:
@@ -131,6 +134,7 @@ class Daemon(Host):
             return True
 
     async def resume(self) -> None:
+        """In an on-demand daemon, continue what the marker files say that the previous daemon was doing."""
         if not self.is_on_demand or not is_cluster_of_home(self.options):
             return
         try:
@@ -142,6 +146,7 @@ class Daemon(Host):
             log.warning("the daemon cannot resume its work: %s", error)
 
     async def run_tracker(self) -> None:
+        """Start the home's tracker, if it has one. Restart it if the `map_port` setting has changed."""
         async with self._starting:
             if has_tracker(self.home.folder) and self._tracker_maps_port != self.settings.map_port:
                 map_port = self.settings.map_port
@@ -161,6 +166,7 @@ class Daemon(Host):
         try:
             await session.whoami()
         except TrimaranError as error:
+            # The cause is the trackers' rejection. If a new login is denied too, raise the original error.
             with suppress(DeniedError):
                 if await self.sign_in_again(error.__cause__, retries=False):
                     return session
@@ -177,10 +183,10 @@ class Daemon(Host):
     async def wait_for_exit(self) -> None:
         """Return when the daemon should exit. Raises `DeniedError` when its access key has been revoked."""
         while not self._must_exit.is_set():
-            count, was_called = self.control.count, bool(self.control.calls)
+            calls_received, had_running_calls = self.control.count, bool(self.control.calls)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._must_exit.wait(), IDLE_SECONDS)
-            if not was_called and self.control.count == count:
+            if not had_running_calls and self.control.count == calls_received:
                 self._on_exit_request(if_idle=True)
         if self._exit_error is not None:
             raise self._exit_error
@@ -190,6 +196,7 @@ class Daemon(Host):
         if not self.is_on_demand or (if_idle and not self._is_idle()):
             return False
         if if_idle and self.running_engine is not None:
+            # The engine has finished its work, so the next daemon has nothing to resume.
             (self.home.folder / RESUME).unlink(missing_ok=True)
         self._exit()
         return True
@@ -206,6 +213,7 @@ class Daemon(Host):
         self._must_exit.set()
 
     async def closing(self) -> None:
+        """Stop everything that uses the session, before the session itself closes."""
         await cancel_and_wait(self._signing_in, self._watching_groups)
         await self._clone_detector.stop()
         await self.control.stop()
@@ -252,8 +260,11 @@ class Daemon(Host):
     async def sign_in_again(self, rejection: BaseException | None, *, retries: bool = True) -> bool:
         """Log in with the saved access key, or with the saved password if the trackers no longer know the session.
 
-        Returns whether it logged in. Raises `DeniedError` if the credentials are rejected. Other errors are retried
-        if `retries` is true, and raised otherwise.
+        `rejection` is the error that the trackers returned for the session. A person with a revoked session
+        is not logged in again, because that would undo the revocation.
+
+        Returns whether it logged in. Raises `DeniedError` if the credentials are rejected. Other errors are
+        retried if `retries` is true, and raised otherwise.
         """
         session = self.open_session
         if session is None or (sign_in := session.identity.sign_in) is None:
