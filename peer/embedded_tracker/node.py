@@ -102,12 +102,18 @@ def _node_id(suffix: str) -> str:
 
 
 def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | None) -> NodeConfig:
-    port = port or options.entries()["base_port"].parse()
-    free = free_port(port or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
-    if port and port != free:  # Fail before the port is saved in the home.
-        message = f"The port {port} or {port + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
-        raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {free}")
-    host, port = hosts[0] if hosts else LOOPBACK, free
+    """Return the configuration of a new node, which listens on all interfaces and advertises the first host.
+
+    Raises `ConflictError` if `port`, or else the configured base port, is in use.
+    """
+    requested = port or options.entries()["base_port"].parse()
+    port = free_port(requested or FIRST_PORT, also_above=[RAFT_PORT_OFFSET])
+    if requested and requested != port:  # Fail before the port is saved in the home.
+        message = (
+            f"The port {requested} or {requested + RAFT_PORT_OFFSET} is in use, and a tracker needs both."
+        )
+        raise ConflictError(message, code="cannot-listen", hint=f"Choose another one: --base-port {port}")
+    host = hosts[0] if hosts else LOOPBACK
     options.home_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = {
         "node_id": node_id,
@@ -173,8 +179,8 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
     """Write the file from which the node reports its owner to the cluster. The first such claim makes
     registration invite-only.
 
-    At a founder's first start, the account does not exist yet, so its saved password serves as the account
-    invite.
+    At a founder's first start, the owner's account does not exist yet, and registration will need an invite.
+    The claim therefore creates one, whose secret is the saved password. An existing file is never replaced.
     """
     if config.folder.owner.exists():
         return
@@ -202,17 +208,16 @@ async def _start(home: Path) -> LocalCluster:
     """Start the home's tracker. Wait for a quorum only in a single-node cluster, because other nodes may be offline."""
     config = load_config(tracker_folder(home), environment={})
     first_members = {member.node_id for member in ClusterIdentity.load(config.folder).members}
-    member_urls = config.folder.trackers  # This file lists the URLs of the current members.
-    is_alone = first_members == {config.node_id} and (
-        not member_urls.exists() or len(member_urls.read_text().split()) < 2
-    )
-    _write_claim(home, config, is_founder=first_members == {config.node_id})
+    is_founder = first_members == {config.node_id}
+    member_urls = config.folder.trackers  # The running node lists the URLs of all members here, with its own.
+    is_alone = is_founder and (not member_urls.exists() or len(member_urls.read_text().split()) < 2)
+    _write_claim(home, config, is_founder=is_founder)
     _note_device(config.folder)
     with suppress(TimeoutError):  # The tracker of a killed daemon may still be shutting down.
         async with asyncio.timeout(ORPHAN_SECONDS_MAX):
             while lock_holder(config.data_dir) is not None:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
-    cluster = LocalCluster([config])
+    cluster = LocalCluster([config])  # Manages only this node's process, whatever the size of the cluster.
     try:
         await cluster.start(with_quorum=is_alone)
     except BaseException as error:
@@ -226,6 +231,7 @@ async def _start(home: Path) -> LocalCluster:
 @asynccontextmanager
 async def running_tracker(home: Path, *, map_port: bool) -> AsyncIterator[None]:
     """Run the home's tracker, if it has one, inside the `async with` block."""
+    # In a clone of a running home, this moves the tracker's data away, so that the node does not run twice.
     await set_aside_if_it_runs_elsewhere(home)
     if not has_tracker(home):
         yield
