@@ -127,7 +127,7 @@ class PublicLinkServer:
         """Save the port, which must stay stable, and the base URL, which depends on the current network."""
         address = self._links.address
         host = address.listen.rpartition(":")[0]
-        url = address.url
+        url = address.url  # Set by the user, or else derived from the first local address.
         if not url:
             advertised = self._context.settings.advertise
             name = urlsplit(advertised[0]).hostname if advertised else None
@@ -169,17 +169,19 @@ class PublicLinkServer:
         assert self._http is not None
         # A valid secret authenticates the connection for the purpose of the connection limits.
         self._http.prove(request.protocol, network_of(request.remote or ""))
-        group = self._links.served(link)
+        group = self._links.served(link)  # The link's group, or None while the link is suspended.
         manifest = await asyncio.to_thread(self._context.store.manifest, link.manifest_id)
         if group is None or manifest is None:
             return _plain(
                 503, "This file is temporarily unavailable. Try again later.", {"Retry-After": "30"}
             )
+        # In the manifest of a single file, that file has the empty path.
         if (entry := manifest.find("/".join(parts))) is not None:
+            # The page's download button adds a query, and so gets the file itself.
             if manifest.kind == "file" and not query and _is_browser(request):
                 return _html(pages.file_page(link))
             return await self._send_file(request, link, group, entry)
-        folder = parts[:-1] if parts and not parts[-1] else parts
+        folder = parts[:-1] if parts and not parts[-1] else parts  # Ignore a trailing slash.
         entries = await asyncio.to_thread(_list_folder, manifest, folder) if manifest.kind == "folder" else []
         if folder and not entries:
             return _not_found()
@@ -251,7 +253,8 @@ class PublicLinkServer:
         """
         entry, start, end = part
         context, loop = self._context, asyncio.get_running_loop()
-        swarm, block = context.swarms.get((group, link.manifest_id)), memoryview(b"")
+        swarm = context.swarms.get((group, link.manifest_id))  # Only for upload statistics.
+        block = memoryview(b"")  # The bytes from `start` onwards that were read but not yet sent.
         while start < end:
             if not block:
                 read = await loop.run_in_executor(
@@ -265,7 +268,8 @@ class PublicLinkServer:
                 if read is None or self._links.served(link) is None:
                     return False
                 block = read
-            count = await self._uploads.wait_for_limit(len(block))
+            count = await self._uploads.wait_for_limit(len(block))  # The bytes that may be sent now.
+            # The headers are sent only after the first read, so that its failure can still be a 503.
             if not response.prepared:
                 await response.prepare(request)
             async with asyncio.timeout(WRITE_SECONDS_MAX):
