@@ -25,6 +25,7 @@ _LIMIT_FIELDS = {"limit_upload": "up_bytes_per_second", "limit_download": "down_
 
 @handles(Client._config)
 async def config(host: Host, key: str | None, value: str | None) -> list[ConfigEntry]:
+    """Return all settings, or only `key`. If `value` is given too, change that setting first."""
     if key is not None:
         find_setting(key)  # Rejects an unknown key.
         if value is not None:
@@ -35,6 +36,7 @@ async def config(host: Host, key: str | None, value: str | None) -> list[ConfigE
 
 @handles(Client.limits)
 async def limits(host: Host, up_bytes_per_second: int | None, down_bytes_per_second: int | None) -> Limits:
+    """Change the rate limits and return them. None leaves a limit unchanged, and 0 means unlimited."""
     rates = {"limit_upload": up_bytes_per_second, "limit_download": down_bytes_per_second}
     if changes := {key: str(rate) for key, rate in rates.items() if rate is not None}:
         await _change(host, changes)
@@ -47,11 +49,14 @@ async def _change(host: Host, changes: dict[str, str]) -> None:
     values = {key: SETTINGS[key].parse(entry.value) for key, entry in entries.items()}
     peer_addresses(changes.get("advertise", ""), insecure=host.options.insecure)  # Only validates.
     if host.open_session is not None and changes.keys() <= _LIMIT_FIELDS.keys():
+        # Only rate limits change, which an open session can apply without interrupting its transfers.
         rates = {_LIMIT_FIELDS[key]: rate for key, rate in values.items()}
         host.settings = msgspec.structs.replace(host.settings, **rates)
         (await host.session()).set_limits(host.settings.limits)
     else:
         options = replace(host.options, overrides=host.options.overrides | entries)
+        # The `CLUSTER_KEYS` (trackers, ca, insecure) are also fields of the options, which an override alone
+        # does not update. `reloaded` recomputes those fields.
         await host.reconfigure(options.reloaded() if changes.keys() & CLUSTER_KEYS else options)
     await save(host, changes)
 
@@ -62,8 +67,12 @@ async def save(host: Host, changes: dict[str, str]) -> None:
         return
     saved: dict[str, object] = {}
     for key, text in changes.items():
-        parsed = SETTINGS[key].parse(text) if text else None
-        saved[key] = parsed if isinstance(parsed, bool) else text or None
+        if not text:
+            saved[key] = None  # This removes the key from the file, so that the default applies.
+            continue
+        parsed = SETTINGS[key].parse(text)
+        # Booleans are saved as TOML booleans. Any other value is saved as the user wrote it.
+        saved[key] = parsed if isinstance(parsed, bool) else text
     await asyncio.to_thread(save_settings, host.options.home_folder, **saved)
     overrides = {key: entry for key, entry in host.options.overrides.items() if key not in changes}
     host.options = replace(host.options, overrides=overrides)

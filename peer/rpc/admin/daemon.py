@@ -75,9 +75,14 @@ async def start(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> StartResult:
-    """Start serving until `stop`, and save the given flags so that a restarted daemon uses them too."""
+    """Start serving until `stop`, and save the given flags so that a restarted daemon uses them too.
+
+    `overrides` are the caller's settings, by key. `name` and `tracker_port` are used only if the home has no
+    account yet, for the new account and its tracker.
+    """
     options, home = replace(host.options, overrides=host.options.overrides | overrides), host.home.folder
     warn_unused_name(options, name, on_note)
+    # The nested homes start too, unless the caller has overridden the cluster settings of this home.
     if host.is_on_demand and uses_cluster_of_home(options):
         await _start_other_clusters(home, on_note)
     has_no_account = load_sign_in(home) is None and saved_credentials(home) is None
@@ -91,11 +96,13 @@ async def start(
     if host.is_on_demand:  # A foreground daemon gets its flags at every start.
         (home / KEEP_RUNNING).touch()
         flags = {key: entry.value for key, entry in options.overrides.items() if entry.source == "flag"}
+        # The flags that select the cluster (`CLUSTER_KEYS`) are left out: a login saves those.
         await config.save(host, {key: value for key, value in flags.items() if key not in CLUSTER_KEYS})
-    engine, usual = await host.engine(), chosen_address(home)
-    if has_started and usual == host.settings.listen and usual != engine.listen_address:
+    engine, chosen = await host.engine(), chosen_address(home)
+    # The engine was meant to listen on the address from `_choose_address`, but had to take another port.
+    if has_started and chosen == host.settings.listen and chosen != engine.listen_address:
         on_note(
-            f"{usual} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
+            f"{chosen} is in use, so the daemon listens on {engine.listen_address}. A firewall may have to allow that port."
         )
     return StartResult(
         user=engine.signed_in_as,
@@ -174,9 +181,11 @@ async def status(host: Host) -> Status:
         hint = f"To use an invite, run `{command_line('join')}`. To create a cluster: {command_line('start')}"
         raise not_signed_in(None if host.options.tracker_urls else hint)
     own = await (await host.session()).status()
+    # A daemon that runs only to answer this call is reported as not running.
     process = lock_holder(home) if host.running_engine or host.is_persistent else None
+    # The `try` block fills in these values in turn. After an error, the remaining ones keep their defaults.
     nodes: dict[str, bool] = {}  # Whether each tracker is reachable, by node id.
-    names = None  # The user's groups, or None if the trackers did not list them.
+    group_names = None  # The user's groups, or None if the trackers did not list them.
     requests = []
     is_signed_in = True
     redundancy = []
@@ -188,21 +197,21 @@ async def status(host: Host) -> Status:
             views = (await quick.status()).nodes
             nodes = {node.id: node.reachable for node in views}
             roles = {group.name: group.role for group in (await quick.list_own_groups()).groups if group.role}
-            names = list(roles)
+            group_names = list(roles)
             own_peers = await quick.list_peers()
             devices = own_peers.peers
-            administered = [name for name in names if roles[name] in ("owner", "admin")][
-                : replication.GROUPS_CHECKED_MAX
-            ]
-            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, administered)
+            administered = [name for name in group_names if roles[name] in ("owner", "admin")]
+            checked = administered[: replication.GROUPS_CHECKED_MAX]
+            key_warnings = own_key_warnings(own_peers) + await admin_warnings(quick, checked)
         requests = await groups.waiting_requests(host)
         # Readers and access keys cannot improve a group's redundancy, so they are not shown it.
-        writable = [name for name in names if roles[name] != "reader"]
+        writable = [name for name in group_names if roles[name] != "reader"]
         if writable and not is_key_user(sign_in.user):
             redundancy = await replication.redundancy_of(
                 host, writable, await replication.tracker_redundancy_problem(host, views)
             )
     except TrimaranError as error:
+        # During an outage the login counts as valid, unless the trackers are known to have rejected it.
         is_signed_in = error.code != "unauthenticated" and not sign_in.is_rejected
     reached = reached_at(home)
     if nodes:
@@ -222,7 +231,7 @@ async def status(host: Host) -> Status:
         listen=own.listen,
         # The fragment is a login code, which the status must not reveal.
         page=(await host.open_page()).partition("#")[0] if process and own.listen else None,
-        groups=names,
+        groups=group_names,
         reachable=own.reachable,
         reachability=own.reachability,
         trackers=TrackerCount(answering=sum(nodes.values()), all=len(nodes)) if nodes else None,

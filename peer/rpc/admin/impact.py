@@ -41,17 +41,19 @@ async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, wh
     and "remove-replica" removes a replica.
     """
     if act == "remove-replica":
-        return _report(last=await _last_copies(host, group, whom or "this"))
+        return _report(last_copies=await _last_copies(host, group, whom or "this"))
     listed = await host.read(t.ListMembers(group))
     user = whom or (await accounts.saved(host)).user or ""
     role = next((member.role for member in listed.members if member.user == user), None)
-    # The change revokes nothing if it is a no-op, or if the trackers will reject it.
+    # The change revokes nothing if it is a no-op, or if the trackers will reject it. A demotion goes down by
+    # exactly one role: from admin to member, or from member to reader.
     is_invalid_demotion = (act == "reader" and role != "member") or (act == "member" and role != "admin")
     if role is None or is_invalid_demotion:
         return _report()
     group_invites: list[t.InviteView] = []
     keys: list[t.InviteView] = []
-    if listed.role in ("owner", "admin"):  # Only admins can create invites and keys.
+    # `role` is that of `user`, and `listed.role` is the caller's. Only admins can create invites and keys.
+    if listed.role in ("owner", "admin"):
         group_invites = await invites.list_invites(host, group, device=False)
         keys = await _keys(host, group)
     if act == "delete":
@@ -66,7 +68,8 @@ async def impact_of_group_action(host: Host, group: str, act: r.DryRunAction, wh
     if act == "leave":
         return _report(own_invite_count, keys, replicas, await _last_copies(host, group, "all"))
     # Removing a member revokes every invite. Demoting one to reader leaves the read-only invites valid.
-    revoked = sum(act == "kick" or not invite.read_only for invite in group_invites)
+    writable_invites = [invite for invite in group_invites if not invite.read_only]
+    revoked = len(group_invites if act == "kick" else writable_invites)
     return _report(revoked, keys, replicas, await _last_copies_of_member(host, group, user, replicas))
 
 
@@ -84,7 +87,7 @@ async def impact_of_device_removal(host: Host, peer_id: str) -> r.Impact:
             keys += [key for key in await _keys(host, group.name) if key.made_by == user]
         if group.role and peer_id:
             last += await _last_copies(host, group.name, peer_id)
-    return _report(links, keys, last=list(dict.fromkeys(last)))
+    return _report(links, keys, last_copies=list(dict.fromkeys(last)))
 
 
 async def _keys(host: Host, group: str) -> list[t.InviteView]:
@@ -93,7 +96,10 @@ async def _keys(host: Host, group: str) -> list[t.InviteView]:
 
 
 async def _last_copies(host: Host, group: str, device: str, subject: str = "") -> list[str]:
-    """Return warnings about the last copies on a device, which is "this", "all" (the user's) or a peer id."""
+    """Return warnings about the last copies on a device, which is "this", "all" (the user's) or a peer id.
+
+    `subject` starts each sentence, and includes the verb. By default it is derived from `device`.
+    """
     try:
         found = await replication.last_copies(host, group, device)
     except NotFoundError:
@@ -140,11 +146,11 @@ def _report(
     links: int = 0,
     keys: Sequence[t.InviteView] = (),
     replicas: Sequence[t.ReplicaView] = (),
-    last: Sequence[str] = (),
+    last_copies: Sequence[str] = (),
 ) -> r.Impact:
     return r.Impact(
         links=links,
         keys=msgspec.convert(keys, list[r.AccessKey], from_attributes=True),
         replicas=[f"{replica.user}/{replica.device}" for replica in replicas],
-        last_copies=list(last),
+        last_copies=list(last_copies),
     )

@@ -52,6 +52,12 @@ async def join(
     tracker_port: Port | None,
     on_note: OnNote,
 ) -> JoinResult:
+    """Redeem the invite `link`, and start the daemon of the home that redeemed it.
+
+    `name` is the user name for a new account, and `tracker_port` the port for a new tracker. A group in the
+    primary cluster takes over a name that routes to another cluster. If the user may still be in that other
+    group, this needs the confirmation `takes_group_name`.
+    """
     try:
         parsed = parse_link(link)
     except LinkError as error:
@@ -70,6 +76,7 @@ async def join(
     elif parsed.type == "group" and home == primary.home_folder and not takes_group_name:
         await _check_name_is_free(primary, parsed.subject)
     warn_unused_name(options, name, on_note)
+    # A home that has lost its login may contain the only tracker that can redeem the invite.
     if parsed.type == "device" and home == host.home.folder:
         await run_tracker_for_sign_in(host)
     options, asked = await redeem_invite(options, parsed, name, tracker_port, on_note)
@@ -88,7 +95,7 @@ async def join(
 
 async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:
     """Return the options of the home that belongs to the invite's cluster, or of a new home if there is none."""
-    if not primary.tracker_urls:
+    if not primary.tracker_urls:  # This is the user's first cluster.
         return primary
     homes = [primary, *map(options_of_home, other_homes(primary.home_folder))]
     if not any(matches_ca_pin(options, link) for options in homes):
@@ -98,6 +105,7 @@ async def _home_for(primary: HomeOptions, link: InviteLink) -> HomeOptions:
                     # This fetches the new CA after a rotation.
                     await client.within(TRACKER_SECONDS_MAX).status()
     if not uses_cluster_of_home(primary):
+        # The caller chose a cluster explicitly. `redeem_invite` fails if the invite belongs to another one.
         return primary
     new = options_of_home(primary.home_folder / "clusters" / link.pin)
     return next((options for options in homes if matches_ca_pin(options, link)), new)
@@ -132,10 +140,12 @@ async def _route_group_to(home: Path, primary: HomeOptions, group: str, on_note:
     if routed_to == home:
         return True
     if home == primary.home_folder:
+        # Take the name from a secondary cluster. `join` has checked that this is confirmed or harmless.
         await asyncio.to_thread(forget_group, routed_to, group)
         on_note(f"From now on, commands for your other group {group} need: {shell_line('--home', routed_to)}")
         return True
     if routed_to == primary.home_folder and not await _may_have_group(primary, group):
+        # The name has only the default route, and the user has no such group in the primary cluster.
         await asyncio.to_thread(add_group_route, home, group)
         return True
     on_note(f"You may have a group {group} in another cluster, so commands for this one need --home.")

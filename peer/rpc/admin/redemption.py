@@ -9,7 +9,8 @@ which a repeated command resumes. The password is thus only ever sent to the clu
   device, with a password of its own, to the account `subject`. A tracker invite adds a Raft node in this
   home.
 - The *pin* is a hash of the cluster's CA certificate.
-- `candidate` holds the options with the invite's address, which are not saved yet.
+- `candidate` holds the options with the invite's address, which are not saved yet. The helpers that send
+  requests receive it as `options`. Falling back to the original options discards the address.
 - An error whose `outcome` is "definite" had no effect, so only then may the staged password be deleted.
 """
 
@@ -70,17 +71,19 @@ async def redeem_invite(
     link = link._replace(tracker=await first_reachable_url(link))
     with _staging_folder(home / f"joining-{link.pin}") as staging:
         candidate = await _with_cluster_of(options, link, staging)
+        # `account` is set if the home must log in with it afterwards.
         account, asked = None, False
         if link.type == "device":
             account = await _add_device(candidate, link, staging, on_note)
-            candidate = options if account is None else candidate
-        elif load_sign_in(home) is None:
+            if account is None:  # The invite was not used, so its address is not trusted.
+                candidate = options
+        elif load_sign_in(home) is None:  # A group or tracker invite, in a home without a login.
             candidate, account, asked = await _redeem_signed_out(
                 options, candidate, link, name, port, staging, on_note
             )
             _move_into_home(home, staging, account)
         elif link.type == "tracker":
-            candidate = await join_as_tracker(candidate, link, None, port)
+            candidate = await join_as_tracker(candidate, link, account=None, port=port)
         else:
             answer = await _join_group(candidate, link)
             candidate = _drop_address_if_void(options, candidate, answer, on_note)
@@ -111,7 +114,11 @@ def _staging_folder(folder: Path) -> Iterator[Path]:
 
 
 async def _with_cluster_of(options: HomeOptions, link: InviteLink, staging: Path) -> HomeOptions:
-    """Return the options with the invite's cluster. Raises `TrimaranError` if they or the tracker belong to another."""
+    """Return the candidate options, which point to the invite's cluster.
+
+    If trackers are configured, their CA must match the pin. Otherwise the CA is fetched from the invite's
+    tracker, checked against the pin, and staged. Raises `TrimaranError` if either belongs to another cluster.
+    """
     if options.tracker_urls:
         # An account in the invite's cluster would overwrite the only copy of the home's password.
         would_lose_account = saved_credentials(options.home_folder) is not None and not is_cluster_of_home(
@@ -236,15 +243,19 @@ async def _redeem_signed_out(
 ) -> tuple[HomeOptions, SavedCredentials, bool]:
     """Redeem the invite with the home's saved account in this cluster, or else with a new account.
 
-    Without `name`, a tracker invite logs in as the user who created it. `before` holds the options without the
-    invite's address. Returns the options, the account, and whether the join awaits approval.
+    `link` is a group invite or a tracker invite. `before` holds the options without the invite's address.
+    Returns the options to save, the account, and whether the join awaits approval. The caller moves the
+    account into the home.
     """
     home = options.home_folder
+
+    # Case 1: a saved account still works. One staged by an interrupted command comes first. The home's own
+    # password is tried only with the home's own CA, so that it is never sent to another cluster.
     is_own_cluster = options.ca_file == saved_ca_path(home)
     account = saved_credentials(staging) or (saved_credentials(home) if is_own_cluster else None)
     if account is not None and (session := await _session_of(options, account)) is not None:
         if link.type == "tracker":
-            return await join_as_tracker(options, link, None, port), account, False
+            return await join_as_tracker(options, link, account=None, port=port), account, False
         async with tracker_client(options) as client:
             trackers = client.as_session(session)
             own_groups = (await trackers.list_own_groups()).groups
@@ -253,11 +264,17 @@ async def _redeem_signed_out(
                 return options, account, True  # An interrupted command has redeemed the invite already.
             answer = await trackers.enter_group(link.subject, link.secret)
             return _drop_address_if_void(before, options, answer, on_note), account, answer.asked
+
+    # Case 2: without `name`, a tracker invite adds this device to the account of its creator, `subject`.
+    # The same secret then also serves as a device invite. `subject` is "" if there is no such account.
     if name is None and link.type == "tracker" and link.subject:
         check_home_owner(home, options.tracker_urls, link.subject)
         # This must come first, because adding the node consumes the invite.
         account = await _redeem_device_invite(options, link, staging)
-        return await join_as_tracker(options, link, None, port), account, False
+        return await join_as_tracker(options, link, account=None, port=port), account, False
+
+    # Case 3: register a new account and redeem the invite in one request. The password is staged first, so
+    # that case 1 finds it if the response is lost.
     if name is None:
         raise name_needed(f"Add it: {command_line('join', name='NAME')}")
     check_home_owner(home, options.tracker_urls, name)
