@@ -33,12 +33,12 @@ class PeerSearch:
 
     keys: SendLinkKeys
     own_peer_id: str
-    context: Callable[[], ssl.SSLContext]
-    link_addresses: Sequence[str]
+    context: Callable[[], ssl.SSLContext]  # Returns the TLS client context, with this peer's certificate.
+    link_addresses: Sequence[str]  # The URLs in the link. Unlike discovered ones, they are never dropped.
     places: Sequence[DiscoveryMethod]
 
     def __post_init__(self) -> None:
-        self.own_addresses: list[str] = []
+        self.own_addresses: list[str] = []  # The URLs that discovery publishes. The owner keeps them current.
         self.peers: dict[str, SwarmPeer] = {}  # By peer id.
         self.found = asyncio.Event()  # Set whenever a peer is found. The consumer clears it.
         self._has_ever_found = asyncio.Event()
@@ -59,7 +59,12 @@ class PeerSearch:
             ]
 
     async def find_first_peer(self) -> None:
-        """Probe the unverified addresses again. Return as soon as a peer is known, or when all attempts have failed."""
+        """Probe the unverified addresses again. Return as soon as a peer is known, or when all attempts have
+        failed. The caller reads the result from `peers`.
+
+        If there are discovery methods, call `start_discovery` first: until a first peer has been found, each
+        call gives them up to `SEARCH_SECONDS_MAX`.
+        """
         self._probe_unknown()
         if self.places:
             with suppress(TimeoutError):
@@ -84,10 +89,12 @@ class PeerSearch:
         return [address for address, peer_id in self._peer_at.items() if peer_id is None]
 
     def _probe_unknown(self) -> None:
+        """Drop the oldest unverified addresses beyond `ADDRESSES_MAX`, and start to probe the others."""
         discovered = [address for address in self._unknown_addresses() if address not in self.link_addresses]
         for oldest in discovered[:-ADDRESSES_MAX]:
             del self._peer_at[oldest]
         for address in self._unknown_addresses():
+            # The probes of dropped addresses keep running, so the probes need a limit of their own.
             if address not in self._probes and len(self._probes) < 2 * ADDRESSES_MAX:
                 self._probes[address] = asyncio.create_task(self._probe(address))
 
