@@ -85,7 +85,7 @@ class AccountSession:
         self._home = home
         self.database = StateDatabase(home.state_file)
         try:
-            adopt_next_identity(home)
+            adopt_next_identity(home)  # If a new device key was staged, switch to it before loading the key.
             self.identity = Identity(home, settings.ca, insecure=settings.insecure)
         except BaseException:
             self.database.close()
@@ -105,11 +105,16 @@ class AccountSession:
                     on_discovered=self._save_trackers,
                 )
             if self.identity.sign_in is not None and is_key_user(self.identity.sign_in.user):
+                # Try the trackers in random order, because all devices of a fleet have the same list.
                 self._client.spread()
         return self._client
 
     async def _save_trackers(self, trackers: list[str], status: StatusResponse) -> None:
-        """Save the addresses and keys of the cluster's trackers, if they have changed."""
+        """Save the addresses and keys of the cluster's trackers, if they have changed.
+
+        The tracker client calls this whenever it learns of them. It only updates the record that
+        `_save_cluster` creates at login.
+        """
         cluster = home_cluster(self._home.folder, trackers)
         if cluster is None:
             return  # The home has not logged in to this cluster yet.
@@ -136,7 +141,12 @@ class AccountSession:
         return LoginResult(user=user, peer_id=self.identity.peer_id)
 
     async def login(self, user: str, password: str) -> LoginResult:
-        """Log in and save the session. For an access key, `password` is the key, and is saved for automatic logins."""
+        """Log in and save the session.
+
+        For an access key, `password` is the key, and is saved for automatic logins. `user` may then be a
+        placeholder, so only the response has the actual user name.
+        """
+        # A person and an access key must not share a home.
         await asyncio.to_thread(check_kind_of_home, self._home.folder, user)
         with translated_errors():
             answer = await (
@@ -180,6 +190,7 @@ class AccountSession:
         await self._set_sign_in(SignIn(answer.user, answer.session, answer.expires_at, time.time()))
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
+        """Save the login, or delete it if None. Change the login only here, so that the subclass notices."""
         await asyncio.to_thread(self.identity.set_sign_in, sign_in)
 
     async def logout(self) -> int:
