@@ -50,16 +50,23 @@ class _Segment:
 
 
 class ReadCache:
-    """The chunk cache. Thread-safe: `_lock` guards all mutations. Methods that wait for the disk say
-    "Blocks".
+    """The chunk cache. Methods that wait for the disk say "Blocks".
+
+    Thread-safe: `_lock` guards all mutations, and must be held to call `_evict_from_memory` and
+    `_evict_from_disk`. `has`, `has_version` and `in_memory` read without it, so their result may be outdated.
+    Eviction sets `_Segment.data` to None at any time, so read that field once, into a local variable.
+
+    A segment may be in either tier or in both, and is indexed until it has left both. Evicting it from the
+    disk tier does not delete its file: the caller runs `_delete` after releasing the lock.
     """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self._lock = threading.Lock()
         self._segment_ids = count()
-        # Maps (group, chunk hash) to (segment, offset, length).
-        self._chunks: dict[tuple[GroupKey, bytes], tuple[_Segment, int, int]] = {}
+        # Maps (group, chunk hash) to (segment, offset, length). If several segments contain a chunk, only the
+        # newest is listed.
+        self._locations: dict[tuple[GroupKey, bytes], tuple[_Segment, int, int]] = {}
         # In both tiers, the first entry is evicted next.
         self._on_disk: OrderedDict[_Segment, None] = OrderedDict()
         self._in_memory: OrderedDict[_Segment, None] = OrderedDict()
@@ -69,8 +76,8 @@ class ReadCache:
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="cache")
 
     def has(self, group: GroupKey, chunk: Chunk) -> bool:
-        found = self._chunks.get((group, chunk.digest))
-        return found is not None and found[2] == chunk.length
+        segment, _, length = self._locations.get((group, chunk.digest), (None, 0, 0))
+        return segment is not None and length == chunk.length
 
     def has_version(self, version: tuple[GroupKey, str]) -> bool:
         """Return whether any chunk that was fetched for a version is still cached."""
@@ -81,7 +88,10 @@ class ReadCache:
             return any(cached_group == group for cached_group, _ in self._segment_counts)
 
     def put(self, version: tuple[GroupKey, str], chunks: Sequence[Chunk], data: memoryview) -> None:
-        """Add verified chunks as one segment. `data` is their concatenation."""
+        """Add verified chunks as one segment. `data` is their concatenation.
+
+        The cache keeps `data` without copying it, so the caller must not modify the buffer afterwards.
+        """
         group, path = version[0], self.folder / str(next(self._segment_ids))
         size_bytes = sum(max(chunk.length, CHUNK_BYTES_MIN) for chunk in chunks)
         segment = _Segment(version, path, [chunk.digest for chunk in chunks], size_bytes, data.toreadonly())
@@ -89,10 +99,11 @@ class ReadCache:
             self._segment_counts[version] += 1
             offset = 0
             for chunk in chunks:
-                self._chunks[group, chunk.digest] = segment, offset, chunk.length
+                self._locations[group, chunk.digest] = segment, offset, chunk.length
                 offset += chunk.length
             self._in_memory[segment] = None
             self._memory_bytes += size_bytes
+            # The new segment stays, even if it alone exceeds the limit.
             while self._memory_bytes > max(MEMORY_BYTES_MAX, size_bytes):
                 self._evict_from_memory(next(iter(self._in_memory)))
         self._submit(self._write, segment)
@@ -107,9 +118,9 @@ class ReadCache:
         self.folder.mkdir(mode=0o700, exist_ok=True)
         free_bytes, evicted = shutil.disk_usage(self.folder).free, []
         with self._lock:
-            budget_bytes = (
-                min(CACHE_BYTES_MAX, DISK_SHARE_MAX * (free_bytes + self._disk_bytes)) - segment.size_bytes
-            )
+            limit_bytes = min(CACHE_BYTES_MAX, DISK_SHARE_MAX * (free_bytes + self._disk_bytes))
+            # What the other segments may occupy. It is negative if this segment alone does not fit.
+            budget_bytes = limit_bytes - segment.size_bytes
             while self._on_disk and self._disk_bytes > budget_bytes:
                 oldest = next(iter(self._on_disk))
                 self._evict_from_disk(oldest)
@@ -122,10 +133,12 @@ class ReadCache:
                     # This only starts writeback. Eviction from memory drops the pages again.
                     drop_cache(file.fileno())
                 with self._lock:
+                    # A segment that left memory during the write is no longer indexed, and must not return.
                     if segment in self._in_memory:
                         self._on_disk[segment] = None
                         self._disk_bytes += segment.size_bytes
         finally:
+            # Remove the file if the write failed or the segment is no longer cached.
             if segment not in self._on_disk:
                 _delete([segment])
 
@@ -133,12 +146,12 @@ class ReadCache:
         """Return a zero-copy view of the longest prefix of `chunks` that is contiguous in memory. It may be
         empty.
         """
-        segment, start, _ = self._chunks.get((group, chunks[0].digest), (None, 0, 0))
+        segment, start, _ = self._locations.get((group, chunks[0].digest), (None, 0, 0))
         if segment is None or (data := segment.data) is None:
             return memoryview(b"")
         end = start
         for chunk in chunks:
-            if self._chunks.get((group, chunk.digest)) != (segment, end, chunk.length):
+            if self._locations.get((group, chunk.digest)) != (segment, end, chunk.length):
                 break
             end += chunk.length
         return data[start:end]
@@ -150,7 +163,7 @@ class ReadCache:
         base, missing = chunks[0].offset, []
         for chunk in chunks:
             with self._lock:
-                segment, offset, length = self._chunks.get((group, chunk.digest), (None, 0, 0))
+                segment, offset, length = self._locations.get((group, chunk.digest), (None, 0, 0))
                 if segment is None or length != chunk.length:
                     missing.append(chunk)
                     continue
@@ -160,6 +173,7 @@ class ReadCache:
             if (data := segment.data) is not None:
                 part[:] = data[offset : offset + length]
             elif not _read_verified(segment.path, offset, part, chunk.digest):
+                # The file is damaged, or the segment has just been evicted.
                 missing.append(chunk)
                 with self._lock:
                     self._evict_from_disk(segment)
@@ -223,8 +237,9 @@ class ReadCache:
             return
         for digest in segment.digests:
             key = segment.version[0], digest
-            if self._chunks.get(key, (None,))[0] is segment:
-                del self._chunks[key]
+            indexed_segment, _, _ = self._locations.get(key, (None, 0, 0))
+            if indexed_segment is segment:  # Otherwise the entry was replaced or is already gone.
+                del self._locations[key]
         self._segment_counts[segment.version] -= 1
         if not self._segment_counts[segment.version]:
             del self._segment_counts[segment.version]

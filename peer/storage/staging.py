@@ -68,15 +68,19 @@ def checked_chunks(
     found, is_complete, part_index = [], True, 0
     for item in missing:
         start, chunk = item.start, item.chunk
-        while (
-            part_index < len(parts)
-            and parts[part_index][0] + len(parts[part_index][1]) < start + chunk.length
-        ):
+        # Skip the parts that end before this chunk does. They cannot contain a later chunk either.
+        while part_index < len(parts):
+            part_start, part = parts[part_index]
+            if part_start + len(part) >= start + chunk.length:
+                break
             part_index += 1
-        if part_index == len(parts) or parts[part_index][0] > start:
+        else:  # No part is left.
             is_complete = False
             continue
-        data = parts[part_index][1][start - parts[part_index][0] :]
+        if part_start > start:  # The chunk starts in a gap between the parts.
+            is_complete = False
+            continue
+        data = part[start - part_start :]
         if hash_of(data[: chunk.length]) != chunk.digest:
             raise CorruptChunkError
         found.append((item, data))
@@ -99,11 +103,16 @@ def sync_new_files(folder: Path, paths: Iterable[str]) -> None:
 
 
 class Staging:
-    """Opens or creates the staging folder at `path`. Call `want` first. All methods may raise OSError.
+    """Opens or creates the staging folder at `path`. All methods may raise OSError.
+
+    Prepare it with `want`, `reserve` and `reuse`, in this order and while no other thread uses it. The
+    preparation may be repeated, for example for a newer version. Then `receive` may run in several threads.
+    Writes are not durable before `sync`.
 
     `_lock` guards `_missing` and `missing_bytes` during concurrent writes, and `_unsynced`.
     """
 
+    # For the download driver: `missing_in` may read chunk lists from the disk, so it must run in a thread.
     is_missing_in_memory = False
 
     def __init__(self, path: Path, group: GroupKey, store: Store) -> None:
@@ -118,11 +127,13 @@ class Staging:
         self._group = group
         self._store = store
         self._lock = threading.Lock()
-        # Maps a file hash to its first wanted file number in the manifest.
+        # The files that `want` asked for, complete or not. Maps a file hash to its first wanted file number
+        # in the manifest. Other files with the same content are not downloaded.
         self._needed: dict[bytes, int] = {}
-        # Maps a file hash to one flag per chunk: 1 if the chunk is missing.
+        # Maps a file hash to one flag per chunk: 1 if the chunk is missing. It covers all of `_needed`, and
+        # until `reuse` also the files of an earlier `want`.
         self._missing: dict[bytes, bytearray] = {}
-        self._unsynced: set[str] = set()
+        self._unsynced: set[str] = set()  # The names of the staged files that the next `sync` flushes.
         self._sync_error: OSError | None = None
         self.missing_bytes = 0
 
@@ -137,6 +148,7 @@ class Staging:
         The files' chunk lists must already be in the store. `on_read` receives byte counts for progress.
         """
         self.manifest = manifest
+        # In descending order, so that the lowest number is the one that remains for each hash.
         self._needed = {manifest.files[number].file_hash: number for number in sorted(numbers, reverse=True)}
         with os.scandir(self.folder) as found:
             # A file with two hard links is left from an interrupted `rename_new`, and now belongs to the
@@ -152,17 +164,21 @@ class Staging:
         for entry in self._needed_entries():
             chunks = self._chunks(entry)
             staged_path = self._path_of(entry.file_hash)
+            # The store marks a staged file as suspect if a chunk read from it fails verification.
             is_suspect = staged_path in self._store.suspect_files
             if is_suspect:
                 self._store.suspect_files.discard(staged_path)
             if entry.file_hash.hex() not in present:
+                # Nothing is staged yet, so every chunk but the holes is missing.
                 holes = (is_hole(chunks[number], entry.size_bytes) for number in range(len(chunks)))
                 self._missing[entry.file_hash] = bytearray(not hole for hole in holes)
             elif entry.file_hash not in self._missing or is_suspect:
+                # The file is from an earlier run, or may be damaged. Otherwise its flags are still valid.
                 self._missing[entry.file_hash] = self._rehash(entry, chunks, on_read)
             self.missing_bytes += sum(chunks[number].length for number in self._missing_numbers(entry))
 
     def _rehash(self, entry: FileEntry, chunks: ChunkList, on_read: Callable[[int], object]) -> bytearray:
+        """Return the `_missing` flags of a staged file, by verifying each of its chunks on the disk."""
         missing = bytearray(len(chunks))
         with self._open_staged(entry) as file:
             os.ftruncate(file, entry.size_bytes)
@@ -201,7 +217,8 @@ class Staging:
 
     def has(self, file_hash: bytes) -> bool:
         """Whether a needed file is completely staged."""
-        return file_hash in self._needed and 1 not in self._missing.get(file_hash, b"\1")
+        missing = self._missing.get(file_hash)
+        return file_hash in self._needed and missing is not None and 1 not in missing
 
     @property
     def needed_hashes(self) -> Iterable[bytes]:
@@ -211,7 +228,7 @@ class Staging:
         return [entry.path for entry in self._needed_entries() if not self.has(entry.file_hash)]
 
     def bytes_to_reserve(self) -> int:
-        """Return how much more disk space the staged files need."""
+        """Estimate how much more disk space the staged files need: the missing bytes, less preallocations."""
         total = self.missing_bytes
         for entry in self._needed_entries():
             if entry.size_bytes >= RESERVE_BYTES_MIN:
@@ -239,7 +256,10 @@ class Staging:
     def _missing_runs(
         self, entry: FileEntry, bytes_max: int, only: Callable[[Chunk], bool] | None = None
     ) -> Iterator[list[tuple[int, Chunk]]]:
-        """Yield runs of consecutive missing chunks as (number, chunk), each of roughly `bytes_max` at most."""
+        """Yield runs of consecutive missing chunks as (number, chunk), each of roughly `bytes_max` at most.
+
+        If `only` is given, the chunks for which it returns False are left out.
+        """
         chunks = self._chunks(entry)
         run: list[tuple[int, Chunk]] = []
         for number in self._missing_numbers(entry):
@@ -261,7 +281,8 @@ class Staging:
         """Fill missing chunks from local content, and delete staged files that are no longer needed.
 
         The sources are, in order: the read cache, files with the same hash, and other files that share
-        chunks. `also` gives extra locations for the last of these.
+        chunks. `also` gives extra locations, by file hash, for the last of these. Files that are no longer
+        needed are deleted at the end, so that they can still serve as sources.
         """
         entries = [entry for entry in self._needed_entries() if not self.has(entry.file_hash)]
         cache, group = self._store.cache, self._group
@@ -306,6 +327,7 @@ class Staging:
     def _copy_chunks(
         self, entry: FileEntry, on_read: Callable[[int], object], also: Mapping[bytes, list[ContentLocation]]
     ) -> None:
+        """Copy a file's missing chunks from local files that have a different hash, but share chunks."""
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)
         for start in range(0, len(numbers), _LOOKUP_BATCH_SIZE):
             batch = {chunks[number]: number for number in numbers[start : start + _LOOKUP_BATCH_SIZE]}
@@ -356,6 +378,7 @@ class Staging:
         """Verify and write the missing chunks of a piece that are in `parts`, as the download's `Sink`.
 
         Returns the number of new bytes, and whether the piece is complete. Raises CorruptChunkError.
+        `asked`, the chunks that were requested, belongs to the `Sink` interface and is not used here.
         """
         found, is_complete = checked_chunks(self.missing_in(index), parts)
         by_file: dict[FileEntry, list[tuple[int, Chunk, memoryview]]] = {}
@@ -384,6 +407,7 @@ class Staging:
 
     @contextmanager
     def _open_staged(self, entry: FileEntry, *, creates: bool = False) -> Iterator[int]:
+        """Yield a descriptor of a staged file, and include the file in the next `sync`."""
         name = entry.file_hash.hex()
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC | (os.O_CREAT if creates else 0)
         file = os.open(name, flags, 0o600, dir_fd=self.folder)
@@ -411,6 +435,7 @@ class Staging:
         with self._lock:
             names, self._unsynced = self._unsynced, set()
         try:
+            # `sync_file_system` returns False where it is unavailable, and each file is then flushed instead.
             if len(names) <= SYNC_EACH_MAX or not sync_file_system(self.folder):
                 for name in names:
                     self._sync_file(name)
@@ -431,7 +456,12 @@ class Staging:
 
 
 def _coalesced(chunks: Sequence[tuple[int, Chunk, memoryview]]) -> Iterator[tuple[int, memoryview]]:
-    """Yield (offset, data) writes, merging chunks that are adjacent in the same buffer."""
+    """Yield (offset, data) writes, merging chunks that are adjacent in the same buffer.
+
+    `chunks` must be non-empty and sorted by offset. A buffer that extends over the next chunk must contain
+    that chunk's verified bytes there, because the merged write takes them from the first buffer.
+    """
+    # The pending write is `buffer[:size_bytes]`, at the file offset `start`.
     start, size_bytes, buffer = 0, 0, memoryview(b"")
     for _, (offset, length, _), chunk_buffer in chunks:
         if offset != start + size_bytes or len(buffer) < size_bytes + length:
