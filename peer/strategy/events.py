@@ -9,7 +9,8 @@ The scheduler is a sans-I/O state machine. `DownloadDriver` owns the sockets, th
 `now` is a monotonic time in seconds.
 
 The scheduler numbers its requests. A request ends with exactly one of the events `PieceVerified`, `PieceCorrupt` and
-`PieceFailed`, or with the action `CancelRequest`. Later events for that request are ignored. The life cycle is:
+`PieceFailed`, or with the action `CancelRequest`. Later events for that request are ignored, except that a
+late `PieceVerified` still marks its piece as present. The life cycle is:
 
     RequestPiece -> [PieceStarted] -> BytesArrived* -> PieceArrived -> PieceVerified | PieceCorrupt
     RequestNext  ->  PieceStarted  -> BytesArrived* -> PieceArrived -> PieceVerified | PieceCorrupt

@@ -57,18 +57,25 @@ class HeadStart:
         if self._is_over:
             return True
         self.count(downloader, now)
-        copies = self._first_copies
-        while copies:
-            oldest = next(iter(copies))
-            _, oldest_sent_at = copies[oldest]
-            if now < oldest_sent_at + SECONDS_MAX:
-                break
-            del copies[oldest]
+        self._forget_old_copies(now)
         bit = 1 << (part - LISTS)  # `LISTS` is the lowest part id.
-        if not self._sent & bit:
+        if not self._sent & bit:  # The first request for a part is always served.
             self._sent |= bit
-            copies[part] = downloader, now
-        receiver, sent_at = copies.get(part, (downloader, now))
+            self._first_copies[part] = downloader, now
+            return True
+        if part not in self._first_copies:  # The part was first sent at least `SECONDS_MAX` ago.
+            return True
+        first_receiver, sent_at = self._first_copies[part]
         downloaders = sum(now < asked_at + CROWD_SECONDS for asked_at in self._asked_at.values())
+        # This is at most `SECONDS_MAX`, because `count` remembers only `_DOWNLOADERS_MAX` downloaders.
         delay_seconds = (downloaders - FEW_DOWNLOADERS) * SECONDS_PER_DOWNLOADER
-        return receiver == downloader or now >= sent_at + delay_seconds
+        return first_receiver == downloader or now >= sent_at + delay_seconds
+
+    def _forget_old_copies(self, now: float) -> None:
+        """Drop the first copies for which even the longest delay has passed."""
+        while self._first_copies:
+            oldest = next(iter(self._first_copies))
+            _, sent_at = self._first_copies[oldest]
+            if now < sent_at + SECONDS_MAX:
+                break
+            del self._first_copies[oldest]

@@ -65,14 +65,16 @@ class PeerList:
         self._picker = picker
         self._rng = rng
         self._actions = actions
-        self.sources: dict[str, SourcePeer] = {}
+        self.sources: dict[str, SourcePeer] = {}  # Every known peer, connected or not, by id.
         self.candidates: set[str] = set()  # The peers that the planner should consider for another request.
+        # These two count the sources whose `contact` is CONNECTED and CONNECTING, and must change with it.
         self.connection_count = 0
-        # When to call `open_connections`. None means only after an event.
-        self.connect_at: float | None = 0.0
         self._connecting = 0
+        # When to call `open_connections`. None means only after an event. Each peer also has a `connect_at`
+        # of its own, which is the end of its backoff.
+        self.connect_at: float | None = 0.0
         self._received_pieces = 0
-        self._further_connection_at = 0.0
+        self._further_connection_at = 0.0  # The earliest time for a connection beyond `FIRST_CONNECTIONS`.
         self._banned: set[str] = set()
         # Peers known only from PEX, which no tracker or connection has confirmed. The slots are shared fairly
         # among the users who reported them.
@@ -127,10 +129,11 @@ class PeerList:
             source.unverified_addresses = event.addresses
         elif event.addresses and event.addresses != source.addresses:
             source.addresses = event.addresses
-            source.connect_at = min(source.connect_at, now)
+            source.connect_at = min(source.connect_at, now)  # New addresses end the backoff.
         source.is_listed = True
         if not source.is_connected:
             source.is_leaving = False
+            # Believe the trackers, and believe PEX only about a peer that is known from nothing else.
             if not event.unverified or event.peer_id in self._unverified:
                 source.is_complete = event.complete
             if source.contact is ConnectionState.NONE:
@@ -215,7 +218,10 @@ class PeerList:
             source.is_complete = False
 
     def drop(self, source: SourcePeer, now: float, reason: str, *, banned: bool = False) -> None:
-        """Disconnect a peer: permanently if `banned`, and otherwise until it is reported again."""
+        """Disconnect a peer: permanently if `banned`, and otherwise until it is reported again.
+
+        The caller must first cancel the peer's open requests.
+        """
         self._disconnect(source)
         self._stop_connecting(source)
         source.is_listed = False
@@ -240,6 +246,7 @@ class PeerList:
     def open_connections(self, now: float) -> None:
         """Open connections to random known peers, to both seeders and leechers. Unverified peers come last."""
         self.connect_at = None
+        # A replacement gets one slot, even if the limits have been reached again in the meantime.
         replacements = 1 if self._is_replacement_due else 0
         free_slots = min(CONNECTIONS_MAX - self.connection_count, CONNECTING_MAX) - self._connecting
         free_slots = max(free_slots, replacements)
@@ -250,6 +257,25 @@ class PeerList:
                 self._schedule_connect(self._further_connection_at)
                 return
             free_slots, self._further_connection_at = 1, now + FURTHER_CONNECTION_SECONDS
+        seeders, leechers = self._connectable_peers(now)
+        leechers = leechers[: max(self._free_leecher_slots(), replacements)]
+        self._is_replacement_due = False
+        if len(seeders) + len(leechers) > free_slots:
+            self._schedule_connect(now)  # Run again for the peers that get no slot now.
+            # Seeders get half of the slots, and any that the leechers do not fill. Leechers have more spare
+            # upload capacity.
+            seeder_slots = max(free_slots // 2, free_slots - len(leechers))
+            seeders = seeders[:seeder_slots]
+        for source in (seeders + leechers)[:free_slots]:
+            source.contact = ConnectionState.CONNECTING
+            self._connecting += 1
+            self._actions.append(ev.Connect(source.peer_id, source.all_addresses))
+
+    def _connectable_peers(self, now: float) -> tuple[list[SourcePeer], list[SourcePeer]]:
+        """Return the seeders and the leechers that may be dialed now, shuffled, with unverified peers last.
+
+        For peers that are still in backoff, this schedules another run of `open_connections`.
+        """
         seeders: list[SourcePeer] = []
         leechers: list[SourcePeer] = []
         for source in self.sources.values():
@@ -264,17 +290,7 @@ class PeerList:
         for sources in (seeders, leechers):
             self._rng.shuffle(sources)
             sources.sort(key=lambda source: source.peer_id in self._unverified)
-        leechers = leechers[: max(self._free_leecher_slots(), replacements)]
-        self._is_replacement_due = False
-        if len(seeders) + len(leechers) > free_slots:
-            self._schedule_connect(now)
-            # Leave some slots for leechers, which have more spare upload capacity.
-            if len(seeders) > free_slots // 2:
-                seeders = seeders[: max(free_slots // 2, free_slots - len(leechers))]
-        for source in (seeders + leechers)[:free_slots]:
-            source.contact = ConnectionState.CONNECTING
-            self._connecting += 1
-            self._actions.append(ev.Connect(source.peer_id, source.all_addresses))
+        return seeders, leechers
 
     def replace_useless_connection(self, now: float) -> None:
         """If a connection limit is reached, replace one peer that has no needed piece with an unconnected
@@ -293,6 +309,10 @@ class PeerList:
         return self.connection_count >= CONNECTIONS_MAX and self._replace_one(idle, "it sends nothing", now)
 
     def _replace_one(self, sources: Iterator[SourcePeer], reason: str, now: float) -> bool:
+        """Disconnect the first of `sources` that has no open request, if another peer can take its place.
+
+        Return whether a connection was closed. The next `open_connections` opens its replacement.
+        """
         has_other = any(
             source.is_listed and not source.is_connected and source.connect_at <= now
             for source in self.sources.values()

@@ -25,7 +25,9 @@ BYTES_PER_CONNECTION_MIN: Final = 4 << 20  # In a large swarm, bytes to deliver 
 ASSUMED_BYTES_PER_SECOND: Final = 64 * 1024.0  # For a peer that has not delivered anything yet.
 STALL_SECONDS_MIN: Final = 3.0
 QUEUED_SECONDS_MIN: Final = 12.0  # The timeout for the first byte, which may wait for an upload slot.
-STALL_READ_BYTES: Final = 256 * 1024
+STALL_READ_BYTES: Final = 256 * 1024  # The amount of data that a response in progress should deliver next.
+_STALL_FACTOR: Final = 4  # A request is stalled after this multiple of the expected wait.
+_STALL_SECONDS_MAX: Final = 60.0
 CONNECTION_RETRY_SECONDS: Final = 0.5
 CONNECTION_RETRY_SECONDS_MAX: Final = 30.0
 REQUEST_RETRY_SECONDS: Final = 0.5
@@ -55,14 +57,14 @@ class SourcePeer:
     have: PieceSet = 0  # Empty while the peer is not connected.
     is_complete: bool = False  # The peer is a seeder. Before it connects, this is only a hint.
     can_choose: bool = True  # Whether `RequestNext` may still yield a piece.
-    rate: RateMeter = field(default_factory=RateMeter)
-    delivery: Delivery = field(default_factory=Delivery)
+    rate: RateMeter = field(default_factory=RateMeter)  # The average rate, for arrival times and timeouts.
+    delivery: Delivery = field(default_factory=Delivery)  # The recent peak rate, for the pipeline depth.
     latency: Latency = field(default_factory=Latency)
     requests: dict[int, Request] = field(default_factory=dict)  # All open requests, by number.
     in_flight: int = 0  # Open requests whose piece has not fully arrived.
-    in_flight_bytes: int = 0
+    in_flight_bytes: int = 0  # What those requests have yet to receive. `OpenRequests` updates all three.
     pipeline_depth_max: int = PIPELINE_DEPTH_MAX  # Lowered by failures, and raised by each verified piece.
-    has_sent_piece: bool = False
+    has_sent_piece: bool = False  # A whole piece has arrived, whether or not it was verified.
     failures: int = 0  # Failed requests since the last verified piece.
     is_rejecting: bool = False  # The peer rejected our token.
     available_at: float = 0.0  # The earliest time for the next request.
@@ -126,19 +128,25 @@ class SourcePeer:
         rate = self.bytes_per_second(now) if self.received_bytes else 0.0
         if own_limit_bytes_per_second and (not rate or own_limit_bytes_per_second < rate):
             rate = own_limit_bytes_per_second
-        if not has_started:
-            waiting = 4 * self.in_flight_bytes / rate if rate else 0.0
-            return max(QUEUED_SECONDS_MIN, min(waiting, 60.0))
-        reading = 4 * STALL_READ_BYTES / rate if rate else 0.0
-        return max(STALL_SECONDS_MIN, min(reading, 60.0))
+        # A rate of 0 means that it is unknown, and the minimum timeout applies.
+        if not has_started:  # The response may be queued behind all other requests to this peer.
+            waiting = _STALL_FACTOR * self.in_flight_bytes / rate if rate else 0.0
+            return max(QUEUED_SECONDS_MIN, min(waiting, _STALL_SECONDS_MAX))
+        reading = _STALL_FACTOR * STALL_READ_BYTES / rate if rate else 0.0
+        return max(STALL_SECONDS_MIN, min(reading, _STALL_SECONDS_MAX))
 
     def request_failed(self, now: float, rng: random.Random, seconds_min: float = 0.0) -> None:
-        """Apply exponential backoff with jitter to further requests, and shrink the pipeline."""
+        """Apply exponential backoff with jitter to further requests, and shrink the pipeline.
+
+        The pause lasts at least `seconds_min`.
+        """
         self.failures += 1
         pause = min(REQUEST_RETRY_SECONDS * 2 ** min(self.failures - 1, 8), REQUEST_RETRY_SECONDS_MAX)
         self.available_at = max(self.available_at, now + max(pause * (0.5 + rng.random()), seconds_min))
-        is_lowered = self.pipeline_depth_max < PIPELINE_DEPTH_MAX
-        self.pipeline_depth_max = max(1, self.pipeline_depth_max // 2) if is_lowered else 2
+        if self.pipeline_depth_max < PIPELINE_DEPTH_MAX:
+            self.pipeline_depth_max = max(1, self.pipeline_depth_max // 2)
+        else:  # The actual depth is usually far below the maximum, so halving that would have no effect.
+            self.pipeline_depth_max = 2
 
     def answered_busy(self, now: float, rng: random.Random, retry_after_seconds: float) -> None:
         """Honor the peer's retry-after time, and cap the pipeline at its current depth. This is not a

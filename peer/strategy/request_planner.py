@@ -35,6 +35,7 @@ LIMITED_AHEAD_SECONDS: Final = 2.0  # Seconds of data to keep requested, at the 
 # Each request must get this much of the local download limit. Senders abort a transfer that is read at about
 # half this rate.
 BYTES_PER_SECOND_PER_REQUEST_MIN: Final = 16384.0
+# A shortcut: a shorter silence is below every stall timeout, so the peer's timeout need not be computed.
 SILENCE_SECONDS_MIN: Final = 1.0
 
 
@@ -89,11 +90,12 @@ class RequestPlanner:
     def make_requests(self, now: float) -> None:
         """Request pieces from all peers that can take another request."""
         sources = self._ready_sources(now)
-        if not self._budget_pieces:
+        if not self._budget_pieces:  # The consumed candidates are not lost: `set_budget` adds all peers.
             return
         if sources and self._picker.free:
             sources.sort(key=lambda source: (source.finish_seconds(now, self._piece_bytes), source.peer_id))
             self._request_free_pieces(sources, now)
+        # There is no endgame under a download limit, because duplicates would use up the limited rate.
         if not self._picker.free and not self._limit_bytes_per_second:
             self._request_duplicates(now)
 
@@ -120,6 +122,7 @@ class RequestPlanner:
             still_ready: list[SourcePeer] = []
             for source in sources:
                 if len(self._requests) >= limit:
+                    # These peers may still have capacity, so the next run must consider them again.
                     self._peers.candidates.update(waiting.peer_id for waiting in sources)
                     return
                 is_requested = self._request_from(source, has_leechers, now)
@@ -145,6 +148,8 @@ class RequestPlanner:
         if not useful:
             return False
         if source.is_complete and source.can_choose and has_leechers:
+            # A `RequestNext` has no index, and its piece stays free, until the seeder has chosen. Do not ask
+            # for more choices than there are pieces to choose from.
             undecided = sum(request.index is None for request in source.requests.values())
             if undecided >= useful.bit_count():
                 return False
@@ -160,17 +165,18 @@ class RequestPlanner:
         for source in self._peers.sources.values():
             if not source.is_available(now) or source.in_flight:
                 continue
-            seconds = min(OVERDUE_FACTOR * source.finish_seconds(now, self._piece_bytes), OVERDUE_SECONDS_MAX)
+            expected_seconds = source.finish_seconds(now, self._piece_bytes)
+            # A request that was made at or before this time is overdue, compared with this peer.
+            cutoff = now - min(OVERDUE_FACTOR * expected_seconds, OVERDUE_SECONDS_MAX)
             for request in self._requests:  # Oldest first.
-                if request.requested_at > now - seconds:
+                if request.requested_at > cutoff:
                     break
-                if request.index is not None and self._may_request_duplicate(
-                    source, request.index, now - seconds
-                ):
+                if request.index is not None and self._may_request_duplicate(source, request.index, cutoff):
                     self._requests.request_piece(source, request.index, now)
                     break
 
     def _may_request_duplicate(self, source: SourcePeer, index: int, requested_before: float) -> bool:
+        """Return whether the peer has the piece, and its few open requests are all overdue at other peers."""
         duplicates = self._requests.for_piece(index)
         return (
             bool(source.have >> index & 1)

@@ -83,15 +83,16 @@ class PieceScheduler:
         self.requests = OpenRequests(self.picker, self.peers, piece_bytes, size_bytes, self._actions)
         self._planner = RequestPlanner(self.picker, self.peers, self.requests, piece_bytes, budget_pieces)
         self._unannounced: PieceSet = 0  # Verified pieces that have not been announced yet.
-        self._check_at = 0.0
-        self._find_peers_at = 0.0
-        self._find_peers_seconds = FIND_PEERS_SECONDS
+        self._check_at = 0.0  # When to check for stalled requests next.
+        self._find_peers_at = 0.0  # The earliest time for the next `FindPeers`.
+        self._find_peers_seconds = FIND_PEERS_SECONDS  # The backoff after that, which grows with each one.
         self._paused_until = 0.0  # Requests pause after a local disk or memory failure.
         self._progress = RateMeter()  # The rate of verified bytes.
         self._progress_at = 0.0  # When the latest piece was verified.
-        self._replace_connections_at: float | None = None  # Set while no connected peer has a needed piece.
+        # When to start replacing peers that have no needed piece. None unless that is why the download waits.
+        self._replace_useless_at: float | None = None
         self._starved_at: float | None = None  # The deadline for the next piece. None restarts the timer.
-        self._replace_idle_at = 0.0
+        self._replace_idle_at = 0.0  # When a starved download may next replace a peer that is in backoff.
         self._has_valid_token = True
         self._has_tracker = True
         self.wait_reason: WaitReason | None = None  # Why no request is open.
@@ -208,10 +209,11 @@ class PieceScheduler:
             source.latency.add(now - request.requested_at, now)
             request.is_latency_probe = False
         request.mark_received(now)
-        if request.index == event.index:
+        if request.index == event.index:  # The peer sends the piece that was requested.
             return
-        may_choose = request.index is None and event.index >= 0 and request.wanted >> event.index & 1
-        if not may_choose:
+        # Otherwise this must be a `RequestNext`, and the peer must have chosen one of the wanted pieces.
+        is_valid_choice = request.index is None and event.index >= 0 and request.wanted >> event.index & 1
+        if not is_valid_choice:
             self.requests.cancel(request, now)
             self._on_malformed_response(source, now)
         elif self._is_duplicate(event.index):
@@ -239,6 +241,7 @@ class PieceScheduler:
             self.requests.piece_arrived(request, now)
 
     def _on_piece_verified(self, event: ev.PieceVerified, now: float) -> None:
+        # The piece is written, so it counts even if its request was cancelled during the verification.
         request = self.requests.get(event.request)
         is_new = self.picker.add_piece(event.index)
         if is_new:
@@ -246,7 +249,7 @@ class PieceScheduler:
             self._cancel_requests_for(event.index, now, keep=request)
         if request is None:
             return
-        self.requests.piece_arrived(request, now)
+        self.requests.piece_arrived(request, now)  # Does nothing if `PieceArrived` was already reported.
         self.requests.end(request, now)
         if is_new:
             self.received_bytes += request.length_bytes
@@ -389,16 +392,22 @@ class PieceScheduler:
         two connections.
         """
         self.wait_reason = None if len(self.requests) else self._find_wait_reason()
+
+        # Replace a peer without needed pieces, once all peers have lacked them for `USELESS_SECONDS_MAX`.
         if self.wait_reason is not WaitReason.PIECES_MISSING:
-            self._replace_connections_at = None
-        elif self._replace_connections_at is None:
-            self._replace_connections_at = now + USELESS_SECONDS_MAX
-        elif now >= self._replace_connections_at:
+            self._replace_useless_at = None
+        elif self._replace_useless_at is None:
+            self._replace_useless_at = now + USELESS_SECONDS_MAX
+        elif now >= self._replace_useless_at:
             self.peers.replace_useless_connection(now)
+
+        # The download is starved after `STARVED_SECONDS` without a verified piece. From then on, replace one
+        # peer that is in backoff every `USELESS_SECONDS_MAX`. Each new piece restarts both timers.
         if self._starved_at is None:
             self._starved_at = self._replace_idle_at = now + STARVED_SECONDS
         if now >= self._replace_idle_at and self.peers.replace_idle_connection(now):
             self._replace_idle_at = now + USELESS_SECONDS_MAX
+
         needs_peers = (
             now >= self._starved_at or self.wait_reason is not None or self.peers.connection_count < 2
         )
@@ -420,14 +429,18 @@ class PieceScheduler:
         return WaitReason.BUSY
 
     def _next_wake(self, now: float) -> float | None:
+        """Return the earliest timer that needs a call of `actions`, or None. Add any new timer here.
+
+        The starvation timers are not listed: they are noticed at the next call that happens anyway.
+        """
         if self.picker.is_complete:
             return None
         times = [self._check_at] if len(self.requests) else []
         if self._has_valid_token:
             if self._paused_until > now:
                 times.append(self._paused_until)
-            if self._replace_connections_at is not None and self._replace_connections_at > now:
-                times.append(self._replace_connections_at)
+            if self._replace_useless_at is not None and self._replace_useless_at > now:
+                times.append(self._replace_useless_at)
             if self.peers.connect_at is not None:
                 times.append(self.peers.connect_at)
             if not len(self.requests) or self.peers.connection_count < 2:

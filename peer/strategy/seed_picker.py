@@ -43,7 +43,8 @@ class SeedPicker:
         self._all = full_mask(pieces)
         self._have = have
         self._known: dict[str, PieceSet] = {}  # The pieces of each connected peer.
-        # Like `_known`, but empty for peers that connected as seeders.
+        # Like `_known`, but empty for peers that connected as seeders. If their pieces counted, a second
+        # seeder would give every piece a copy, and `pick` would never choose one.
         self._counted: dict[str, PieceSet] = {}
         self._copies = PieceCounts()  # Counts the copies in `_counted` and `_sends`.
         self._sends: dict[str, dict[int, _Send]] = {}  # Unconfirmed uploads, by downloader and piece.
@@ -100,7 +101,7 @@ class SeedPicker:
 
     def send_started(self, downloader: str, index: int, now: float, expected_seconds: float) -> None:
         """Count an upload as a copy for four times its expected duration. Call this for requests by index
-        too.
+        too. If the upload is already counted, its first deadline stays.
         """
         self._remove_expired(now)  # `pick` is never called if downloaders request every piece by index.
         if index in self._sends.get(downloader, ()) or self._known.get(downloader, 0) >> index & 1:

@@ -53,9 +53,12 @@ class UploadSlots:
         self._queue_max = queue_max
         self._queue_per_downloader_max = queue_per_downloader_max
         self._tickets: dict[int, tuple[str, str]] = {}  # Maps every live ticket to its (user, downloader).
-        self._tickets_of: Counter[str] = Counter()  # Granted and waiting tickets per user.
-        self._granted_to: Counter[str] = Counter()  # Granted tickets per user.
-        # Maps a downloader to its granted ticket and start time.
+        # Both counters are by user. Lower them only with `_decrement`, which removes a count of 0, so that
+        # the length of `_ticket_counts` is the number of competing users.
+        self._ticket_counts: Counter[str] = Counter()  # Granted and waiting tickets.
+        self._slot_counts: Counter[str] = Counter()  # Granted tickets.
+        # Each ticket is in exactly one of `_sending` and `_waiting`, which are by downloader.
+        # Maps a downloader to its granted ticket and start time, oldest first.
         self._sending: dict[str, tuple[int, float]] = {}
         self._waiting: dict[str, deque[int]] = {}  # Waiting tickets per downloader, in round-robin order.
         self._seconds_per_send = 0.0  # An exponential moving average of the upload duration.
@@ -69,12 +72,13 @@ class UploadSlots:
         user = user or downloader
         may_start = self._may_start(user, downloader)
         if not may_start:
-            waits_already = self._tickets_of[user] > self._granted_to[user]
+            # A user's first waiting ticket may exceed the queue limit, so that others cannot lock it out.
+            waits_already = self._ticket_counts[user] > self._slot_counts[user]
             is_full = self.queued >= self._queue_max and waits_already
             if is_full or len(self._waiting.get(downloader, ())) >= self._queue_per_downloader_max:
                 return Busy(self.retry_after_seconds(downloader, now), self.queued)
         self._tickets[ticket] = user, downloader
-        self._tickets_of[user] += 1
+        self._ticket_counts[user] += 1
         if may_start:
             self._start(downloader, ticket, now)
         else:
@@ -86,16 +90,16 @@ class UploadSlots:
         if ticket not in self._tickets:
             return []
         user, downloader = self._tickets.pop(ticket)
-        _decrement(self._tickets_of, user)
+        _decrement(self._ticket_counts, user)
         granted_ticket, since = self._sending.get(downloader, (None, now))
-        if granted_ticket != ticket:
+        if granted_ticket != ticket:  # The ticket was only waiting, so no slot becomes free.
             self._waiting[downloader].remove(ticket)
             if not self._waiting[downloader]:
                 del self._waiting[downloader]
             return []
         del self._sending[downloader]
-        _decrement(self._granted_to, user)
-        weight = 0.125 if self._seconds_per_send else 1.0
+        _decrement(self._slot_counts, user)
+        weight = 0.125 if self._seconds_per_send else 1.0  # The first sample initializes the average.
         self._seconds_per_send += (now - since - self._seconds_per_send) * weight
         if not self._sending:
             self._rate.idle(now)
@@ -104,10 +108,11 @@ class UploadSlots:
     def ticket_to_preempt(self, user: str) -> int | None:
         """Return the upload to abort for a waiting `user`: the oldest upload of the user with the most slots.
 
-        Return None if `user` already has a slot, or if no user has more than one.
+        Return None if `user` already has a slot, or if no user has more than one. This changes nothing: the
+        slot becomes free when the aborted upload releases its ticket.
         """
-        largest_holder = max(self._granted_to, key=self._granted_to.__getitem__, default=user)
-        if self._granted_to[user] or self._granted_to[largest_holder] <= 1:
+        largest_holder = max(self._slot_counts, key=self._slot_counts.__getitem__, default=user)
+        if self._slot_counts[user] or self._slot_counts[largest_holder] <= 1:
             return None
         return next(
             ticket for ticket, _ in self._sending.values() if self._tickets[ticket][0] == largest_holder
@@ -143,19 +148,21 @@ class UploadSlots:
         """
         is_free = len(self._sending) < self._slots and downloader not in self._sending
         share = max(1, self._slots // 2) if is_key_user(user) else 1
-        return is_free and (self._granted_to[user] < share or len(self._tickets_of) == 1)
+        # If the only user with tickets is someone else, `user` has no slot and is below its share anyway.
+        has_no_competition = len(self._ticket_counts) == 1
+        return is_free and (self._slot_counts[user] < share or has_no_competition)
 
     def _start(self, downloader: str, ticket: int, now: float) -> None:
         self._sending[downloader] = ticket, now
         user, _ = self._tickets[ticket]
-        self._granted_to[user] += 1
+        self._slot_counts[user] += 1
         self._rate.busy(now)
 
     def _grant_free_slots(self, now: float) -> list[int]:
         """Grant slots in turn, starting with the users who have the fewest."""
         granted = []
         users = {downloader: self._tickets[queue[0]][0] for downloader, queue in self._waiting.items()}
-        for downloader in sorted(users, key=lambda downloader: self._granted_to[users[downloader]]):
+        for downloader in sorted(users, key=lambda downloader: self._slot_counts[users[downloader]]):
             if len(self._sending) >= self._slots:
                 break
             user = users[downloader]
