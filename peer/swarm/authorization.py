@@ -6,8 +6,10 @@ expires or is revoked, even while the trackers are unreachable.
 
 A *token* states that a user's device (`peer_id`) may download from one group. It carries an *epoch*, a
 revision of the cluster's state. A *revocation* invalidates the tokens with a lower epoch, for a whole group,
-one user or one version of a file. A *ban* excludes one device that sent corrupt pieces. `check` does not wait
-for a hold, so callers that may have missed revocations must first await `wait_while_held`.
+one user or one version of a file. A *ban* excludes one device that sent corrupt pieces.
+
+A *hold* pauses a group's requests while this peer catches up with the trackers, because it may have missed
+revocations. `check` ignores holds, so await `wait_while_held` before serving a request.
 """
 
 from __future__ import annotations
@@ -66,7 +68,11 @@ class Authorizer:
             self.release(group)
 
     def hold_until(self, group: str, done: asyncio.Event) -> None:
-        """Also block a group's requests until `done` is set, independently of `release`."""
+        """Also block a group's requests until `done` is set, independently of `release`.
+
+        This is for the caller's own check of whether the versions that this peer offers are still published.
+        It replaces the group's previous `done`.
+        """
         self._held_until[group] = done
 
     async def wait_while_held(self, group: str) -> None:
@@ -100,6 +106,7 @@ class Authorizer:
             self._verified[token] = claims
             if len(self._verified) > _VERIFIED_TOKENS_MAX:
                 self._verified.popitem(last=False)
+        # The cache saves only the signature check. Everything below can change, and is checked on each call.
         key = self.keys.get(claims.key_id)
         if claims.expires_at_ms <= now_ms or key is None or not _is_valid(key, now_ms):
             raise AccessRejectedError(401, "token-expired", "The token has expired.")

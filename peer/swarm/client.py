@@ -63,8 +63,9 @@ class Response(Struct):
 class Request(Struct, frozen=True):
     """A GET request, or a POST request if there is a `body`.
 
-    `buffer` is called with the headers of a 200 response, and returns the buffer for the body or raises
-    FetchError. `on_received` is called with the byte count of each read. `limiters` throttle the response.
+    `buffer` is called with the headers of a 200 response, and returns a buffer of exactly `length` bytes for
+    the body or raises FetchError. `on_received` is called with the byte count of each read, which includes
+    the headers. `limiters` throttle the response.
     """
 
     path: str
@@ -86,7 +87,14 @@ class PieceConnection(asyncio.BufferedProtocol):
     """A connection to one peer that carries one request at a time.
 
     asyncio writes incoming bytes into the buffer from `get_buffer`: first the header buffer, then the
-    caller's body buffer.
+    caller's body buffer. The states are:
+
+    - Idle: `_request` is None, and any incoming byte aborts the connection.
+    - Reading the headers: `_request` is set, `_response` is None, and `_unfilled` is the rest of `_head`.
+    - Reading the body: both are set, and `_unfilled` is the rest of `_response.body`.
+
+    Each call of `request` creates the future `_complete`, which `_resume_or_finish` or `_fail` resolves. It
+    also starts `_silence_timer`. Reads only move the deadline `_stalled_at`, and the timer re-arms itself.
     """
 
     transport: asyncio.Transport
@@ -153,13 +161,14 @@ class PieceConnection(asyncio.BufferedProtocol):
                 self._fail(error.failure, str(error))
                 return
         self._request.on_received(count)
+        # The request finishes only after the pause, so that the rate limit also applies to its last bytes.
         pause = take_all(self._request.limiters, count, self._loop.time())
         self._stalled_at = self._loop.time() + pause + SILENCE_SECONDS_MAX
         if pause:
             self.transport.pause_reading()
-            self._loop.call_later(pause, self._resume)
+            self._loop.call_later(pause, self._resume_or_finish)
         else:
-            self._resume()
+            self._resume_or_finish()
 
     def connection_lost(self, error: Exception | None) -> None:
         self._fail(Failure.DISCONNECTED, connection_failure(error) if error else "the connection ended")
@@ -169,13 +178,14 @@ class PieceConnection(asyncio.BufferedProtocol):
     def _read_head(self, request: Request) -> None:
         """Parse the response headers once they are complete. Any bytes after them start the body."""
         received = bytes(self._head[: len(self._head) - len(self._unfilled)])
-        head, end, body_start = received.partition(b"\r\n\r\n")
-        if end:
+        head, blank_line, body_start = received.partition(b"\r\n\r\n")
+        if blank_line:
             response = _parse_head(head)
             if response.status == 200:
                 response.body = request.buffer(response)
             elif response.length <= ERROR_BODY_BYTES_MAX:
                 response.body = memoryview(bytearray(response.length))
+            # This also rejects an oversized error body, for which `body` has stayed empty.
             if len(response.body) != response.length or len(body_start) > response.length:
                 raise FetchError(Failure.MALFORMED, "the body does not have the requested length")
             response.body[: len(body_start)] = body_start
@@ -183,7 +193,7 @@ class PieceConnection(asyncio.BufferedProtocol):
         elif not self._unfilled:
             raise FetchError(Failure.MALFORMED, "the response headers are too long")
 
-    def _resume(self) -> None:
+    def _resume_or_finish(self) -> None:
         """Resume reading, and finish the request if its response is complete."""
         self.transport.resume_reading()
         if self._response is not None and not self._unfilled:

@@ -47,6 +47,7 @@ class Piece(NamedTuple):
 def response_bytes_max(manifest: Manifest) -> int:
     """Return the maximum uncompressed size of a piece response for a manifest."""
     ranges_max = min(FILES_MAX, len(manifest.files) + manifest.piece_bytes // 1024)
+    # A piece's last chunk starts inside its range, but may end up to one chunk beyond it.
     return manifest.piece_bytes + chunk_bytes_max(manifest.size_bytes) + _RANGE_BYTES_MAX * ranges_max
 
 
@@ -66,30 +67,37 @@ def read_piece(
 ) -> Piece:
     """Build the response with a piece's chunks that start in the `wanted` ranges (None for all). Raises
     OSError.
+
+    With `compresses`, the body is compressed if that makes it smaller.
     """
-    group, manifest = swarm[0], store.manifest(swarm[1])
+    group, manifest_id = swarm
+    manifest = store.manifest(manifest_id)
     if manifest is None:
         raise OSError("the manifest is not in the home any more")
     runs = list(_chunk_runs(store, group, manifest, index, wanted))
     lacks_chunks = any(not chunks for _, _, chunks in runs)
     size_bytes = sum(chunk.length for _, _, chunks in runs for chunk in chunks)
     count = sum(len(chunks) for _, _, chunks in runs)
+    # Leave room for one range per chunk. One more covers the array's header and its 4-byte length.
     body = memoryview(bytearray(size_bytes + _RANGE_BYTES_MAX * (count + 1)))
     places = store.places(group, (entry.file_hash for _, entry, _ in runs))
+    # `body[:filled]` is the finished data, and `ranges` says where it belongs in the concatenated files.
     filled, ranges = 0, []
-    for start, entry, chunks in runs:
+    for file_start, entry, chunks in runs:
         if not chunks:
             continue
-        offset = filled
-        unavailable = set(store.read(places.get(entry.file_hash, ()), chunks, body[offset:]))
+        # The store lays out the whole run from `read_at` on, and leaves a gap for each chunk that it lacks.
+        read_at = filled
+        unavailable = set(store.read(places.get(entry.file_hash, ()), chunks, body[read_at:]))
         lacks_chunks |= bool(unavailable)
         for chunk in chunks:
             if chunk not in unavailable:
-                if offset != filled:  # Close the gap that an unavailable chunk left.
-                    body[filled : filled + chunk.length] = body[offset : offset + chunk.length]
+                if read_at != filled:  # Close the gap that an unavailable chunk left.
+                    body[filled : filled + chunk.length] = body[read_at : read_at + chunk.length]
                 filled += chunk.length
-                ranges.append((start + chunk.offset, start + chunk.offset + chunk.length))
-            offset += chunk.length
+                chunk_start = file_start + chunk.offset
+                ranges.append((chunk_start, chunk_start + chunk.length))
+            read_at += chunk.length
     table = msgspec.msgpack.encode(merged(ranges))
     table += len(table).to_bytes(4)
     body[filled : filled + len(table)] = table
@@ -104,8 +112,9 @@ def read_piece(
 def _chunk_runs(
     store: Store, group: GroupKey, manifest: Manifest, index: int, wanted: Sequence[Range] | None
 ) -> Iterator[tuple[int, FileEntry, list[Chunk]]]:
-    """Yield (file offset, file, consecutive wanted chunks). The chunks are empty if the file's list is
-    missing.
+    """Yield (the file's start in the concatenated files, the file, consecutive wanted chunks of it).
+
+    The chunks are empty if the file's chunk list is missing.
     """
     # An offset is inside a wanted range if an odd number of these edges are at or before it.
     edges = [edge for start, end in merged(sorted(wanted or ())) if start < end for edge in (start, end)]
@@ -155,6 +164,7 @@ def read_lists(store: Store, group: GroupKey, manifest_id: str, numbers: Sequenc
     lists: list[bytes] = []
     size_bytes = 0
     for number in numbers:
+        # A small file is a single chunk, and has no list. Its entry is empty, like that of an unknown file.
         is_large = number < len(files) and files[number].size_bytes > SMALL_BYTES_MAX
         encoded = store.index.chunk_list(group, files[number].file_hash) if is_large else None
         lists.append(encoded or b"")
