@@ -66,7 +66,11 @@ class Stopped(Exception):
 
 
 class Downloader:
-    """Runs one download. `report` receives its progress every `REPORT_SECONDS`."""
+    """Runs one download. `report` receives its progress every `REPORT_SECONDS`, and `stop` cancels it.
+
+    After `_close`, `_session` does not exist and its torrent handles are invalid. Close the session before
+    moving or deleting the staged files, because libtorrent may still be writing them.
+    """
 
     def __init__(self, request: Download, report: Callable[[Running], None], stop: Event) -> None:
         self._params = _read_source(request.source)
@@ -97,8 +101,10 @@ class Downloader:
         make_own_folder(self._staging)
         torrent = self._add(_pinned_path(self._staging))
         status = self._wait(torrent, lambda status: status.has_metadata)
+        # Keep the metadata ("torrent info") in the parameters, so that `_check_existing` need not fetch it.
         self._params.ti = torrent.torrent_file()
         files = self._params.ti.files()
+        # All paths of a torrent start with its name, which is the single file or the top folder.
         target = self._folder / Path(files.file_path(0)).parts[0]
         try:
             reject_homes(self._home, target)
@@ -131,6 +137,7 @@ class Downloader:
         )
 
     def _add(self, folder: Path) -> Any:
+        """Start the torrent in `folder` at once, bypassing libtorrent's queue, and return its handle."""
         self._params.save_path = str(folder)
         self._params.flags &= ~(libtorrent.torrent_flags.auto_managed | libtorrent.torrent_flags.paused)
         return self._session.add_torrent(self._params)
@@ -186,7 +193,8 @@ def _pinned_path(folder: Path) -> Path:
     """Return a `/proc/self/fd` path that is pinned to this folder, or `folder` itself if there is no `/proc`.
 
     libtorrent follows symlinks, and in a multi-user directory another user could swap the folder for one that
-    contains links.
+    contains links. The descriptor is deliberately never closed, because the path is valid only while it is
+    open.
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     if not is_own(os.fstat(descriptor), folder.parent):
