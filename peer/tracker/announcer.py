@@ -81,7 +81,9 @@ class Announcer:
         # The URLs of the tracker that relays connections to this peer.
         self.relayed_addresses: list[str] = []
         self._local_addresses: LocalAddresses | None = None  # None if the settings specify the addresses.
-        self.revision = 0  # The highest revision of any announce response.
+        self.revision = 0  # The highest revision of the cluster's state in any announce response.
+        # Called with each successful announcement's last response, after `on_answer`. Unlike `on_answer`, it
+        # is an optional hook for code outside the agent.
         self.on_announced: Callable[[t.AnnounceResponse], None] = lambda answer: None
         # Called when the trackers have lost this peer's list, for example after its lease expired.
         self.on_forgotten: Callable[[], None] = lambda: None
@@ -115,9 +117,10 @@ class Announcer:
     @property
     def addresses(self) -> list[str]:
         """This peer's URLs, in the order in which other peers try them: direct first, then relayed."""
-        direct_max = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
         if not self.relayed_addresses:
             return self.direct_addresses
+        # Direct addresses make room for the relayed ones, which may be the only ones that work.
+        direct_max = limits.ADDRESSES_PER_PEER_MAX - len(self.relayed_addresses)
         return [*self.direct_addresses[:direct_max], *self.relayed_addresses]
 
     @property
@@ -208,6 +211,7 @@ class Announcer:
                     await self._due.wait()
             await asyncio.sleep(GATHER_SECONDS)
             self._due.clear()
+            # A `flush` that is called from now on may concern later changes, so it waits for the next round.
             flushes, self._flushes = self._flushes, []
             try:
                 interval_seconds = await self._announce()
@@ -218,10 +222,11 @@ class Announcer:
                 if is_rejection(error):
                     log.warning("an announcement was rejected: %s", error.message)
                     self._full_list_wanted = True
+                    # The trackers may no longer know this peer. Requesting a certificate registers it again.
                     await self._credentials.try_to_certify()
                 failures += 1
                 if self._local_addresses is not None:
-                    self._local_addresses.forget_trackers()
+                    self._local_addresses.forget_trackers()  # Clears its DNS cache, in case a tracker moved.
                 interval_seconds = backoff_seconds(failures, RETRY_SECONDS, RETRY_SECONDS_MAX, _random)
             else:
                 failures = 0
@@ -258,14 +263,16 @@ class Announcer:
         An empty batch still renews the lease.
 
         A full list that needs several batches is sorted. Each batch then covers the key range from `after` to
-        `until`, where "" means unbounded.
+        `until`, where "" means unbounded. The trackers remove this peer from the swarms in that range that
+        the batch does not list. Only the first batch has the flag `whole`, which starts a full list.
         """
         batch_size, after = limits.FACTS_PER_ANNOUNCE_MAX, ""
         if is_full_list and len(keys) > batch_size:
             keys.sort(key=lambda key: swarm_key(*key))
         for start in range(0, max(len(keys), 1), batch_size):
             batch = keys[start : start + batch_size]
-            until = swarm_key(*batch[-1]) if is_full_list and start + batch_size < len(keys) else ""
+            is_last_batch = start + batch_size >= len(keys)
+            until = swarm_key(*batch[-1]) if is_full_list and not is_last_batch else ""
             facts = [_fact(key, self._offered.get(key)) for key in batch]
             body = t.AnnounceBody(
                 addresses=self.addresses, facts=facts, whole=is_full_list and start == 0, machine=self.machine
@@ -284,6 +291,7 @@ _random = random.Random()  # noqa: S311 - jitter
 
 
 def _fact(key: ShareKey, offered: Offered | None) -> t.FactBody:
+    """Return the fact for a share. An `offered` of None makes it a withdrawal."""
     group, name, manifest_id = key
     return t.FactBody(
         group=group,

@@ -66,12 +66,13 @@ class Credentials:
         self._events = events
         self._run_in_background = run_in_background
         self._device_name = device_name()
-        # Groups whose token was issued in this run and needs no early renewal.
-        self._issued: set[str] = set()
+        # Groups whose token was issued in this run and needs no early renewal. Removing a group makes its
+        # renewal due, while the old token stays in use.
+        self._up_to_date: set[str] = set()
         self._expired: set[str] = set()  # Groups whose token expiry has been reported to `events`.
         self._renewing: set[str] = set()  # Groups with a renewal in flight.
         self._certify_at = 0.0  # The earliest time of the next certificate request, on the monotonic clock.
-        self._certify_seconds = timings.certify_seconds
+        self._certify_seconds = timings.certify_seconds  # The minimum interval between scheduled requests.
         self._is_session_due = False  # Renew the session even if it is not halfway through its lifetime.
         self.session_error: TrackerError | None = None  # Set once the session has expired or been revoked.
 
@@ -117,7 +118,11 @@ class Credentials:
         return saved.token if saved is not None and saved.expires_at_ms > self._clock.now_ms() else None
 
     def has_fresh_token(self, group: str) -> bool:
-        """Return whether the group's token is valid and was issued within the last 30 minutes."""
+        """Return whether the group's token is valid, and younger than twice `TOKEN_AGE_MS_MAX`.
+
+        Renewals then still succeed, so the user was recently a member. Public links require this, whereas
+        transfers between peers need only a valid `token`.
+        """
         return (
             self.token(group) is not None
             and self._clock.now_ms() < self._rights.tokens[group].issued_at_ms + 2 * TOKEN_AGE_MS_MAX
@@ -169,7 +174,7 @@ class Credentials:
 
     def _is_renewal_due(self, group: str) -> bool:
         saved = self._rights.tokens.get(group)
-        if saved is None or group not in self._issued:
+        if saved is None or group not in self._up_to_date:
             # A token from an earlier run may be stale: other peers reject it if the user has since left and
             # rejoined the group.
             return True
@@ -191,7 +196,7 @@ class Credentials:
                 response.token, now_ms, min(response.expires_at_ms, now_ms + lifetime_ms), response.group_id
             ),
         )
-        self._issued.add(group)
+        self._up_to_date.add(group)
         self._expired.discard(group)
         self._events.token_renewed(group)
         return response.token
@@ -209,12 +214,12 @@ class Credentials:
 
     def replace_token(self, group: str) -> None:
         """Request a new token immediately, because the current one was revoked or the token lifetime changed."""
-        self._issued.discard(group)
+        self._up_to_date.discard(group)
         self.renew_due([group])
 
     def renew_all_tokens(self) -> None:
         """Mark all tokens for renewal. If the cluster was restored, other peers reject the old tokens."""
-        self._issued.clear()
+        self._up_to_date.clear()
 
     def forget_group(self, group: str) -> None:
         """Delete the group's token, after the user has lost access."""
@@ -234,6 +239,8 @@ class Credentials:
         response = await self._client.put_peer(self._identity.peer_id, request, self._device_name)
         await self._identity.set_certificate(response.certificate_pem)
         self._is_session_due = False
+        # The trackers renew the session with the certificate. `renew_session` saves it, and returns False if
+        # the login has changed since `sign_in` was read. The newer login's session then stays in use.
         if not response.session:
             return  # Send links have no sessions.
         if await asyncio.to_thread(

@@ -141,7 +141,7 @@ class SavedPermissions:
         )
 
     def revoke(self, revocation: t.RevocationView) -> None:
-        """Add one revocation."""
+        """Add one revocation. It names a user or a version (`manifest_id`) or neither, but never both."""
         saved = self._content.revocations.setdefault(revocation.group, [])
         # Keep only a user's latest revocation, which covers the earlier ones. Repeated sign-outs then cannot
         # grow the list.
