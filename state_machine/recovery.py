@@ -52,12 +52,15 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     # These invites may have been used or revoked since the state was saved.
     for invite in state.all_invites("tracker", "account", "device"):
         state.invites.drop(invite.scope, invite.secret_hash)
-    # This exceeds the epoch of every old token.
+    # Revisions form eras of `REVISIONS_AHEAD` each, and every recovery enters the next era. Its first
+    # revision, `first_epoch`, exceeds the epoch of every old token, so a revocation there invalidates them
+    # all. New tokens take their epoch from the membership, which therefore moves into the new era too.
     first_epoch = state.revision - state.revision % REVISIONS_AHEAD
     for group, _ in list(state.groups.items()):
         for user, member in list(state.members.rows(group).items()):
             state.members.put(group, user, replace(member, epoch=member.epoch + REVISIONS_AHEAD))
-        # Removed files are keyed by revision, and the keys are compared with the members' epochs.
+        # Removed files are keyed by revision. Comparing the key with a member's epoch tells whether the
+        # member joined before the removal, so the keys must move by the same amount.
         removed = list(state.removed_files.rows(group).items())
         for revision, _ in removed:
             state.removed_files.drop(group, revision)
@@ -70,7 +73,8 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     # Every peer must send a full announcement again.
     for peer_id, peer in list(state.peers.items()):
         state.peers.put(peer_id, replace(peer, whole=False))
-    # Clients must accept the first node's CA, even if it is not the latest CA of the old cluster.
+    # Forget all recorded CA rotations. Clients must accept the first node's CA, even if it is not the latest
+    # CA of the old cluster.
     state.new_cas.drop_where(lambda _key, _noted_ms: True)
     for key_id, key in list(state.signing_keys.items()):
         state.signing_keys.put(key_id, replace(key, node_id=node_id))
@@ -80,14 +84,16 @@ def _skip_version_numbers(state: State, at_ms: int) -> None:
     """Make new versions skip the numbers that the old cluster may have assigned to other content.
 
     The step grows by one per second, so two clusters that are recovered from the same state also use
-    different numbers.
+    different numbers. `at_ms` only has to be a time that differs between such recoveries.
+
+    The result is each group's `restored_floor`, above which all new versions in the group are numbered.
     """
     step = NUMBERS_AHEAD_MIN + max(0, at_ms - _NUMBERS_SINCE_MS) // 1000
     for name, group in list(state.groups.items()):
         highest = max(
-            group.number_floor,
-            group.restored_floor,
-            *state.last_numbers.rows(name).values(),
+            group.number_floor,  # Covers the former file names that `last_numbers` no longer lists.
+            group.restored_floor,  # From an earlier recovery.
+            *state.last_numbers.rows(name).values(),  # Of the names of removed and renamed files.
             *(file.number for file in state.files.rows(name).values()),
         )
         state.groups.put(name, replace(group, restored_floor=highest + step))

@@ -4,8 +4,8 @@ The tracker's HTTP handlers build their responses from these reports. `CopyCount
 
 A *replica* is a peer that stores the group's files for redundancy. A *holder* is any peer that has all of a
 version, unless it is banned or belongs to a reader or an access key. A file is *at risk* if at most one
-device that counts has its current version. A version is *weak* if online replicas store it on fewer than two
-devices.
+device that counts has its current version. A device *counts* if it could be a holder, and is neither locked
+out nor offline for long. A version is *weak* if online replicas store it on fewer than two devices.
 """
 
 from __future__ import annotations
@@ -76,10 +76,14 @@ def count_removed_only_on(
 
 
 class _Severity(NamedTuple):
-    """A sort key for weak versions. The greatest value is the worst."""
+    """A sort key for weak versions, compared field by field. The greatest value is the worst.
 
-    is_gone: bool = False  # No trusted peer has the version.
-    is_off: bool = False  # Every peer that has the version is offline.
+    A version that is gone is thus worse than one that is offline, which is worse than one that merely lacks
+    replicas. Within each class, a current version is worse than an earlier one.
+    """
+
+    is_gone: bool = False  # The version has no holder. Only a current version is reported as gone.
+    is_off: bool = False  # The version has holders, but none of them serves it now.
     is_current: bool = False
 
 
@@ -94,7 +98,7 @@ class RiskAssessment:
     lost: int = 0  # Earlier versions, published after `kept_since_ms`, that no peer has.
     weak: int = 0  # Files that have a `WeakVersion`.
     weakest: WeakVersion | None = None
-    _worst: _Severity = field(default_factory=_Severity)
+    _worst: _Severity = field(default_factory=_Severity)  # The severity of `weakest`.
 
     def add(self, copy_counter: CopyCounter, name: str, history: list[File]) -> None:
         """Add one file to the report. `history` has its versions, oldest first."""
@@ -120,23 +124,26 @@ class RiskAssessment:
 def _weak_versions(
     copy_counter: CopyCounter, name: str, current: File, held: list[File]
 ) -> Iterator[tuple[_Severity, File]]:
-    """Yield the weak versions of a file with their severity. `held` are the versions that some peer has."""
+    """Yield the weak versions of a file with their severity, newest first, so that the newest wins a tie.
+
+    `held` are the versions that have a holder, oldest first.
+    """
     # A missing current version is reported if nothing else is left, or if an earlier version is online to
     # revert to. Otherwise an offline earlier version is reported first.
-    is_current_missing = current not in held[-1:]
+    is_current_missing = not held or held[-1] != current
     if is_current_missing and (not held or any(copy_counter.is_online(name, version) for version in held)):
         yield _Severity(is_gone=True, is_current=True), current
     for version in reversed(held):
         if len(copy_counter.online_replica_devices(name, version)) < 2:
-            yield (
-                _Severity(is_off=not copy_counter.is_online(name, version), is_current=version is current),
-                version,
-            )
+            is_off = not copy_counter.is_online(name, version)
+            yield _Severity(is_off=is_off, is_current=version is current), version
 
 
 def _weak_view(
     copy_counter: CopyCounter, name: str, version: File, severity: _Severity, held: list[File]
 ) -> WeakVersion:
+    """Describe a weak version. Unless it is gone, it must be one of the `held` versions."""
+    # The newest version that can be downloaded now, or 0 if there is none.
     last_held = max(
         (candidate.number for candidate in held if copy_counter.is_online(name, candidate)), default=0
     )
@@ -147,13 +154,13 @@ def _weak_view(
             is_current=True,
             holder=None,
             last_held=last_held,
+            # Unrelated to a replica's claim: a peer that is not a holder says that it has the version.
             is_claimed=copy_counter.is_offered(name, version),
         )
     # `offline_ms` is 0 for an online peer, so online holders sort first and are not in `offline`.
     holders = sorted(copy_counter.holders(name, version), key=copy_counter.offline_ms)
-    offline = sorted(
-        filter(copy_counter.offline_ms, holders), key=lambda peer_id: peer_id not in copy_counter.replicas
-    )
+    offline = [peer_id for peer_id in holders if copy_counter.offline_ms(peer_id)]
+    offline.sort(key=lambda peer_id: peer_id not in copy_counter.replicas)  # Replicas first.
     return WeakVersion(
         name=name,
         version=version.number,
