@@ -46,8 +46,8 @@ class Plan(Struct):
     begins_lease: bool = False
     ends_lease: bool = False  # If set, the plan has no other changes.
     addresses: tuple[str, ...] | None = None
-    whole: bool | None = None
-    machine: str | None = None
+    whole: bool | None = None  # The new value of `Peer.whole`.
+    machine: str | None = None  # The peer's new machine id.
     # New and changed entries, by swarm key.
     swarm_entries: dict[str, SwarmEntry] = field(default_factory=dict)
     left_swarms: list[str] = field(default_factory=list)  # Swarm keys.
@@ -78,15 +78,18 @@ def plan_announcement(state: State, announcement: Announcement) -> tuple[Announc
     plan.begins_lease = not has_lease
     dropped: list[FactDropped] = []
     _plan_addresses(plan, peer, announcement, dropped)
-    whole = announcement.whole or announcement.ends_list or (peer.whole and has_lease)
+    # The trackers know the peer's full list if this announcement is one, or is the last part of a split one
+    # (`ends_list`). An earlier full list stays valid only as long as the lease under which it was sent.
+    has_full_list = announcement.whole or announcement.ends_list or (peer.whole and has_lease)
     # Items that must wait for a sweep are not lost, because the peer is asked for a full announcement again.
-    whole = whole and not any(_must_wait(state, announcement, fact) for fact in announcement.facts)
-    if whole != peer.whole:
-        plan.whole = whole
+    if has_full_list and any(_must_wait(state, announcement, fact) for fact in announcement.facts):
+        has_full_list = False
+    if has_full_list != peer.whole:
+        plan.whole = has_full_list
     if announcement.machine not in ("", peer.machine):
         plan.machine = announcement.machine
     _plan_swarm_entries(state, plan, announcement, dropped)
-    return AnnounceResult(known=True, needs_full_announcement=not whole, dropped=tuple(dropped)), plan
+    return AnnounceResult(known=True, needs_full_announcement=not has_full_list, dropped=tuple(dropped)), plan
 
 
 def _must_wait(state: State, announcement: Announcement, fact: Fact) -> bool:
@@ -146,26 +149,33 @@ def _announced_swarm_entries(
 ) -> dict[str, SwarmEntry | None]:
     """Return the announced entries by swarm key. A value of None means that the peer leaves the swarm.
 
-    Invalid items are appended to `dropped` instead. Items over a quota are omitted silently, unless the peer
-    is a replica.
+    `joined` has the keys of the peer's current swarms. Each item has one of three results:
+
+    - Accepted: it is in the returned dictionary.
+    - Dropped: it is appended to `dropped`, and the peer stops serving it. This applies to invalid items, and
+      to a replica's items over a quota.
+    - Omitted silently: it is not listed, but the peer keeps serving it, so peer exchange can still find it.
+      This applies to other peers' items over a quota, and to items that must wait for a sweep.
     """
     announced: dict[str, SwarmEntry | None] = {}
     # Swarms that are left in exchange for newer versions. They override other items.
     given_up: dict[str, None] = {}
-    added, budget = 0, WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
+    added = 0  # The accepted new entries, which the counts in the state do not include yet.
+    budget = WorkBudget(limits.ROWS_SCANNED_PER_COMMAND_MAX)
     for index, fact in enumerate(announcement.facts):
         key = swarm_key(fact.group, fact.name, fact.manifest_id)
         is_new = not fact.gone and key not in joined and announced.get(key) is None
         reason = _item_drop_reason(state, announcement.user, fact, index)
         if reason is None and state.is_tombstoned(fact.group, announcement.peer_id):
-            continue
+            continue  # The sweep must remove the old entries first; see `_must_wait`.
         if reason is None and is_new:
             reason = _quota_drop_reason(state, announcement, fact, key, added, budget)
             if reason is not None and (old_key := _swarm_to_leave(state, announcement, fact)) is not None:
-                given_up[old_key], reason = None, None
+                # Accept the item despite the quota, in exchange for the entry of an earlier version.
+                given_up[old_key] = None
+                reason = None
             if reason is not None and not _is_replica(state, announcement, fact):
-                # A peer stops serving dropped items. An unlisted item can still be found by peer exchange.
-                continue
+                continue  # Omitted silently.
         if reason is not None:
             dropped.append(FactDropped(fact.group, fact.name, fact.manifest_id, reason))
             continue
@@ -191,7 +201,9 @@ def _quota_drop_reason(
 ) -> DropReason | None:
     """Return which quota prevents a peer from joining a swarm, or None.
 
-    `added` is the number of swarms that the peer has already joined in this announcement.
+    `added` is the number of swarms that the peer has already joined in this announcement. The limits named
+    `_FREE` are soft: a replica may exceed them. The publisher's first seeder may exceed every limit but
+    `SWARM_ENTRIES_PER_FILE_MAX`.
     """
     swarms = len(state.swarms_of(announcement.peer_id)) + added
     version = state.version_with(fact.group, fact.name, fact.manifest_id)
@@ -270,6 +282,7 @@ def _lacks_seeder_of(state: State, key: str, user: str, budget: WorkBudget) -> b
     leecher.
     """
     swarm, own_peers = state.swarm_entries.rows(key), state.peers_by_user.get(user, {})
+    # Find the user's peers in the swarm by scanning the smaller set. Without the budget, deny the exemption.
     candidates = swarm if len(swarm) < len(own_peers) else own_peers
     if len(candidates) > FEW_PEERS_MAX and not budget.take(len(candidates)):
         return False
@@ -312,7 +325,7 @@ def _apply_plan(state: State, draft: Draft, peer_id: str, plan: Plan, at_ms: int
     state.leases.put(peer_id, draft.revision)
     for key in plan.left_swarms:
         state.swarm_entries.drop(key, peer_id)
-    offers = []
+    offers = []  # The swarms in which the peer is a new source: it joined, was unhidden or became a seeder.
     for key, planned in plan.swarm_entries.items():
         before = state.swarm_entries.get(key, peer_id)
         swarm_entry = planned

@@ -57,6 +57,7 @@ def put_peer(state: State, command: PutPeer, draft: Draft) -> None:
     name = (existing and existing.name) or _unique_name(state, user, command.name)
     if existing is not None:
         if existing.user == user:
+            # The user has signed in again, which ends an operator's lockout of this peer.
             changed = replace(
                 existing, session_id=session_id or existing.session_id, name=name, is_locked_out=False
             )
@@ -102,6 +103,7 @@ def _reparent_children(state: State, peer_id: str, peer: Peer) -> None:
 
     An attacker therefore cannot hide where a device came from by removing the device that invited it.
     """
+    # `added_by` is the id of the inviting peer, and `added_through` names the removed peer in between.
     origin = {"added_by": peer.added_by, "added_through": peer.name or peer_id}
     for other_id, other in state.peers_of(peer.user).items():
         if other.added_by == peer_id:
@@ -176,12 +178,16 @@ def claim_run(state: State, command: ClaimRun, draft: Draft) -> int:
     """Return the run that now owns the peer's key. Two concurrent runs reveal a cloned home directory.
 
     A run is one lifetime of the daemon, and is identified by the revision at which it began.
+
+    `peer.run` is the owner of the key. A running daemon that sees another run own its key sends its own
+    `run`, and that owner as `later_run`. `peer.copy_run` is the latest run that was found to be a clone: the
+    runs after `peer.run`, up to and including `copy_run`, learn from it that they are clones.
     """
     peer = find_own_peer(state, command.peer_id, command.actor)
     if not command.run:  # 0 asks for a new run.
         peer = replace(peer, run=draft.revision)
-    elif command.run < command.later_run == peer.run:
-        # An earlier run is still alive, so the later run that took the key must be a clone.
+    elif command.later_run == peer.run and command.run < command.later_run:
+        # An earlier run is still alive, so the later run that took the key must be a clone. Take it back.
         peer = replace(peer, run=command.run, copy_run=max(peer.copy_run, command.later_run))
     else:
         # The request is outdated, and its run may have ended.
@@ -199,6 +205,7 @@ def _is_evictable(state: State, peer_id: str) -> bool:
     assert peer is not None
     if peer_id in state.leases or peer.password_hash or peer.keeps_account_password:
         return False
+    # The index lists the groups in which the peer is a replica or reports a sync status.
     return not any(state.replicas.get(group, peer_id) for group in state.role_groups_by_peer.get(peer_id, ()))
 
 

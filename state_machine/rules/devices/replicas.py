@@ -102,13 +102,16 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     """Return the names of the files whose claim or release was granted, and the names that were deferred.
 
     A name is deferred when the command's work budget is exhausted, and the replica then asks again. The first
-    name is never deferred.
+    name is never deferred. A name in none of the three lists was refused.
+
+    `command.claims` has pairs of a file name and the number of the first version to store.
     """
     group, peer_id = command.group, command.peer_id
     require_member(state, group, command.actor)
     require_own_peer(state, peer_id, command.actor)
     replica = _find_replica(state, group, peer_id)
     copy_counter = CopyCounter(state, group, command.at_ms, command.stale_after_ms)
+    # These are the replicas that count: accepted, trusted, not banned, not locked out and not long offline.
     if peer_id not in copy_counter.replicas:
         raise RuleError(Error.REPLICA_INACTIVE, group=group)
     state.replicas.put(group, peer_id, replace(replica, is_full=command.is_full))
@@ -119,6 +122,7 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     deferred: list[str] = []
 
     def reserve_or_defer(name: str, rows: int) -> bool:
+        # The cost is capped at the whole budget, so that even the largest file fits when it comes first.
         if budget.take(min(rows, limits.ROWS_SCANNED_PER_COMMAND_MAX)):
             return True
         deferred.append(name)
@@ -127,13 +131,17 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
     for name, number in dict(command.claims).items():
         if (version := state.version(group, name, number)) is None:
             continue
+        # A claim reads the history once, but checks only one version against the replicas and its swarm.
         swarm = state.swarm_entries.rows(swarm_key(group, name, version.manifest_id))
         rows = _rows_of_history(state, group, name, replica_count=0) + len(copy_counter.replicas) + len(swarm)
         if not reserve_or_defer(name, rows):
             continue
-        before = copy_counter.claim(peer_id, name)
+        before = copy_counter.claim(peer_id, name)  # None also if an earlier claim has timed out.
+        # A claim can be extended to earlier versions, but never narrowed.
         first = min(version.revision, before.first_revision) if before else version.revision
         is_renewal = before is not None and first == before.first_revision
+        # A new or extended claim is granted if the replica already stores the version, or if the version has
+        # a seeder and would be under-replicated without this replica.
         if (
             is_renewal
             or copy_counter.has(peer_id, name, version)
@@ -147,9 +155,11 @@ def change_claims(state: State, command: ChangeClaims, draft: Draft) -> Any:
         rows = _rows_of_history(state, group, name, len(copy_counter.replicas))
         if not reserve_or_defer(name, rows):
             continue
+        # Enough other online replicas must store the current version, and each version that this one has.
         if copy_counter.is_over_replicated(peer_id, name):
             state.claims.drop(key, name)
             released.append(name)
+    # The replica also reports which of the group's removed files it stores, by the revision of the removal.
     for revision, is_held in command.removed:
         record_holder(state, command, revision, is_held=is_held)
     return {"claimed": claimed, "released": released, "deferred": deferred}

@@ -34,6 +34,7 @@ def emit_peer_online_events(state: State, draft: Draft, peer_id: str) -> None:
     if len(keys := state.swarms_of(peer_id)) <= limits.SWARM_ENTRIES_PER_COMMAND_MAX:
         emit_new_source_events(state, draft, peer_id, keys, has_returned=True)
         return
+    # There are too many swarms to examine, so emit one event for each group in which the peer has entries.
     for group in sorted(state.groups_by_holder[peer_id]):
         if _may_serve(state, group, peer_id):
             draft.emit("swarms.changed", f"/groups/{group}/swarms", _peer_fields(state, peer_id))
@@ -46,6 +47,9 @@ def emit_new_source_events(
 
     `has_returned` means that the peer has come online or changed its addresses, which the events must then
     include.
+
+    Each swarm with few sources gets a "swarm.changed" event. If `keys` has more than `NAMED_SWARMS_MAX`
+    swarms of a group, at most one "swarms.changed" event stands for all of them.
     """
     if not draft.has_subscriber:
         return
@@ -57,15 +61,16 @@ def emit_new_source_events(
         if not _may_serve(state, group, peer_id):
             continue
         peer_fields = _peer_fields(state, peer_id)
-        small_swarms = (
-            (key, count) for key in offered if (count := _count_if_few(state, key, peer_id, budget))
-        )
+        # Each call of `_count_if_few` spends some of the budget, which all groups share.
         if len(offered) > NAMED_SWARMS_MAX:
-            if any(small_swarms):
+            if any(_count_if_few(state, key, peer_id, budget) for key in offered):
                 # A long announcement spans many commands, so its events omit the addresses.
                 value = peer_fields if has_returned else {"user": peer_fields["user"]}
                 draft.emit("swarms.changed", f"/groups/{group}/swarms", value)
             continue
+        small_swarms = [
+            (key, count) for key in offered if (count := _count_if_few(state, key, peer_id, budget))
+        ]
         for key, count in sorted(small_swarms):
             _, name, manifest_id = split_swarm_key(key)
             swarm_entry = state.swarm_entries.get(key, peer_id)
@@ -73,7 +78,7 @@ def emit_new_source_events(
             value = peer_fields | {
                 "manifest_id": manifest_id,
                 "complete": swarm_entry.complete,
-                "first": count == 1,
+                "first": count == 1,  # No other seeder was found or, for a leecher, no other peer.
             }
             draft.emit("swarm.changed", f"/groups/{group}/files/{name}/swarm/{peer_id}", value)
 
@@ -91,13 +96,15 @@ def _peer_fields(state: State, peer_id: str) -> dict[str, Any]:
 def _count_if_few(state: State, key: str, peer_id: str, budget: WorkBudget) -> int:
     """Count the seeders of a swarm if the peer is a seeder, and otherwise all its peers.
 
-    Return 0 if the count exceeds `FEW_PEERS_MAX`, or if the peer is hidden or not in the swarm.
+    The count includes the peer itself. Return 0, which means that no event is needed, if the count exceeds
+    `FEW_PEERS_MAX`, or if the peer is hidden or not in the swarm.
     """
     own = state.swarm_entries.get(key, peer_id)
     if own is None or own.hidden:
         return 0
+    # The scan is lazy. It costs one unit per entry, and ends with the budget or when `count_few` has enough.
     swarm_entries = takewhile(lambda _: budget.take(1), state.swarm_entries.rows(key).newest_first())
-    others = (row for row in swarm_entries if row[0] != peer_id)
+    others = ((other_id, entry) for other_id, entry in swarm_entries if other_id != peer_id)
     count = 1 + count_few(state, key, others, only_seeders=own.complete)
     return 0 if count > FEW_PEERS_MAX else count
 
