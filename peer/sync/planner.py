@@ -84,7 +84,7 @@ def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
     for listed in history:
         if listed.era == version.era and listed.version_id >= version.version_id:
             return True
-        if listed.era > version.era and listed.parent_id == version.version_id:
+        if (listed.parent_era, listed.parent_id) == (version.era, version.version_id):
             return True
     return False
 
@@ -95,6 +95,11 @@ def common_ancestor(
     """Return the newest listed version that a lost `base` descends from. `held` are the versions merged before."""
     own_lineage = [base, *(version for version in held if version.era <= base.era)]
     return next((version for version in reversed(history) if descends_from(own_lineage, version)), None)
+
+
+def is_parent(version: t.FileView, pending: PendingPublish) -> bool:
+    """Whether a pending version was built on `version`. The id alone is not enough, because a restore can reuse it."""
+    return version.version_id == pending.parent_id and pending.parent_manifest_id in ("", version.manifest_id)
 
 
 def hook_mark(copy: WorkingCopy, command: str) -> str:
@@ -142,10 +147,10 @@ def _settle(situation: Situation, pending: PendingPublish) -> Step | Status:
     if not view.is_listed:
         return STARTING
     head = situation.head if pending.parent_id else view.by_name(copy.name)
-    if (head.version_id if head else 0) == pending.parent_id:
-        return Resend()
     if head is None:
-        return Confirm(None)
+        return Confirm(None) if pending.parent_id else Resend()
+    if is_parent(head, pending):
+        return Resend()
     history = view.history(head.file_id)
     for version in history or [head]:
         if (version.parent_id, version.manifest_id) == (pending.parent_id, pending.manifest_id):
@@ -157,9 +162,7 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
     copy, head, era = situation.copy, situation.head, situation.view.era
     if head is not None:
         base = copy.base
-        is_renumbered = (
-            base is not None and base.version_id == head.version_id and base.version != head.version
-        )
+        is_renumbered = base is not None and _has_version(copy, head) and base.version != head.version
         if is_renumbered or (copy.name, copy.era, copy.is_removed) != (head.name, era, False):
             return Record(head.name, era, is_removed=False)
     elif copy.share_id and not copy.is_removed and copy.era == era:

@@ -173,6 +173,8 @@ class FileView(Struct, frozen=True, kw_only=True):
     - `parent_id`: the `version_id` of the version that this one replaced, or 0 for the first version.
     - `era`: the group's era when the version was published. The era changes when the cluster is restored from
       a snapshot. Within one era, the history of a file is linear.
+    - `parent_era`: the era of the parent. Two restores of one snapshot use the same ids again, so only an id
+      and an era together identify a version.
     - `is_busy`: whether the manifest lists paths that were still being written.
 
     These fields describe the whole file, and are up to date only in its current version:
@@ -201,6 +203,7 @@ class FileView(Struct, frozen=True, kw_only=True):
     version_id: int = 0
     parent_id: int = 0
     era: int = 0
+    parent_era: int = 0
     is_busy: bool = False
     editors: FILE_EDITORS = "owner"
     withdrawn_revision: int = 0

@@ -61,6 +61,7 @@ def file_view(state: State, group: str, name: str, row: File) -> FileView:
         version_id=row.revision,
         parent_id=row.parent_id,
         era=row.era,
+        parent_era=row.parent_era,
         is_busy=row.is_busy,
         editors=row.editors,
         withdrawn_revision=row.withdrawn_revision,

@@ -97,6 +97,7 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         first_shared_by=before.owner,
         renamed_revision=before.renamed_revision,
         parent_id=before.revision,
+        parent_era=before.era,
         editors=before.editors,
         editors_revision=before.editors_revision,
         withdrawn_revision=before.withdrawn_revision,
