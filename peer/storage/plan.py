@@ -171,6 +171,11 @@ def wanted_of(manifest: Manifest, top: str, selector: Selector) -> dict[str, Wan
     wanted = {
         path: item for path, item in all_entries.items() if selector.takes(path, is_folder=item is folder)
     }
+    if len(wanted) < len(all_entries):
+        # A directory is created even if all of its entries are excluded, as in rsync. Otherwise a local file could take
+        # its name, and could then never be published.
+        parents = with_folders({path.rpartition("/")[0] for path in all_entries.keys() - wanted.keys()})
+        wanted |= {path: folder for path in parents if selector.takes(path, is_folder=True)}
     if manifest.links and len(wanted) < len(all_entries):
         _add_link_targets(wanted, all_entries, selector)
     return wanted | dict.fromkeys(with_folders({path.rpartition("/")[0] for path in wanted}), folder)

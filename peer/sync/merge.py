@@ -39,6 +39,7 @@ def apply_changes(
     device has not seen. It must also leave the tree valid. A change that is not accepted has no row update. All other
     entries of the head pass through unchanged, including those that this device excludes.
 
+    A directory stays in the tree if it has entries that this device lacks, but then loses its row (see `leaves_gaps`).
     The tree equals the head if the changes touch only modification times. An empty head builds a first version.
     """
     accepted = {
@@ -62,10 +63,15 @@ def apply_changes(
     return tree, updates
 
 
+def leaves_gaps(tree: Tree, updates: RowUpdates) -> bool:
+    """Whether the result of `apply_changes` has a directory that is missing locally, so that an update must follow."""
+    return any(row is None and path in tree for path, row in updates.items())
+
+
 def _remove_entries(
     tree: dict[str, Wanted], rows: Mapping[str, Row], changes: Mapping[str, Row | None]
 ) -> RowUpdates:
-    """Remove the deleted entries and the replaced directories from `tree`. Return the updates for the deletions."""
+    """Remove the deleted entries and the replaced directories from `tree`. Return the deletions of their rows."""
     removed = [
         path
         for path, change in changes.items()
@@ -82,7 +88,7 @@ def _remove_entries(
             del tree[path]
             entry_counts[_parent(path)] -= 1
         # A directory that stays in the tree keeps its row while it has rows below it, so that it is deleted with them.
-        if changes[path] is None and path in rows and (path not in tree or not row_counts[path]):
+        if path in rows and (path not in tree or not row_counts[path]):
             updates[path] = None
             row_counts[_parent(path)] -= 1
     return updates
