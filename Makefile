@@ -44,6 +44,7 @@ test-all: lint lint-web test test-slow chaos ## Run everything that CI runs.
 # Long-running tests that are not part of CI. See chaos_tests/README.md.
 campaign.fuzz = $(BIN)/python -m chaos_tests.fuzz
 campaign.simulation = $(BIN)/python -m chaos_tests.simulation
+campaign.sync = $(BIN)/python -m chaos_tests.sync_simulation
 campaign.hostile = $(BIN)/python -m chaos_tests.hostile
 campaign.nightly = $(BIN)/python -m chaos_tests.run canary && $(BIN)/python -m chaos_tests.run nightly
 campaign.soak = $(BIN)/python -m chaos_tests.run long --seconds 3600

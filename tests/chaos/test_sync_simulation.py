@@ -1,0 +1,88 @@
+"""A short run of the sync simulation, and a check that it finds planted bugs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from chaos_tests.sync_simulation.trackers import Trackers
+from chaos_tests.sync_simulation.world import ViolationError, World
+from peer.storage import plan
+from peer.storage.index import Row, Signature
+from peer.sync import merge, planner
+from peer.sync.situation import Confirm
+
+SEEDS = 250
+MAKE_PLAN, APPLY_CHANGES = plan.make_plan, merge.apply_changes
+
+
+def test_devices_converge_and_lose_no_edit() -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(SEEDS):
+        world = World(seed)
+        world.run()
+        counts += world.counts
+    exercised = {
+        "Publish",
+        "Resend",
+        "Confirm",
+        "Rebase",
+        "RunHook",
+        "conflicts",
+        "crashes",
+        "lost responses",
+    }
+    assert exercised <= counts.keys()
+
+
+def test_a_seed_always_gives_the_same_run() -> None:
+    first, second = World(7), World(7)
+    first.run()
+    second.run()
+    assert first.trackers.history == second.trackers.history
+
+
+def plan_without_conflict_copies(*arguments: Any, **options: Any) -> plan.Plan:
+    made = MAKE_PLAN(*arguments, **options)
+    return replace(made, puts=[replace(step, is_conflict=False) for step in made.puts])
+
+
+def plan_that_deletes_edits(wanted: Any, rows: Any, look: Any, *arguments: Any, **options: Any) -> plan.Plan:
+    made = MAKE_PLAN(wanted, rows, look, *arguments, **options)
+    edits = [plan.Step(path, None, found) for path in made.forgotten if (found := look(path, None))]
+    return replace(made, drops=[*edits, *made.drops])
+
+
+def apply_changes_without_a_base(head: merge.Tree, _: Any, changes: Any) -> Any:
+    rows = {path: Row(item.content, Signature(1, 1, 1), item.executable) for path, item in head.items()}
+    return APPLY_CHANGES(head, rows, changes)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug"),
+    [
+        pytest.param(Trackers, "is_head", lambda *_: True, id="no compare-and-set"),
+        pytest.param(
+            plan, "make_plan", plan_without_conflict_copies, id="a conflict overwrites the local file"
+        ),
+        pytest.param(plan, "make_plan", plan_that_deletes_edits, id="a deletion beats an edit"),
+        pytest.param(merge, "apply_changes", apply_changes_without_a_base, id="no base per path"),
+        pytest.param(
+            planner, "_settle", lambda *_: Confirm(None), id="a lost response counts as a rejection"
+        ),
+        pytest.param(planner, "descends_from", lambda *_: True, id="a restore goes unnoticed"),
+        pytest.param(
+            planner, "_compare", lambda _: planner.UP_TO_DATE, id="the status ignores local changes"
+        ),
+    ],
+)
+def test_a_planted_bug_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, bug: object
+) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(ViolationError):
+        for seed in range(SEEDS):
+            World(seed).run()
