@@ -107,7 +107,7 @@ class Client(RpcNamespace):
         message: str = "",
         exclude: Sequence[str] = (),
         allow_secrets: Sequence[str] | None = None,
-        watch: bool | None = None,
+        allow_mass_deletion: bool = False,
         dereference: bool | None = None,
         creates_group: bool = True,
         wait: bool = False,
@@ -120,10 +120,10 @@ class Client(RpcNamespace):
         is rejected (`secrets`), unless patterns of `allow_secrets` match them all. Each detail of that error has the
         form `PATTERN: REASON`. A single file is checked only if `allow_secrets` is not None.
 
-        With `watch`, the daemon publishes the folder again after each change. With `replace`, the content becomes a
-        new version of an existing share, and an option that is None keeps its saved value. `message` is one line for
-        the history. A working copy that lacks another member's newer version is rejected (`stale-copy`), unless
-        `force` is set.
+        With `replace`, the content becomes a new version of an existing share, and an option that is None keeps its
+        saved value. `message` is one line for the history. A working copy that lacks a newer version is rejected
+        (`stale-copy`), unless `force` is set. A folder that has lost most of its files or bytes is rejected
+        (`mass-deletion`), unless `allow_mass_deletion` is set.
 
         A symbolic link that points outside the folder is rejected, unless `dereference` is set to share its target.
 

@@ -36,7 +36,7 @@ async def run_in_foreground(
             await asyncio.sleep(RETRY_SECONDS)
 
     # Ctrl-C cancels this task, and is the normal way to stop. The logger is that of the synced folders.
-    with suppress(asyncio.CancelledError), showing_log("trimaran.peer.follow", on_note):
+    with suppress(asyncio.CancelledError), showing_log("trimaran.peer.sync", on_note):
         async with running_daemon(options, is_on_demand=False) as daemon:
             daemon.on_note = on_note
             await begin_with_retries()

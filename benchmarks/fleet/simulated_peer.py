@@ -28,7 +28,6 @@ from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.download.peer_discovery import PeerDiscovery
 from peer.errors import is_rejection
-from peer.follow.reporter import FileStanding, Findings, Reporter
 from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
@@ -36,6 +35,7 @@ from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
+from peer.sync.reporter import Findings, Reporter, ShareStatus
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.events import TrackerEvents
 from state_machine.schema.names import ANY_KEY
@@ -112,7 +112,7 @@ class SimulatedPeer:
         self._account = AccountSession(settings, home)
         self._turn = turn
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._files: dict[str, FileStanding] = {}  # By share name.
+        self._files: dict[str, ShareStatus] = {}  # By share name.
         self._revision = 0  # The revision at which the group had these files.
         self._reporter: Reporter | None = None  # None until the peer syncs the group.
         self._download_seconds_max = 0.0
@@ -211,7 +211,7 @@ class SimulatedPeer:
             await retry_until_available(self._agent.announcer.flush)
         await asyncio.sleep(random.uniform(0, self._download_seconds_max))
         async with self._turn:
-            self._files[file.name] = FileStanding(file.shared_at, file.version, "done")
+            self._files[file.name] = ShareStatus(file.shared_at, file.version, "done")
             self._report()
             await self.offer([key])
 
@@ -239,13 +239,13 @@ class SimulatedPeer:
         if self._reporter is not None:
             for file in files:
                 if file.name not in self._files or self._files[file.name].version != file.version:
-                    self._files[file.name] = FileStanding(file.shared_at, file.version, "fetching")
+                    self._files[file.name] = ShareStatus(file.shared_at, file.version, "fetching")
                     self._run_in_background(self._download(file))
         self._report()
 
     def trackers_reachable(self) -> None:
         if self._reporter is not None:
-            self._reporter.doubt()
+            self._reporter.repeat()
 
     def permissions_changed(self) -> None:
         if self.revoked_at == math.inf and len(self._authorizer.revocations):

@@ -1,6 +1,5 @@
-"""Downloads: bringing a copy on this machine to a version of the group.
+"""Downloads and range reads: fetching the files of a version from other peers.
 
-`get`, selections, `--replace` and `follow` all take this way: `manager` takes the command and gets the manifest, `runner`
-plans the update, collects the new files and puts them in place, and `driver` sends the requests to other peers.
-`download.py` has the state of one download, and `room.py` decides whether it fits.
+A `Download` brings files into a staging folder, and its caller, which is sync or a replica, moves them into place.
+`queue` decides which downloads run, `space` whether they fit, and `driver` sends the requests for pieces.
 """

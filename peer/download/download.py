@@ -1,269 +1,337 @@
-"""One unfinished download: the update of a copy, its staging folder, and its state.
+"""One download: fetches the manifest and some files of a version into a staging folder.
 
-    queued → verifying → downloading → complete
-       ↑         └──────────┴────────→ waiting, paused, failed
-       └───────────────────────────────────┘
-
-*Verifying* is all work on this machine: reading what is there, and copying what this peer has. A *run* is the time from
-`start` until the download is complete, has failed, or was stopped. The manager calls `start`, `stop` and `cancel`; a lock
-makes them wait for each other. The runner (`runner.py`) performs a run, and calls `fail` or `complete` at its end.
+A download knows nothing of working copies or replicas. Its caller decides which files are needed, and moves them out
+of the staging folder.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+import os
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final, TypeVar
 
+import msgspec
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.bitfield import PieceSet, without
+from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
+from peer.download.activity import Activity
+from peer.download.context import DownloadContext
 from peer.download.driver import Contribution, DownloadDriver
-from peer.download.drivers import DriverContext, Drivers
-from peer.home.records import Copy, Mode, Update
+from peer.download.space import require_disk_space, require_space_for_lists
+from peer.errors import banned_error, translate_tracker_error
+from peer.home.records import GroupKey
 from peer.manifest import Manifest
-from peer.sharing.fetcher import Responders
-from peer.sharing.group_changes import GroupChanges
-from peer.storage.atomic import remove_tree
-from peer.storage.index import TrashRow
+from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
+from peer.storage.index import ContentLocation
 from peer.storage.staging import Staging
-from peer.storage.trash import Trash
-from peer.storage.update import recover
-from trimaran.errors import TrimaranError
-from trimaran.reports import State
+from peer.strategy.events import WaitReason
+from trimaran.errors import UnfinishedError
+from trimaran.reports import DownloadSource, Progress, State
 
 T = TypeVar("T")
-log = logging.getLogger("trimaran.peer.download")
+OnRead = Callable[[int], None]
+
+MANIFEST_SECONDS_MAX: Final = (
+    3.0  # How long an automatic download asks for a manifest before others get a turn.
+)
+_WAIT_CODES: Final = {
+    WaitReason.NO_PEERS: "no-peers",
+    WaitReason.NO_PEERS_NO_TRACKER: "no-peers",
+    WaitReason.PIECES_MISSING: "missing-pieces",
+    WaitReason.BUSY: "busy",
+    WaitReason.REJECTED: "token-rejected",
+    WaitReason.TOKEN_EXPIRED: "token-expired",
+}
 
 
-class DownloadContext(DriverContext, Protocol):
-    """The parts of the running peer that downloads use. `Engine` implements it."""
+class _StoppedError(Exception):
+    """Ends the work in a thread whose caller was cancelled."""
 
-    trash: Trash
-    changes: GroupChanges
-    drivers: Drivers
 
-    def serving_report(self) -> str: ...
+async def read_in_thread(
+    context: DownloadContext, work: Callable[[OnRead], T], on_read: OnRead = lambda _: None
+) -> T:
+    """Run blocking work that reports the bytes it reads. If the caller is cancelled, it ends at its next report."""
+    is_stopped = threading.Event()
+
+    def report(size_bytes: int) -> None:
+        if is_stopped.is_set():
+            raise _StoppedError
+        on_read(size_bytes)
+
+    running = asyncio.get_running_loop().run_in_executor(context.file_threads, work, report)
+    return await finish_even_if_cancelled(running, is_stopped.set)
 
 
 class Download:
-    """`run` performs a run (`DownloadRunner.run`). `on_end` is called when the download is complete or cancelled."""
+    """Create one with `Downloads.open`. For the event loop only.
+
+    `account` is "sync" or "replica" for an automatic download, which is subject to quotas and gives up without
+    peers. It is empty for a download that a command requested.
+    """
 
     def __init__(
         self,
         context: DownloadContext,
-        copy: Copy,
-        update: Update,
-        run: Callable[[Download], Coroutine[Any, Any, None]],
-        on_end: Callable[[Download], None],
+        group: GroupKey,
+        version: t.FileView,
+        staging_path: Path,
+        account: str,
+        quota_bytes: int,
     ) -> None:
         self._context = context
-        self._run = run
-        self._on_end = on_end
-        self.copy = copy
-        self.update = update  # has the state and its reason; it is the copy's until the download has ended
-        self.reason_code = ""  # of `update.reason`; see `Progress.reason_code`
-        self.manifest: Manifest | None = None  # None: the run loads it
-        self.answered = Responders()  # the peers that have just sent it
-        self.staging: Staging | None = None  # while it is open
-        self.driver: DownloadDriver | None = None  # while it fetches
-        self.size_bytes = update.version.size_bytes  # of the selected files
-        self.done_bytes = update.done_bytes  # while no driver runs
-        self.read_bytes = 0  # on this machine, in the state `VERIFYING`
-        self.sources: dict[str, Contribution] = {}  # of the last run, by peer id
-        self.trashed: list[TrashRow] = []
-        self.unsafe_paths: list[str] = []  # see `DownloadResult`
-        self.is_own_copy = False  # a file was there before with the right content, and is not offered
-        self.outdated_files = 0  # outside the selection
-        self.may_place_some = False  # the complete files need not wait for those that no peer has
-        self.down_bytes_per_second = 0
-        self.waiting_commands = 0
-        self.is_held = False  # it has no slot, and so makes no requests
-        self.is_behind_other = False  # it waits for another download of its version
-        self.error: TrimaranError | None = None  # why the last run ended; the waiting commands raise it
-        self.is_ended = False  # complete or cancelled: no command changes it any more
-        self._task: asyncio.Task[None] | None = None
-        self._lock = asyncio.Lock()  # locked by the command that changes the state
+        self.group = group
+        self.version = version
+        self.staging_path = staging_path
+        self.account = account
+        self._quota_bytes = quota_bytes
+        self.activity = Activity(context.timings.stall_seconds)
+        self.manifest: Manifest | None = None
+        self.staging: Staging | None = None
+        self.driver: DownloadDriver | None = None  # Set while pieces are being fetched.
+        self.sources: dict[str, Contribution] = {}  # By peer id.
+        self.size_bytes = version.size_bytes  # The caller lowers this if it wants only some files.
+        self.done_bytes = 0  # Valid while no driver runs.
+        self.bytes_per_second_max = 0
+        # Local files that are not served, but whose chunks the caller allows this download to reuse.
+        self.reusable: Mapping[bytes, list[ContentLocation]] = {}
+        self.has_begun = False  # Whether peers have been asked for pieces.
+        self.is_behind_other = False  # Whether it waits for another download of the same manifest.
+        self._responders = Responders()
+        self._is_held = False
+        self._has_met_gap = False  # Whether some piece was unavailable.
+        self.set_state(State.QUEUED)
 
     @property
-    def state(self) -> State:
-        return self.update.state
+    def is_stalled(self) -> bool:
+        return self._state is not State.QUEUED and self.activity.is_stalled
 
-    @property
-    def is_running(self) -> bool:
-        return self._task is not None and not self._task.done()
+    def set_state(self, state: State, reason: str = "", code: str = "") -> None:
+        self._state, self._reason, self._code, self._read_bytes = state, reason, code, 0
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether the download does not run, and no command is changing that."""
-        return not self.is_running and not self._lock.locked()
+    def set_held(self, is_held: bool) -> None:
+        """Stop or resume requesting pieces. The connections stay open."""
+        self._is_held = is_held
+        if self.driver is not None:
+            self._context.drivers.hold(self.driver, is_held=is_held)
 
-    def set_state(self, state: State, reason: str = "", reason_code: str = "") -> None:
-        self.update.state, self.update.reason, self.reason_code = state, reason, reason_code
+    def progress(self) -> Progress:
+        driver, state, reason, code = self.driver, self._state, self._reason, self._code
+        done_bytes = self.done_bytes
+        if driver is not None and self.staging is not None:
+            done_bytes = self.size_bytes - self.staging.missing_bytes
+            if driver.is_held and driver.has_source:
+                state = State.QUEUED
+            elif driver.waiting is not None:
+                state, code, reason = State.WAITING, _WAIT_CODES[driver.waiting], driver.wait_message
+                if code == "no-peers" and driver.swarm.banned and not driver.scheduler.has_listed_peers:
+                    code = "wrong-pieces"
+        elif self._read_bytes:
+            done_bytes, reason = max(done_bytes, self._read_bytes), "checking existing files"
+        done_bytes, rate = min(done_bytes, self.size_bytes), driver.bytes_per_second() if driver else 0.0
+        largest_first = sorted(self.sources.items(), key=lambda item: (-item[1].bytes, item[0]))
+        return Progress(
+            group=self.group.name,
+            name=self.version.name,
+            state=state,
+            done_bytes=done_bytes,
+            size_bytes=self.size_bytes,
+            rate_bytes_per_second=rate,
+            seconds_left=(self.size_bytes - done_bytes) / rate if rate > 0 else None,
+            peers=len(driver.scheduler.connected_peers) if driver else 0,
+            sources=[
+                DownloadSource(peer_id=peer_id, **msgspec.structs.asdict(source))
+                for peer_id, source in largest_first
+                if source.pieces
+            ],
+            reason_code=code,
+            message=reason,
+            arriving_bytes=sum(request.received_bytes for request in driver.scheduler.requests)
+            if driver
+            else 0,
+        )
 
-    async def save(self) -> None:
-        """Write the update to the home. Only logs a full disk."""
-        self.update.done_bytes = self.done_bytes
-        await self._context.catalog.save_if_possible(self.copy)
+    async def check_files(self, work: Callable[[OnRead], T]) -> T:
+        """Run blocking work that reads local files, and show it as the download's progress."""
 
-    # --- commands -------------------------------------------------------------------------------
+        def count(size_bytes: int) -> None:
+            self._read_bytes += size_bytes
 
-    async def start(self, update: Update | None = None, manifest: Manifest | None = None) -> None:
-        """Start a run, unless the download runs already. With another `update`, go on with that, and with all that was
-        fetched."""
+        self.set_state(State.VERIFYING)
+        return await read_in_thread(self._context, work, count)
 
-        async def start() -> None:
-            if update is not None and update is not self.update:
-                await self._end_run()
-                if self.is_ended:
-                    return
-                before = self.update
-                update.staging, update.file_system, update.is_begun = (
-                    before.staging,
-                    before.file_system,
-                    before.is_begun,
-                )
-                self.update = self.copy.update = update
-                self.size_bytes = update.version.size_bytes
-            if not self.is_ended and not self.is_running:
-                self.manifest, self.error, self.sources = manifest, None, {}
-                self.set_state(State.QUEUED)
-                self._task = asyncio.create_task(self._run(self))
-
-        await self._exclusively(start())
-
-    async def stop(self, state: State, reason: str = "", error: TrimaranError | None = None) -> None:
-        """End the run and save `state`. Does nothing if the download is complete first. Commands that wait for the download
-        raise `error`, or one made from `state` and `reason`."""
-        await self._exclusively(self._stop(state, reason, error))
-
-    async def _stop(self, state: State, reason: str = "", error: TrimaranError | None = None) -> None:
-        await self._end_run()
-        if not self.is_ended:
-            await self.close_staging()
-            self.manifest, self.error = None, error or self.error
-            self.set_state(state, reason, error.code if error else "")
-            await self.save()
-
-    async def _end_run(self) -> None:
-        if self._task is not None and not self._task.done():
-            self._task.cancel()
-            await asyncio.wait({self._task})
-
-    async def restart(self) -> None:
-        """End the run, and begin one that hashes what was fetched."""
-
-        async def restart() -> None:
-            await self._stop(State.QUEUED)
-            if not self.is_ended:
-                self._task = asyncio.create_task(self._run(self))
-
-        await self._exclusively(restart())
-
-    async def pause_if_unwanted(self) -> None:
-        """Pause after a `get` was interrupted, unless another `get` waits for the download."""
-
-        async def pause() -> None:
-            if not self.waiting_commands:
-                await self._stop(State.PAUSED, "interrupted")
-                if not self.is_ended and not self.update.staging:  # it has only read
-                    await self._discard()
-
-        await self._exclusively(pause())
-
-    async def cancel(self) -> None:
-        """Stop, and delete what was fetched. Does nothing if the download is complete first. Raises OSError."""
-
-        async def cancel() -> None:
-            await self._stop(State.PAUSED)
-            if not self.is_ended:
-                self.error = errors.cancelled(self.copy)
-                await self._discard()
-
-        await self._exclusively(cancel())
-
-    async def _exclusively(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do `work` while no other command changes the state, and finish it even if the caller is cancelled. Otherwise a
-        folder could be closed while threads write to it, and their descriptor could belong to another one by then."""
-
-        async def locked() -> T:
-            try:
-                async with self._lock:
-                    return await work
-            finally:
-                work.close()
-
-        return await asyncio.shield(self._context.run_in_background(locked()))
-
-    async def wait(self, seconds: float) -> None:
-        """Wait for the end of the run, at most for `seconds`, or for that of the command that is changing it."""
-        if self._task is not None and not self._task.done():
-            await asyncio.wait({self._task}, timeout=seconds)
-        else:
-            async with self._lock:
-                pass
-
-    # --- the end of a run -----------------------------------------------------------------------
-
-    async def fail(self, error: TrimaranError) -> None:
-        await self.close_staging()
-        self.manifest, self.error = None, error.with_traceback(None)  # whose frames have the plan
-        self.set_state(State.FAILED, error.message)
-        if self.update.is_begun:
-            await self.save()
-            return
+    async def fetch_manifest(self) -> Manifest:
+        """Fetch and save the manifest, and hold the version. Raises `TrimaranError` and `OSError`."""
+        context, version = self._context, self.version
+        self.set_state(State.VERIFYING)
         try:
-            await self._discard()
-        except OSError as full:
-            log.warning("not saved: %s: %s", errors.name_of(self.copy), full.strerror)
+            manifest = await context.downloads.checked_manifest(
+                self._fetcher(MANIFEST_SECONDS_MAX), version, saves=not self.account
+            )
+        except UnfinishedError as error:
+            raise errors.stalled(self._code or error.code, self._reason or NO_PEER_ONLINE) from error
+        # Local files may belong to a withdrawn version, and must not be reused before the trackers were asked.
+        await context.offers.settled(self.group)
+        if self.account:
+            await context.downloads.manifest_quota.store(
+                self.group, self.account, manifest, version.shared_by, self._quota_bytes
+            )
+        self.manifest = manifest
+        await context.offers.hold(self.group, version, manifest)
+        return manifest
 
-    async def complete(self) -> None:
-        """Raises OSError."""
-        await self._discard()
-        self.done_bytes = self.size_bytes
-        self.set_state(State.COMPLETE)
+    async def fetch_files(self, numbers: Sequence[int]) -> bool:
+        """Bring the files with these indexes in the manifest into the staging folder, each named by its hash.
 
-    async def _discard(self) -> None:
-        """Delete the staging folder, and then the update: on a full disk, the database has no room before."""
-        context, copy = self._context, self.copy
-        await self.close_staging(syncs=False)
+        Returns False if no peer has the rest of them, and some are complete. The caller can then move those away,
+        and call again. Staged files that `numbers` does not name are deleted. Raises `TrimaranError` and `OSError`.
+        """
+        context, manifest = self._context, self.manifest
+        assert manifest is not None, "call fetch_manifest first"
+        files = [manifest.files[number] for number in numbers]
+        staging = self.staging = await context.downloads.open_staging(self.staging_path, self.group)
+        total_bytes = sum(file.size_bytes for file in files)
+        duplicate_bytes = total_bytes - sum({file.file_hash: file.size_bytes for file in files}.values())
 
-        def remove() -> bool:
-            if copy.folder.is_dir():
-                recover(copy, context.store)
-            if self.update.staging:
-                remove_tree(copy.folder / self.update.staging)
-            return copy.version is not None or copy.kept is not None or context.store.index.has_rows(copy)
+        def require_space(needed_bytes: int) -> None:
+            require_disk_space(
+                context, self.group, self.staging_path.parent, needed_bytes, bool(self.account)
+            )
 
-        async with context.catalog.lock(copy.id):
-            has_files = await asyncio.to_thread(remove)
-        context.store.stagings.pop(str(copy.folder / self.update.staging), None)
-        copy.update = None
+        def prepare(on_read: OnRead) -> None:
+            staging.want(manifest, numbers, on_read)
+            require_space(staging.bytes_to_reserve() + duplicate_bytes)
+            staging.reserve()
+            staging.reuse(on_read, self.reusable)
+
+        large = [file for file in files if file.size_bytes > SMALL_BYTES_MAX]
+        if self.account and large:  # A member could otherwise send chunk lists without end.
+            await asyncio.to_thread(require_space_for_lists, context, large)
+            if not await asyncio.to_thread(os.listdir, self.staging_path):
+                await asyncio.to_thread(require_space, total_bytes)
+        context.store.pinned_lists[id(self)] = frozenset(file.file_hash for file in large)
         try:
-            await (context.catalog.save(copy) if has_files else context.catalog.delete(copy))
-        except OSError:
-            copy.update = self.update
-            raise
-        self.is_ended = True
-        self._on_end(self)
-        if (
-            self.update.mode is not Mode.HISTORY
-        ):  # that takes nothing from other versions, of which there may be many
-            context.run_in_background(context.catalog.refresh(copy.group, copy.name, but=self._offered))
+            await self._fetcher(context.timings.give_up_seconds).lists(manifest, numbers, is_pinned=True)
+            while True:
+                await self.check_files(prepare)
+                self.done_bytes = self.size_bytes - staging.missing_bytes
+                if not staging.missing_bytes:
+                    return True
+                self.has_begun = True
+                is_complete = await self._fetch_in_turn(staging)
+                if is_complete is not None and not staging.is_suspect:
+                    return is_complete
+        except ChunkListError as error:
+            raise errors.bad_manifest(self.version, error) from error
 
-    @property
-    def _offered(self) -> str:
-        """The version that the runner has just offered, if the download is complete."""
-        return self.update.version.manifest_id if self.copy.version is self.update.version else ""
+    def _fetcher(self, patience_seconds: float) -> Fetcher:
+        request = FetchRequest(
+            self.group,
+            self.version.name,
+            self.version.manifest_id,
+            lambda code, reason: self.set_state(State.WAITING, reason, code),
+            patience_seconds if self.account else None,
+        )
+        return Fetcher(self._context, request, self._responders)
 
-    async def close_staging(self, *, syncs: bool = True) -> None:
-        """The next run opens the folder again, and finds what is right on the disk."""
-        if (staging := self.staging) is None:
-            return
-        self.staging = None
+    async def _fetch_in_turn(self, staging: Staging) -> bool | None:
+        """Fetch pieces, unless another download fetches the same manifest. Return None to prepare again."""
+        context, key = self._context, (self.group, self.version.manifest_id)
+        turn = context.lock(("fetching", key))
+        if not turn.locked():
+            async with turn:
+                return await self._fetch(staging)
+        self.set_state(State.WAITING, "waiting for another download of this version", "queued")
+        for driver in context.drivers:
+            if driver.swarm.key == key:  # This share's name may lead to peers that the other download lacks.
+                context.peer_discovery.find(driver)
+        self.is_behind_other = True
         try:
-            if syncs:
-                await asyncio.to_thread(staging.sync)
-        except OSError as error:
-            log.warning("flushing %s to disk failed: %s", staging.path, error.strerror)
+            async with turn:
+                return None
         finally:
-            staging.close()
+            self.is_behind_other = False
+
+    async def _fetch(self, staging: Staging) -> bool | None:
+        context, manifest = self._context, staging.manifest
+
+        def find_pieces() -> tuple[tuple[PieceSet, PieceSet], PieceSet]:
+            missing = staging.missing_pieces()
+            # Others are not invited to ask for a piece that is on its way, unless it may never arrive.
+            have = without(
+                context.store.holding(self.group, manifest, staged=staging.needed_hashes)[0], missing[0]
+            )
+            if self._has_met_gap:
+                have |= context.store.holding(self.group, manifest)[0]
+            return missing, have
+
+        missing, have = await asyncio.to_thread(find_pieces)
+        async with context.offers.fetching(self.group, manifest, have) as swarm:
+
+            def on_piece(index: int, is_complete: bool) -> None:
+                swarm.add_pieces(is_complete << index)
+
+            self.set_state(State.DOWNLOADING)
+            responders, self._responders = self._responders, Responders()
+            driver = self.driver = context.drivers.start(
+                swarm, staging, missing, self.sources, responders, on_piece
+            )
+            try:
+                driver.own_limiter.set_rate(self.bytes_per_second_max, asyncio.get_running_loop().time())
+                self.set_held(self._is_held)
+                context.drivers.update_budgets()
+                is_complete = await self._wait_for_driver(driver, staging)
+                if is_complete:
+                    context.offers.keep_pieces(swarm)
+                return is_complete
+            finally:
+                try:
+                    await context.drivers.stop(driver)
+                finally:
+                    self.driver, self.done_bytes = None, self.size_bytes - staging.missing_bytes
+
+    async def _wait_for_driver(self, driver: DownloadDriver, staging: Staging) -> bool | None:
+        context = self._context
+        checked_at_bytes = -1
+        while True:
+            received_bytes = driver.received_bytes
+            await asyncio.wait({driver.done}, timeout=context.timings.unavailable_seconds)
+            if driver.done.done():
+                driver.done.result()
+                return True
+            if driver.received_bytes != received_bytes or driver.waiting is None:
+                continue
+            self._raise_if_hopeless(driver)
+            if driver.waiting is not WaitReason.PIECES_MISSING:
+                continue
+            key = self.group, self.version.manifest_id
+            others = context.downloads.active
+            if any(
+                other.is_behind_other and (other.group, other.version.manifest_id) == key for other in others
+            ):
+                return None  # The other download may want files that are available.
+            if checked_at_bytes != received_bytes:
+                checked_at_bytes = received_bytes
+                driver.unfinished = await asyncio.to_thread(staging.unfinished_paths)
+                # A `get` leaves its target alone until it has everything, unless a source has changed for good.
+                if (self.account or driver.has_met_changed_file) and any(
+                    map(staging.has, staging.needed_hashes)
+                ):
+                    self._has_met_gap = True
+                    return False
+
+    def _raise_if_hopeless(self, driver: DownloadDriver) -> None:
+        context = self._context
+        if context.authorizer.is_banned(self.group.name, context.peer_id):
+            raise banned_error(self.group.name, context.peer_id)
+        if context.agent.credentials.session_error is not None:
+            raise translate_tracker_error(context.agent.credentials.session_error)
+        if self.account and self.activity.idle_seconds > context.timings.give_up_seconds:
+            progress = self.progress()
+            raise errors.stalled(progress.reason_code, driver.wait_message)

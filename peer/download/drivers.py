@@ -10,7 +10,7 @@ from peer.bitfield import PieceSet
 from peer.download.driver import Contribution, DownloadDriver, Sink
 from peer.download.peer_discovery import PeerDiscovery
 from peer.settings import PeerSettings
-from peer.sharing.catalog import SharingContext
+from peer.sharing.context import SharingContext
 from peer.sharing.fetcher import Responders
 from peer.strategy import events as ev
 from peer.strategy.bandwidth import RateLimiter

@@ -1,6 +1,6 @@
 """The quota for the manifests that automatic downloads store in the home.
 
-A share with almost no content can have a manifest of many megabytes, so the quota of a followed or kept folder does not
+A share with almost no content can have a manifest of many megabytes, so the quota of a synced folder or a replica does not
 limit manifests. Each publisher in a group has a separate allowance, so one member cannot use up that of another. A
 manifest is charged until it is deleted from the home, even if its download has failed.
 """
@@ -13,9 +13,9 @@ import time
 from typing import Final
 
 from peer.download import errors
-from peer.download.download import DownloadContext
-from peer.home.records import Copy
+from peer.home.records import GroupKey
 from peer.manifest import Manifest
+from peer.sharing.context import SharingContext
 from peer.storage.index import disk_bytes
 
 # A publisher's allowance is as large as the folder's quota, and at least the minimum.
@@ -27,22 +27,24 @@ RECLAIM_SECONDS: Final = 30.0  # Reclaiming reads all records, so a publisher ca
 class ManifestQuota:
     """For the event loop only."""
 
-    def __init__(self, context: DownloadContext) -> None:
+    def __init__(self, context: SharingContext) -> None:
         self._context = context
         self._reclaimed_at: dict[str, float] = {}  # by account
 
-    async def store(self, copy: Copy, manifest: Manifest, publisher: str, quota_bytes: int) -> None:
+    async def store(
+        self, group: GroupKey, purpose: str, manifest: Manifest, publisher: str, quota_bytes: int
+    ) -> None:
         """Save a manifest in the home and charge its publisher. `quota_bytes` is the folder's quota; 0 is unlimited.
 
         Raises NoSpaceError with the code `over-quota` if the manifest does not fit, and OSError if the disk is full.
         """
-        # A replica stores the whole history, which must not count against a followed folder of the same group.
-        account = f"{copy.group}/{'sync' if copy.kept is None else 'replica'}/{publisher}"
+        # A replica stores the whole history, which must not count against a synced folder of the same group.
+        account = f"{group}/{purpose}/{publisher}"
         quota_bytes = max(quota_bytes or QUOTA_BYTES_DEFAULT, QUOTA_BYTES_MIN)
-        async with self._context.catalog.lock(("manifest quota", account)):
+        async with self._context.lock(("manifest quota", account)):
             if await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 return
-            await self._reclaim(copy, account)
+            await self._reclaim(group, purpose, account)
             if not await asyncio.to_thread(self._store_if_it_fits, account, manifest, quota_bytes):
                 raise errors.manifest_quota_exceeded(publisher, quota_bytes)
 
@@ -60,13 +62,15 @@ class ManifestQuota:
         store.index.charge_manifest(account, manifest.id, size_bytes)
         return True
 
-    async def _reclaim(self, copy: Copy, account: str) -> None:
-        """Delete unused manifests. A follower first stops offering the publisher's old versions."""
+    async def _reclaim(self, group: GroupKey, purpose: str, account: str) -> None:
+        """Delete unused manifests. A synced folder first stops offering the publisher's old versions."""
         context = self._context
         if time.monotonic() < self._reclaimed_at.get(account, -math.inf) + RECLAIM_SECONDS:
             return
-        if copy.kept is None:
+        if purpose == "sync":
             charged = await asyncio.to_thread(context.store.index.charged_manifests, account)
-            await context.catalog.unlist_old_versions(copy.group, charged)
-        await context.source_watch.clean()
+            copies = await asyncio.to_thread(context.database.copies)
+            in_use = {copy.base.manifest_id for copy in copies if copy.base is not None}
+            await context.offers.drop_old_versions(group, charged, in_use)
+        await context.cleaner.clean()
         self._reclaimed_at[account] = time.monotonic()

@@ -117,9 +117,12 @@ class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
     # Set for a request that was queued without a tracker: the head that the user meant to replace, or 0 for none.
     seen_version_id: int | None = None
     size_bytes: int = 0  # Of a queued request.
-    error: ErrorDocument | None = (
-        None  # Why a queued request was rejected. It stays listed until it is replaced.
-    )
+    # Why a queued request was rejected. It stays listed until it is replaced.
+    error: ErrorDocument | None = None
+
+    @property
+    def is_queued(self) -> bool:
+        return self.seen_version_id is not None
 
 
 class PendingPublish(Struct, frozen=True, kw_only=True):
@@ -146,20 +149,17 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     path: str
     share_id: int = 0  # The trackers' `file_id`. 0 until the working copy is first published.
     era: int = 0  # The latest era in which the trackers listed the share.
-    is_removed: bool = (
-        False  # The share was deleted in that era, as opposed to lost in a restore of the trackers.
-    )
+    # The share was deleted in that era, as opposed to lost in a restore of the trackers.
+    is_removed: bool = False
     base: t.FileView | None = None  # The newest version that has been merged, completely or in part.
     is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
     selection: Selection = Selection()  # The part of `base` that was downloaded.
     issues: dict[str, PathIssue] = {}  # The paths that the last update skipped.
     is_source: bool = False  # The user shared the files from this path.
-    has_own_name: bool = (
-        False  # It was shared under another name, so it is not part of a synced group folder.
-    )
-    is_renamed_locally: bool = (
-        False  # The user renamed it in a two-way folder, and the share has yet to follow.
-    )
+    # It was shared under another name, so it is not part of a synced group folder.
+    has_own_name: bool = False
+    # The user renamed it in a two-way folder, and the share has yet to follow.
+    is_renamed_locally: bool = False
     is_pinned: bool = False  # The user asked for `base` by number, and wants no newer version here.
     is_paused: bool = False
     is_dismissed: bool = False  # The user cancelled its first automatic download.
@@ -186,7 +186,11 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     @property
     def output(self) -> Path:
         """The output path with which `get` updates this working copy."""
-        return Path(self.path) if self.has_own_name and self.top != self.name else self.folder
+        return (
+            Path(self.path)
+            if self.top != self.name and (self.has_own_name or self.is_source)
+            else self.folder
+        )
 
     @property
     def is_whole(self) -> bool:

@@ -25,7 +25,7 @@ from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
 from peer.storage.index import Listing, Reason, Signature, TrashRow, disk_bytes
 from peer.storage.store import NO_RESOURCES, Store, opened
-from peer.storage.trash import TRASH, Trash, location, make_trash, stored_name
+from peer.storage.trash import TRASH, Trash, location, make_trash, stored_path
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
 _OBJECT_NAME: Final = re.compile("[0-9a-f]{64}")
@@ -269,7 +269,7 @@ class ObjectStore:
         for file in files:
             with suppress(FileNotFoundError):
                 rows[file.source] = TrashRow(
-                    stored=stored_name(file.path),
+                    stored=stored_path(file.path, keeps_depth=False),
                     group_key=str(self._group),
                     share_id=share.id,
                     name=share.record.name,

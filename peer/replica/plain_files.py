@@ -14,12 +14,12 @@ from pathlib import Path
 
 from peer.home.records import Selection
 from peer.manifest import Manifest
-from peer.paths import PathError, check_name
+from peer.paths import PathError, check_name, covering_path
 from peer.replica.directory import PlainFiles
 from peer.replica.objects import READ_ONLY, ObjectStore, StoredShare, Trashed
 from peer.storage.atomic import PROCESS_UMASK, Tree
 from peer.storage.index import BLOCK_BYTES, FOLDER, Signature, is_file, link_target
-from peer.storage.plan import Selector, Wanted, covering_path, wanted_of
+from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths
 
 

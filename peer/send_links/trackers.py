@@ -138,6 +138,12 @@ class SendLinkTrackers:
     async def list_versions(self, group: str, name: str, *, file_id: int = 0) -> t.VersionsResponse:
         return t.VersionsResponse(versions=[(await self.show_file(group, name)).file])
 
+    async def rename_file(self, group: str, name: str, new_name: str) -> t.FileResponse:
+        raise NotImplementedError("the share of a send link is not in a synced folder")
+
+    async def list_removed(self, group: str) -> t.RemovedFilesResponse:
+        return t.RemovedFilesResponse(revision=0, files=[], era=0)
+
     async def show_group(self, group: str) -> t.GroupResponse:
         raise _api_problem(problems.NOT_FOUND, "A send link has no group.")
 

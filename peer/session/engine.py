@@ -1,7 +1,7 @@
 """The engine: the composition root of a running peer.
 
-`Engine` creates, starts and stops the components, and routes events between them. It implements four protocols.
-Sharing and downloads use it as their `SharingContext` and `DownloadContext`. Swarm connections and the tracker agent
+`Engine` creates, starts and stops the components, and routes events between them. Sharing, downloads and sync
+use it as their `SharingContext`, `DownloadContext` and `SyncContext`. Swarm connections and the tracker agent
 report to it through `ConnectionEvents` and `TrackerEvents`, which document the event methods.
 
 All components run in one event loop. Blocking work goes to two thread pools: `piece_threads` reads, hashes and writes
@@ -20,40 +20,36 @@ import asyncio
 import errno
 import os
 import socket
-from collections.abc import Callable, Collection, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from cluster.api import types as t
 from cluster.api.network.ports import free_port
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet
+from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
 from peer.download.drivers import Drivers
 from peer.download.glances import Glances
-from peer.download.manager import DownloadManager
 from peer.download.peer_discovery import PeerDiscovery
 from peer.download.readings import Readings
 from peer.errors import not_signed_in, sentence
-from peer.follow.follower import GroupFollower
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity
-from peer.home.records import ShareKey
+from peer.home.records import FolderConfig, GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
-from peer.replica.replica import Replica
 from peer.replica.replicas import Replicas
 from peer.router.port_mapping import PortMapping
 from peer.settings import PeerSettings
-from peer.sharing.catalog import Catalog
-from peer.sharing.folder_watch import FolderWatch
-from peer.sharing.group_changes import GroupChanges
-from peer.sharing.publisher import Publisher
+from peer.sharing.cleanup import Cleaner
+from peer.sharing.offers import Offers
 from peer.sharing.server import PieceServer
-from peer.sharing.source_watch import SourceWatch
-from peer.sharing.waiting_shares import WaitingShares
-from peer.storage.index import Index
+from peer.storage.index import Index, TrashRow
 from peer.storage.store import Store
 from peer.storage.trash import Trash
 from peer.strategy import events as ev
@@ -65,13 +61,23 @@ from peer.swarm.connection import SwarmConnection
 from peer.swarm.connections import SwarmConnections
 from peer.swarm.messages import PexPeer
 from peer.swarm.swarm import Swarm, Swarms
+from peer.sync.copies import WorkingCopies
+from peer.sync.folders import Folders
+from peer.sync.gets import Gets
+from peer.sync.hooks import Hooks
+from peer.sync.reconciler import Reconciler
+from peer.sync.reports import folder_report
+from peer.sync.rollout import Rollout
+from peer.sync.scanner import Scanner
+from peer.sync.shares import Shares
+from peer.sync.watcher import Watcher
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.local_addresses import LocalAddresses
 from peer.tracker.trackers import Trackers
 from trimaran.errors import Exit, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
-from trimaran.reports import Limits
+from trimaran.reports import Limits, SyncFolder
 
 T = TypeVar("T")
 
@@ -121,36 +127,8 @@ class Engine:
             addresses=lambda: self.agent.announcer.addresses,
             tls=tls,
         )
-        self.catalog = Catalog(self)
-        soon = asyncio.get_running_loop().call_soon_threadsafe
-        self.store = Store(
-            home, Index(database), self.catalog.copies, lambda *doubt: soon(self.catalog.doubt, *doubt)
-        )
-        self.trash = Trash(self.store, lambda rows: soon(self.catalog.left_trash, rows))
-        self.publisher = Publisher(self)
-        self.waiting_shares = WaitingShares(self, self.publisher)
-        self.readings: Readings = Readings(self)
-        self.source_watch = SourceWatch(self, self.trash, self.readings.cached_content)
-        self.folder_watch = FolderWatch(self, self.publisher)
-        self.changes = GroupChanges(
-            self, lambda *names: self.follower.file_renamed(*names), self.versions_unlisted
-        )
-        self.drivers = Drivers(self)
-        self.downloads = DownloadManager(self)
-        self.glances = Glances(self, self.downloads)
-        self.server = PieceServer(
-            peer_id=self.peer_id,
-            swarms=self.swarms,
-            authorizer=self.authorizer,
-            executor=self.piece_threads,
-            store=self.store,
-            compress=settings.compress,
-            manifest_file=home.manifest_file,
-            on_lack=self.catalog.lacks,
-            connect=self.connections.accept,
-        )
-        self.public_links = PublicLinks(self, settings.public_links)
-        self.public_link_server = PublicLinkServer(self, self.public_links, self.server.uploads)
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
             identity=identity,
@@ -161,10 +139,45 @@ class Engine:
             user=self.signed_in_as,
             timings=self.timings,
         )
-        self.follower: GroupFollower = GroupFollower(self, self.downloads)
-        self.agent.announcer.on_forgotten = self.follower.reporter.doubt
-        self.replicas = Replicas(self, self.downloads, self.publisher, self.changes.files_listed)
-        self.catalog.on_kept_changed = self._tell_replica
+        # Components hear of changes in a group view in the order of their creation. Offers must come first, so that
+        # withdrawn content is no longer served or reused when the others react.
+        self.offers = Offers(self)
+        self.copies = WorkingCopies(self)
+        soon = asyncio.get_running_loop().call_soon_threadsafe
+        self.store = Store(
+            home,
+            Index(database),
+            self.copies.records,
+            lambda copy_id, path: soon(self.scanner.suspect, copy_id, path),
+        )
+        self.trash = Trash(self.store, lambda rows: soon(self._trash_deleted, rows))
+        self.readings: Readings = Readings(self)
+        self.cleaner = Cleaner(self, self._content_in_use)
+        self.drivers = Drivers(self)
+        self.downloads = Downloads(self)
+        self.glances = Glances(self)
+        self.server = PieceServer(
+            peer_id=self.peer_id,
+            swarms=self.swarms,
+            authorizer=self.authorizer,
+            executor=self.piece_threads,
+            store=self.store,
+            compress=settings.compress,
+            manifest_file=home.manifest_file,
+            on_lack=self.offers.lacks,
+            connect=self.connections.accept,
+        )
+        self.public_links = PublicLinks(self, settings.public_links)
+        self.public_link_server = PublicLinkServer(self, self.public_links, self.server.uploads)
+        self.scanner: Scanner = Scanner(self, self.copies)
+        self.hooks = Hooks(self)
+        self.folders = Folders(self)
+        self.reconciler = Reconciler(self)
+        self.rollout = Rollout(self, self.reconciler)
+        self.gets = Gets(self)
+        self.shares = Shares(self)
+        self.agent.announcer.on_forgotten = self.rollout.reporter.repeat
+        self.replicas = Replicas(self)
         self.peer_discovery = PeerDiscovery(self.peer_id, self.client, self.agent, self.run_in_background)
         self.on_session_ended: Callable[[], None] = lambda: None
         self.on_join_requests: Callable[[], None] = lambda: None
@@ -172,7 +185,6 @@ class Engine:
         self.listen_address = ""
         self.port_mapping: PortMapping | None = None
         self._limits = Limits()
-        self._tasks: set[asyncio.Task[Any]] = set()
 
     # --- start and stop -------------------------------------------------------------------------
 
@@ -189,17 +201,18 @@ class Engine:
         await self._find_addresses(host, port)
         await self.connections.start()
         await asyncio.to_thread(self.store.cache.delete_folder)
-        await self.catalog.restore()
-        await self.source_watch.look()
-        await self.replicas.restore()
-        self.run_in_background(self.source_watch.run())
-        self.run_in_background(self.folder_watch.run())
+        await self.reconciler.load()
+        await self.replicas.load()
+        await self.offers.load()
+        await self.folders.load()
+        await self.scanner.scan_all()
+        self.run_in_background(self.scanner.run(self.folders.scan_top_levels))
+        self.run_in_background(Watcher(self, self.folders).run())
+        self.run_in_background(self.cleaner.run())
         self.run_in_background(self.readings.keep_tidying())
         self.run_in_background(self.public_links.keep_confirming())
-        # Restore downloads before the agent starts, so that they learn what was removed meanwhile.
-        self.downloads.restore()
         await self.agent.start()
-        await self.waiting_shares.start()
+        self.reconciler.start()
         if resume:
             await self.resume()
 
@@ -207,8 +220,8 @@ class Engine:
         """Continue unfinished downloads, synced groups, replicas and public links."""
         if not self._is_resumed:
             self._is_resumed = True
-            await self.downloads.resume_all()
-            self.follower.start()
+            self.reconciler.resume()
+            self.run_in_background(self.rollout.run())
             self.replicas.start()
             self.run_in_background(self.public_link_server.keep_open())
 
@@ -263,12 +276,10 @@ class Engine:
         return bound_host, bound_port
 
     async def stop(self) -> None:
-        self.catalog.stop()
+        self.gets.is_stopping = True
         await self.readings.stop()
-        await self.follower.stop()
+        await self.reconciler.stop()
         await self.replicas.stop()
-        await self.downloads.stop()
-        await self.changes.settled()
         await self.peer_discovery.finish_reports()
         for task in self._tasks:
             task.cancel()
@@ -279,7 +290,7 @@ class Engine:
         await self.peer_client.close()
         await self.server.stop()
         if self.store.fetched:  # A daemon that ran only for `cat` exits before its first periodic cleanup.
-            await self.source_watch.clean()
+            await self.cleaner.clean()
         if self.port_mapping is not None:
             await self.port_mapping.close()
         self.piece_threads.shutdown(wait=False, cancel_futures=True)
@@ -293,6 +304,28 @@ class Engine:
         return task
 
     # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
+
+    def lock(self, key: object) -> asyncio.Lock:
+        return self._locks.setdefault(key, asyncio.Lock())
+
+    def is_in_replica(self, path: Path) -> bool:
+        return self.replicas.contains(path)
+
+    def _content_in_use(self) -> tuple[set[str], set[bytes]]:
+        """Return the manifest ids and the file hashes that the cleaner must keep."""
+        manifest_ids, file_hashes = self.readings.cached_content()
+        manifest_ids |= {download.version.manifest_id for download in self.downloads.active}
+        return manifest_ids | self.offers.needed_manifests() | self.replicas.needed_manifests(), file_hashes
+
+    def _trash_deleted(self, rows: Sequence[TrashRow]) -> None:
+        for group_key, share_id in {(row.group_key, row.share_id) for row in rows}:
+            name, _, group_id = group_key.rpartition("/")
+            self.run_in_background(self.offers.refresh(GroupKey(name, int(group_id)), share_id))
+
+    async def folder_report(self, folder: FolderConfig) -> SyncFolder:
+        return await folder_report(
+            self, self.reconciler, folder, self.rollout.reporter.rejection(folder.group.name)
+        )
 
     def serving_report(self) -> str:
         """Describe whether other peers can download from this device, for the Network row of `status`."""
@@ -345,18 +378,15 @@ class Engine:
     # --- events of trackers (TrackerEvents) -----------------------------------------------------
 
     def peer_joined(self, group: str, manifest_id: str, peer: t.SwarmPeer) -> None:
-        self.follower.peer_joined(group, manifest_id, peer)
-        if peer.complete:
-            self.replicas.tell(group, lambda replica: replica.peer_has(manifest_id))
+        if peer.complete and peer.peer_id != self.peer_id:
+            self.reconciler.swarms_changed(group)
+            self.replicas.peer_completed(group, manifest_id)
         for driver in self._drivers(group, manifest_id):
             self.peer_discovery.add_peers(driver, [peer])
 
     def swarms_changed(self, group: str) -> None:
-        self.follower.swarms_changed(group)
-        self.replicas.tell(group, Replica.swarms_changed)
-        self._find_sources(group)
-
-    def _find_sources(self, group: str) -> None:
+        self.reconciler.swarms_changed(group)
+        self.replicas.swarms_changed(group)
         for driver in self._drivers(group):
             if not driver.has_source:
                 self.peer_discovery.find(driver, has_updates=True)
@@ -365,7 +395,6 @@ class Engine:
         self.readings.permissions_changed()
         self.server.recheck()
         self.connections.close_unauthorized()
-        self.downloads.permissions_changed()
         self.public_links.check()
 
     def session_ended(self) -> None:
@@ -380,8 +409,6 @@ class Engine:
 
     def token_renewed(self, group: str) -> None:
         self.readings.permissions_changed()
-        self.catalog.show_group(group)
-        self.downloads.stop_earlier_group(group)
         self.connections.push_token(group)
         for driver in self._drivers(group):
             driver.feed(ev.TokenRenewed())
@@ -390,55 +417,11 @@ class Engine:
         for driver in self._drivers(group):
             driver.feed(ev.TokenExpired())
 
-    def file_published(self, file: t.FileView) -> None:
-        self.changes.file_published(file)
-        self.downloads.stop_removed(file.group)
-        self.follower.file_published(file.group, file.name)
-        self._tell_replica(file.group, file.name)
-
-    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
-        self.readings.look_again(group)
-        self.changes.files_listed(group, listed)
-        self.changes.check_offers(group, listed)
-        self.downloads.stop_removed(group)
-        self.follower.files_listed(group, listed)
-        self._find_sources(group)  # Events may have been missed.
-        self.replicas_changed(group)
-
-    def file_removed(self, group: str, name: str) -> None:
-        self.readings.withdraw(group, name)
-        self.changes.file_removed(group, name)
-        self.downloads.stop_removed(group)
-        self.follower.file_removed(group, name)
-        self.replicas_changed(group)
-        self.public_links.check()
-
-    def file_renamed(self, file: t.FileView, old_name: str) -> None:
-        self.readings.rename(file.group, old_name, file.name)
-        self.changes.file_renamed(file, old_name)
-        self._tell_replica(file.group, file.name)
-        self.public_links.check()
-
-    def versions_unlisted(self, group: str, name: str, manifest_ids: Collection[str]) -> None:
-        self.readings.withdraw(group, name, manifest_ids)
-        self.changes.versions_unlisted(group, name, manifest_ids)
-        self._tell_replica(group, name)
-        for download in self.downloads.find(group, name):
-            if download.update.is_pinned and download.update.version.manifest_id in manifest_ids:
-                self.downloads.stop_where(group, download.__eq__, "this version was removed from the history")
-        self.public_links.check()
-
     def replicas_changed(self, group: str) -> None:
-        self.replicas.tell(group, Replica.look_at_all)
-
-    def _tell_replica(self, group: str, name: str) -> None:
-        self.replicas.tell(group, lambda replica: replica.look_at(name))
+        self.replicas.assignments_changed(group)
 
     def group_lost(self, group: str, reason: str) -> None:
-        self.agent.leave_group(group)
-        self.changes.group_lost(group, reason)
-        self.downloads.stop_where(group, lambda _: True, reason)
-        self.follower.group_lost(group, reason)
+        self.agent.leave_group(group, reason)
         self.permissions_changed()
 
     def group_deleted(self, group: str, group_id: int) -> None:
@@ -450,24 +433,23 @@ class Engine:
         This covers shares, downloads and synced folders. Complete files and replicas stay on disk. Raises `OSError`
         or `TrimaranError` if the disk is full.
         """
-        copies = [
-            copy
-            for copy in self.catalog.copies.values()
-            if copy.group.name == group and is_lost(copy.group.id) and copy.kept is None
+        folders = [
+            folder for folder in self.folders.all() if folder.group.name == group and is_lost(folder.group.id)
         ]
-        count = len(copies) + await self.follower.forget(group, is_lost)
-        for copy in copies:
-            if (download := self.downloads.unfinished.get(copy.id)) is not None:
-                await download.cancel()
-            await self.catalog.delete(copy)
+        copies = [
+            live for live in self.copies if live.copy.group.name == group and is_lost(live.copy.group.id)
+        ]
+        count = len(folders) + sum(live.is_saved for live in copies)
+        for folder in folders:
+            await self.folders.remove(folder)
+        for live in copies:
+            await self.gets.cancel_download(live)
+            async with self.copies.suspended(live):
+                await self.copies.forget(live)
         return count
 
-    def group_regained(self, group: str) -> None:
-        self.changes.group_regained(group)
-
     def share_rejected(self, key: ShareKey, reason: str) -> None:
-        self.readings.look_again(key.group, {key.name})
-        self.changes.share_rejected(key, reason)
+        self.offers.reject(key, reason)
 
     def relayed(self, opened: socket.socket, caller: str) -> None:
         self.server.serve_relayed(opened, caller)
@@ -480,6 +462,7 @@ class Engine:
             driver.feed(ev.TrackersUnreachable())
 
     def trackers_reachable(self) -> None:
+        self.reconciler.retry_waiting()
         for driver in self.drivers:
             driver.feed(ev.TrackersReachable())
 

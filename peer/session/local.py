@@ -19,18 +19,16 @@ from msgspec.structs import asdict, replace
 from cluster.api.types import AnnounceResponse
 from cluster.client.address_updates import TRACKERS_PATH
 from cluster.client.client import TrackerClient
-from peer.download.status import saved_rows
 from peer.errors import not_signed_in
-from peer.follow.follower import saved_reports
 from peer.home.account import Account
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity, SignIn, adopt_next_identity
 from peer.public_links.links import saved_public_links
-from peer.replica.replicas import saved_keep_reports
+from peer.replica.replicas import saved_replica_reports
 from peer.session.accounts import AccountSession
 from peer.session.engine import Engine
 from peer.settings import PeerSettings
-from peer.sharing.waiting_shares import waiting_rows
+from peer.sync import reports
 from peer.tracker.saved_permissions import clear_saved_permissions
 from peer.tracker.tracker_search import TrackerSearch
 from peer.tracker.trackers import Trackers
@@ -88,6 +86,8 @@ class LocalSession(AccountSession):
 
     async def close(self) -> None:
         self.is_closing = True
+        if self.engine is not None:
+            self.engine.gets.is_stopping = True
         await self.events.closing()
         await self._stop_engine()
         if self._client is not None:
@@ -217,10 +217,9 @@ class LocalSession(AccountSession):
     # --- status, also while the engine is stopped -------------------------------------------------
 
     async def ps(self) -> list[Transfer]:
-        waiting = await asyncio.to_thread(waiting_rows, self.database)
-        if self.engine is not None:
-            return self.engine.downloads.rows() + waiting
-        return await asyncio.to_thread(saved_rows, self.database) + waiting
+        if (engine := self.engine) is not None:
+            return reports.transfer_rows(engine, engine.reconciler, engine.serving_report())
+        return await asyncio.to_thread(reports.saved_transfer_rows, self.database)
 
     async def status(self) -> PeerStatus:
         if self.engine is None:
@@ -240,17 +239,16 @@ class LocalSession(AccountSession):
         if self.engine is not None:
             self.engine.set_limits(limits)
 
-    async def followed(self) -> list[SyncFolder]:
-        if self.engine is not None:
-            return await self.engine.follower.reports()
-        return await asyncio.to_thread(
-            saved_reports, self.database, owner_of_records(self._require_sign_in().user)
-        )
+    async def synced_folders(self) -> list[SyncFolder]:
+        if (engine := self.engine) is not None:
+            return [await engine.folder_report(folder) for folder in engine.folders.all()]
+        user = owner_of_records(self._require_sign_in().user)
+        return await asyncio.to_thread(reports.saved_folder_reports, self.database, user)
 
     async def kept(self) -> list[LocalReplica]:
         if self.engine is not None:
             return await self.engine.replicas.reports()
-        return await asyncio.to_thread(saved_keep_reports, self.database, self._require_sign_in().user)
+        return await asyncio.to_thread(saved_replica_reports, self.database, self._require_sign_in().user)
 
     async def public_links(self) -> list[PublicLinkInfo]:
         if self.engine is None:
@@ -269,13 +267,14 @@ class LocalSession(AccountSession):
         if (engine := self.engine) is None:
             return False
         return (
-            any(copy.is_source and not copy.is_removed for copy in engine.catalog.copies.values())
+            any(
+                live.has_queued_share or (live.copy.is_source and not live.copy.is_removed)
+                for live in engine.copies
+            )
             or any(
-                download.driver and download.driver.waiting is None
-                for download in engine.downloads.unfinished.values()
+                download.driver and download.driver.waiting is None for download in engine.downloads.active
             )
             or any(True for _ in engine.public_links)
-            or bool(engine.waiting_shares.tasks)
-            or engine.follower.is_following
+            or bool(engine.copies.folders)
             or bool(engine.replicas.by_group)
         )

@@ -1,7 +1,5 @@
-"""Sharing: what this peer offers to its groups, and how it serves other peers.
+"""Serving content to other peers, and the tracker operations that sync, downloads and replicas have in common.
 
-`catalog` knows all copies and offers.
-`publisher` takes what the user shares, and `folder_watch` its changes.
-`source_watch` and `inspection` find out whether files have changed, and `group_changes` applies what the trackers say.
-`listener` limits the connections of other peers, `server` answers their requests, and `uploads` sends the answers.
+`offers` derives what this peer offers, and `server` serves it. `fetcher` gets manifests and chunk lists from other
+peers, `publish` adds a version on the trackers, and `cleanup` deletes what is no longer needed.
 """

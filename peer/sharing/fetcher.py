@@ -26,7 +26,7 @@ from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
 from peer.home.records import GroupKey
 from peer.manifest import MANIFEST_BYTES_MAX, Manifest, ManifestMismatchError
-from peer.sharing.catalog import SharingContext
+from peer.sharing.context import SharingContext
 from peer.strategy import head_start
 from peer.strategy.events import WaitReason
 from peer.swarm.client import Endpoint, FetchError, Request, Response
@@ -75,7 +75,6 @@ class FetchRequest(NamedTuple):
     patience_seconds: float | None = None  # The timeout, or None to wait indefinitely.
     # A longer timeout that applies if peers were still sending when a round ended.
     slow_seconds_max: float = 0.0
-    advice: str = ""  # Appended to the reason if no peer is online.
 
 
 class Responders(Struct):
@@ -89,13 +88,6 @@ class Responders(Struct):
 
     def seeders(self) -> list[t.SwarmPeer]:
         return [peer for peer in self.all() if peer.complete]
-
-
-def share_again(path: str) -> str:
-    """Return the advice that follows `NO_PEER_ONLINE` if the download's target exists. Only the user may offer its
-    content.
-    """
-    return f". If {path} has the same content, cancel the download and share it again"
 
 
 def quick_client(context: SharingContext) -> Trackers:
@@ -126,17 +118,10 @@ class Fetcher:
 
         Automatic downloads pass `saves=False`, and save it through `ManifestQuota` instead.
         """
-        context, (group, name, manifest_id, *_) = self._context, self._asked
+        context, group, manifest_id = self._context, self._asked.group, self._asked.manifest_id
         # The home stores the manifests of all groups, so a saved manifest counts only if it came from this group.
         key = group, manifest_id
-        is_known = (
-            context.catalog.knows(key)
-            or key in context.store.fetched
-            or any(
-                (copy.group, copy.publishing) == (group, manifest_id)
-                for copy in context.catalog.find(group.name, name)
-            )
-        )
+        is_known = context.offers.knows(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
         if is_known and (saved := await asyncio.to_thread(load, manifest_id)) is not None:
             if key not in context.store.fetched:  # A range read may outlive the offer.
@@ -188,7 +173,7 @@ class Fetcher:
             body = msgspec.msgpack.encode(ListsBody(batch))
             found = await self._from_any_peer("lists", body, LISTS_BYTES + longest + 8 * LISTS_MAX, decode)
             await asyncio.to_thread(index.put_lists, group, found.values(), is_pinned=is_pinned)
-            await self._context.source_watch.note_fetched_lists(
+            await self._context.cleaner.note_fetched_lists(
                 sum(len(chunks.encoded) for chunks in found.values())
             )
             left = [number for number in left if number not in found]
@@ -228,7 +213,7 @@ class Fetcher:
             self.answered.peer_ids.add(peer.peer_id)
             failures[peer.user] = "invalid response"
             # One decode per user at a time, so that no user can fill the queue.
-            async with context.catalog.lock(("decode", peer.user)):
+            async with context.lock(("decode", peer.user)):
                 return await loop.run_in_executor(_DECODING_THREAD, decode, answer.body)
 
         if (found := await self._round(asking_order(self.answered.all()), ask)) is not None:
@@ -260,7 +245,7 @@ class Fetcher:
                     return found
                 if context.authorizer.is_banned(asked.group.name, context.peer_id):
                     raise banned_error(asked.group.name, context.peer_id)
-                code, reason = _reason(others, failures, asked.advice)
+                code, reason = _reason(others, failures)
                 slow_seconds = asked.slow_seconds_max if self._was_round_cut else 0.0
                 if patience_seconds is not None and loop.time() - started_at >= max(
                     patience_seconds, slow_seconds
@@ -354,10 +339,10 @@ async def _first_result(
     return None
 
 
-def _reason(peers: list[t.SwarmPeer], failures: dict[str, str], advice: str) -> tuple[str, str]:
+def _reason(peers: list[t.SwarmPeer], failures: dict[str, str]) -> tuple[str, str]:
     """Return a code and a description of why no peer has responded."""
     if not peers:
-        return "no-peers", NO_PEER_ONLINE + advice
+        return "no-peers", NO_PEER_ONLINE
     if all(peer.banned for peer in peers):
         return (
             "banned",

@@ -64,15 +64,15 @@ def next_step(situation: Situation) -> Step | Status:
     return failed or SYNCING
 
 
-def status_of(situation: Situation, running: Step | None = None, stall: Status | None = None) -> Status:
-    """Return the sync status of a working copy. `stall` is the reason why the `running` step makes no progress."""
+def status_of(situation: Situation, running: Step | None = None, transfer: Status | None = None) -> Status:
+    """Return the sync status of a working copy. `transfer` is that of the `running` step's download, if known."""
     step = running or next_step(situation)
     if isinstance(step, Status):
         return step
     failure = situation.failures.get(type(step))
-    if failure is not None and failure.step == step and failure.status is not None:
+    if transfer is None and failure is not None and failure.step == step and failure.status is not None:
         return failure.status  # A retry has fixed nothing yet.
-    return stall or SYNCING
+    return transfer or SYNCING
 
 
 def descends_from(history: Sequence[t.FileView], version: t.FileView) -> bool:
@@ -111,10 +111,11 @@ def hook_mark(copy: WorkingCopy, command: str) -> str:
 
 def _candidates(situation: Situation) -> Candidates:
     copy, view = situation.copy, situation.view
-    if view.lost_reason:
+    # A queued share runs even in a lost group, so that it fails with a proper error.
+    if view.lost_reason and not (isinstance(copy.request, ShareRequest) and copy.request.error is None):
         yield Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
         return
-    if copy.pending is not None:
+    if copy.pending is not None and not view.lost_reason:
         yield _settle(situation, copy.pending)
         return
     if view.is_listed and (record := _unrecorded_listing(situation)) is not None:
@@ -280,7 +281,7 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     if situation.is_excluded:
         code = "not-included" if folder.include else "excluded"
         return Status(SyncState.SKIPPED, code, "the patterns leave it out")
-    if _has_version(copy, head):
+    if has_version(copy, head):
         return None
     if copy.base is None and situation.is_elsewhere:
         return Status(SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder")
@@ -300,16 +301,19 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
     if hook is not None and (hook_failure is None or hook_failure.step != hook):
         yield hook
     # A busy head needs a successor once its paths have settled, even if they ended up unchanged.
-    if folder.publishes and _has_version(copy, head) and (disk.changes or (head.is_busy and not disk.busy)):
+    may_publish = folder.publishes and has_version(copy, head) and (folder.receives or copy.is_whole)
+    if may_publish and (disk.changes or (head.is_busy and not disk.busy)):
         yield Publish(head.version_id, disk.serial)
 
-    is_current = _has_version(copy, head) and copy.is_complete
+    is_current = has_version(copy, head) and copy.is_complete
     if copy.selection.has_patterns and copy.selection != folder.selection:
         is_current = False
     is_mirror = folder.mode == "mirror"
-    must_revert = is_mirror and (bool(disk.changes) or disk.presence is Presence.DELETED)
+    must_revert = is_mirror and bool(
+        disk.changes or disk.presence is Presence.DELETED or _keeps_changing(copy)
+    )
     if folder.receives and (must_revert or not is_current):
-        if base is not None and copy.is_pinned and not _has_version(copy, head):
+        if base is not None and copy.is_pinned and not has_version(copy, head):
             again = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
             yield Status(
                 SyncState.BLOCKED, "pinned", f"pinned to version {base.version}; to sync again: {again}"
@@ -321,7 +325,7 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
         else:
             policy = Policy.MIRROR if is_mirror else Policy.MERGE
             yield Update(head.version_id, policy, disk.serial if is_current else 0)
-            yield SYNCING
+            yield _compare(situation) if is_current else SYNCING
         return
     if hook is not None:
         yield hook
@@ -342,7 +346,7 @@ def _compare(situation: Situation) -> Status:
     copy, disk, folder, head = situation.copy, situation.disk, situation.folder, situation.head
     if head is None:
         return REMOVED
-    if not _has_version(copy, head) or not copy.is_complete:
+    if not has_version(copy, head) or not copy.is_complete:
         update = command_line("get", f"{copy.group.name}/{copy.name}", output=copy.output, replace=True)
         message = f"the group has version {head.version}, by {head.shared_by}; to download it: {update}"
         return Status(SyncState.BLOCKED, "stale-copy", message)
@@ -363,9 +367,14 @@ def _compare(situation: Situation) -> Status:
     return UP_TO_DATE
 
 
-def _has_version(copy: WorkingCopy, version: t.FileView) -> bool:
+def has_version(copy: WorkingCopy, version: t.FileView) -> bool:
+    """Whether a version is the working copy's base. Some of its files may have yet to arrive."""
     base = copy.base
     return base is not None and (base.version_id, base.era) == (version.version_id, version.era)
+
+
+def _keeps_changing(copy: WorkingCopy) -> bool:
+    return any(issue.code == "keeps-changing" for issue in copy.issues.values())
 
 
 def _busy_head(head: t.FileView) -> Status:

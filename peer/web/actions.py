@@ -181,9 +181,10 @@ class Actions:
             case "client.restore":  # A revert also updates the watched working copies.
                 group, typed = parse_shared_name(_parse(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
-                for copy in (await self._host.engine()).catalog.find(group, share_name):
-                    if copy.is_watched:
-                        await check_share_path(Path(copy.path))
+                copies = (await self._host.engine()).copies
+                for live in copies.named(group, share_name):
+                    if (folder := copies.folder_of(live.copy)) is not None and folder.publishes:
+                        await check_share_path(Path(live.copy.path))
         return arguments
 
     async def _reject_command_and_mirror(self, arguments: dict[str, Any]) -> None:

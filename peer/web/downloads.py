@@ -157,7 +157,7 @@ class Downloads:
         to = job.followed or await working_copies.earlier_copy(self._host, group, name)
         if to is None:
             to = await asyncio.to_thread(group_folder, group)
-        await check_share_path((await self._host.engine()).downloads.target(group, name, to))
+        await check_share_path((await self._host.engine()).gets.target(group, name, to))
         report = await files.get_with_consent(
             self._host, group, name, to, job.only, job.consent, publish_progress
         )

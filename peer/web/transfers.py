@@ -58,7 +58,7 @@ async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
     async for _ in _ticks(FOLLOWED_SECONDS):
         documents = {}
-        for report in await (await host.session()).followed():
+        for report in await (await host.session()).synced_folders():
             found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
             extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
             documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | extra

@@ -49,11 +49,10 @@ STOP_SECONDS_MAX: Final = 20.0
 FAST: Final = Timings(
     debounce_seconds=0.05,
     settle_seconds=0.3,
-    conflict_recheck_seconds=0.3,
     unavailable_seconds=0.3,
     superseded_seconds=1.0,
     hook_retry_seconds=0.1,
-    revert_wait_seconds=60.0,
+    restore_wait_seconds=60.0,
 )
 
 

@@ -54,6 +54,7 @@ class ShareResult(Struct, frozen=True, kw_only=True):
     pieces: int
     files: int = 1
     left_out: int = 0  # The number of files and folders that patterns exclude.
+    ignored: tuple[str, ...] = ()  # The first 100 of their paths.
     kept: tuple[str, ...] = ()  # The CLI options that were inherited from the previous version.
     warnings: tuple[str, ...] = ()
     is_group_new: bool = False  # Whether this call created the group.

@@ -20,7 +20,7 @@ class Sync(RpcNamespace):
         shared: str,
         path: AnyPath | None = None,
         *,
-        mode: r.SyncMode = "receive-only",
+        mode: r.SyncMode | None = None,
         include: Sequence[str] = (),
         exclude: Sequence[str] = (),
         max_size_bytes: int = 0,
@@ -28,26 +28,34 @@ class Sync(RpcNamespace):
         from_now: bool = False,
         command: str = "",
         allow_secrets: Sequence[str] = (),
+        allow_unsafe: Sequence[str] = (),
+        allow_mass_deletion: bool = False,
+        busy_timeout_seconds: float = 60.0,
         dereference: bool | None = None,
         on_progress: r.OnProgress | None = None,
     ) -> r.SyncFolder:
-        """Keep a folder in sync with a group. Patterns are as in `.gitignore`, and 0 bytes means unlimited.
+        """Keep `path` in sync with a GROUP, or with one share (GROUP/NAME). A second call replaces all options.
 
-        The modes "receive-only" and "mirror" take a GROUP, and download each version of its shares into `path`. That
-        defaults to the previous folder, and at first to `~/Trimaran/GROUP`. A second call replaces all options.
-        "receive-only" never overwrites local changes. "mirror" moves them to the trash, and needs a folder without other
-        files (`target-exists`).
+        A folder for a group contains each share under its name. `path` defaults to the previous folder, and at first
+        to one below `~/Trimaran`. Patterns are as in `.gitignore`, and 0 bytes means unlimited.
 
-        The shell runs `command` at least once after each version is complete, also for shares that are already present.
-        It gets `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH`. If it fails, members can read its last line.
+        "two-way" publishes local changes and downloads those of others. It is the default, except for readers and
+        access keys, which default to "receive-only". If both sides change a file, the group's version keeps the name,
+        and the local one becomes a conflict copy. "mirror" moves local changes to the trash, and needs a folder
+        without other files (`target-exists`). "send-only" takes GROUP/NAME, and never changes local files.
 
-        The mode "send-only" takes GROUP/NAME, publishes `path` under that name, and publishes it again after each
-        change. Its options are `exclude`, `allow_secrets` and `dereference`, as in `Client.share`.
+        In "receive-only" and "mirror", the shell runs `command` at least once after each version is complete, also
+        for shares that are already present. It gets `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH`. If it
+        fails, members can read its last line. Unsafe paths, such as `.vscode`, are skipped unless `allow_unsafe`
+        matches them.
+
+        `allow_secrets`, `allow_mass_deletion` and `dereference` are as in `Client.share`. A version that is published
+        while other files are still being written runs no hook, unless they keep changing for `busy_timeout_seconds`.
         """
 
     @rpc(web_ui=True)
     def remove(self, shared: str) -> None:
-        """Stop syncing GROUP, or the send-only share GROUP/NAME. The files stay, and are still served."""
+        """Stop syncing GROUP, or the single share GROUP/NAME. The files stay, and are still served."""
 
     @rpc(routing=Routing.EACH_CLUSTER)
     def list(self) -> list[r.SyncFolder]:

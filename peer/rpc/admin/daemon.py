@@ -241,7 +241,7 @@ async def status(host: Host) -> Status:
         key_warnings=key_warnings,
         tracker_reached_at=reached.isoformat() if reached else None,
         own_tracker=tracker_report(home, is_alone=len(nodes) == 1) if has_tracker(home) else "",
-        followed=await (await host.session()).followed(),
+        followed=await (await host.session()).synced_folders(),
     )
 
 

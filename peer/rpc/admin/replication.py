@@ -76,7 +76,7 @@ async def add_replica(
     await asyncio.to_thread(require_folder, folder)
     replica_peer_ids = {replica.peer_id for replica in (await replicas(host, group)).replicas}
     await engine.replicas.check_folder(key, folder, replica_peer_ids)
-    if any(folder.is_relative_to(copy.path) for copy in engine.sync.copies.by_id.values()):
+    if any(folder.is_relative_to(live.copy.path) for live in engine.copies if live.is_saved):
         raise unusable_folder(folder, "is in a shared or downloaded folder")
     # Fail before the group relies on the replica.
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
@@ -405,7 +405,7 @@ async def wait_for_replicas(
     engine = await host.engine()
     group, name = shared.group, shared.name
     pause_seconds = WAIT_SECONDS
-    published = engine.waiting_shares.task_of(group, name) if shared.is_waiting else None
+    published = engine.shares.queued_outcome(group, name) if shared.is_waiting else None
     waiting = r.Progress(
         group=group,
         name=name,
@@ -445,7 +445,9 @@ async def wait_for_replicas(
     )
 
 
-def _published(queued: r.ShareResult, task: asyncio.Task[r.ShareResult | Exception] | None) -> r.ShareResult:
+def _published(
+    queued: r.ShareResult, task: asyncio.Future[r.ShareResult | Exception] | None
+) -> r.ShareResult:
     """Return the result of a queued share whose task has ended, or raise its error."""
     if task is None or task.cancelled():
         raise UnfinishedError(

@@ -181,8 +181,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     group, typed, path = parse_path_in_group(shared)
     engine = await host.engine()
     name, version = split_version(typed)
-    file = await engine.downloads.find_file(group, name, version)
-    assert file is not None
+    file = await engine.downloads.find_version(group, name, version)
     group_id = engine.agent.credentials.require_group_id(group)
     if seconds_max is None:
         manifest = await engine.downloads.fetch_manifest(file, engine.timings.give_up_seconds)

@@ -1,10 +1,10 @@
 """RPC handlers that share, list and download a group's files, control transfers, and manage public links.
 
-The handlers validate arguments and permissions, and leave the work to the engine's publisher and download manager.
+The handlers validate arguments and permissions, and leave the work to the sync engine.
 
 A *share* is a named file or folder in a group, written `GROUP/NAME` in the argument `shared`. The trackers
 store its versions and enforce the permissions, so the role checks only fail early. The *engine* is the part
-of the daemon that transfers files, and its *catalog* tracks the working copies on this device. While no
+of the daemon that transfers files, and that tracks the working copies on this device. While no
 tracker is reachable, a new share is queued. A *public link* is an HTTP URL at which this device serves one
 version to anyone.
 """
@@ -24,16 +24,18 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.download.manager import Wish
-from peer.home.records import Mode, Selection
+from peer.home.records import Selection, ShareRequest
 from peer.patterns import Patterns
 from peer.public_links.torrent_file import write_torrent
 from peer.rpc import offline
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
-from peer.sharing.choices import Given
-from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.secret_files import secrets_found, why_secret
+from peer.sync import errors
+from peer.sync.changes import ALL_PATHS
+from peer.sync.gets import GetOptions
+from peer.sync.reports import transfer_row
+from peer.sync.steps.update import staging_path
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user, message_error
 from trimaran import reports as r
@@ -66,7 +68,7 @@ async def share(
     message: str,
     exclude: tuple[str, ...],
     allow_secrets: tuple[str, ...] | None,
-    watch: bool | None,
+    allow_mass_deletion: bool,
     dereference: bool | None,
     creates_group: bool,
     wait: bool,
@@ -74,20 +76,60 @@ async def share(
     on_progress: r.OnProgress,
 ) -> r.ShareResult:
     check_message(message)
+    request = ShareRequest(
+        replace=replace or force,
+        force=force,
+        allow_mass_deletion=allow_mass_deletion,
+        message=message,
+        exclude=exclude,
+        allow_secrets=allow_secrets or (),
+        dereference=dereference,
+    )
+    report = await submit_share(
+        host,
+        path,
+        group,
+        name,
+        request,
+        on_progress,
+        checks_secrets=allow_secrets is not None,
+        creates_group=creates_group,
+        wait=wait,
+    )
+    if wait:
+        replicated = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
+        return msgspec.structs.replace(replicated, is_group_new=report.is_group_new)
+    return report
+
+
+async def submit_share(
+    host: Host,
+    path: Path,
+    group: str,
+    name: str | None,
+    request: ShareRequest,
+    on_progress: r.OnProgress,
+    *,
+    checks_secrets: bool,
+    creates_group: bool = False,
+    wait: bool = False,
+) -> r.ShareResult:
+    """Check a share, create its group if needed, and publish or queue it. `checks_secrets` applies to a single file."""
     status = await asyncio.to_thread(path.stat)  # This fails on a mistyped path before a group is created.
-    checks_secrets = allow_secrets is not None and not Patterns(allow_secrets).match(path.name)
-    if checks_secrets and stat.S_ISREG(status.st_mode):
+    if (
+        checks_secrets
+        and stat.S_ISREG(status.st_mode)
+        and not Patterns(request.allow_secrets).match(path.name)
+    ):
         reason = await asyncio.to_thread(why_secret, path, status)
         if reason:
             raise secrets_found(path, {path.name: reason})
     is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)
     if is_group_new:
         await groups.create(host, group)
-    given = Given(exclude=exclude, allow_secrets=allow_secrets or (), dereference=dereference, watch=watch)
-    request = ShareRequest(str(path), group, name, replace or force, force, message, given)
-    report = await (await host.engine()).waiting_shares.share(request, on_progress, is_offline=is_offline)
-    if wait:
-        report = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress)
+    report = await (await host.engine()).shares.share(
+        path, group, name, request, on_progress, is_offline=is_offline
+    )
     return msgspec.structs.replace(report, is_group_new=is_group_new)
 
 
@@ -123,11 +165,9 @@ def check_message(message: str) -> None:
 async def unshare(host: Host, shared: str, force: bool) -> r.Done:
     engine = await host.engine()
     group, name = parse_shared_name(shared)
-    if not force and engine.catalog.find(group, name):
+    if not force and any(live.copy.base is not None for live in engine.copies.named(group, name)):
         await replication.reject_last_copy(host, group, name)
-    if await engine.waiting_shares.drop(group, name) and not engine.catalog.find(group, name):
-        return r.Done(revision=None)
-    revision = await engine.publisher.unshare(group, name)
+    revision = await engine.shares.unshare(group, name)
     engine.public_links.check()
     return r.Done(revision=revision)
 
@@ -166,10 +206,10 @@ async def remove(host: Host, shared: str) -> t.Done:
 async def announce_all_versions(host: Host, group: str, name: str) -> None:
     """If the engine is running, announce the old versions of a share whose files have reappeared on this device."""
     engine = host.running_engine
-    if engine and engine.catalog.find(group, name):
-        for key in {copy.group for copy in engine.catalog.find(group, name)}:
-            await engine.catalog.refresh(key, name, is_thorough=True)
-        await engine.publisher.flush_announcements()
+    if engine and (copies := [live.copy for live in engine.copies.named(group, name) if live.is_saved]):
+        for key, share_id in {(copy.group, copy.share_id) for copy in copies}:
+            await engine.offers.refresh(key, share_id, is_thorough=True)
+        await engine.offers.flush()
 
 
 @handles(Client.log)
@@ -220,29 +260,16 @@ async def get(
 ) -> r.DownloadResult:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
     name, version = split_version(name)
-    wish = Wish(
+    options = GetOptions(
         version=version,
-        mode=Mode.REPLACE if choices.replace else Mode.ADD,
+        replace=choices.replace,
         selection=Selection(tuple(choices.only)),
         umask=choices.umask,
-        down_bytes_per_second=choices.down_bytes_per_second,
+        bytes_per_second_max=choices.down_bytes_per_second,
         checksum=choices.checksum,
         gives_up=not host.is_persistent,
     )
-    return await _download(host, group, name, to, wish, on_progress)
-
-
-async def _download(
-    host: Host, group: str, name: str, to: Path, wish: Wish, on_progress: r.OnProgress
-) -> r.DownloadResult:
-    session, downloads = await host.session(), (await host.engine()).downloads
-    try:
-        return await downloads.get(group, name, to, wish, on_progress)
-    except asyncio.CancelledError:
-        # An interrupted call pauses the download. After a daemon shutdown, the download resumes at the next start.
-        if not session.is_closing:
-            await downloads.interrupt(group, name, to)
-        raise
+    return await (await host.engine()).gets.get(group, name, to, options, on_progress)
 
 
 async def get_with_consent(
@@ -259,10 +286,10 @@ async def get_with_consent(
     Pass an empty `consent` first. If that raises `ConsentError`, ask the user and repeat the call with the error's
     `consent`.
     """
-    wish = Wish(
-        mode=Mode.REPLACE, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
+    options = GetOptions(
+        replace=True, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
     )
-    return await _download(host, group, name, to, wish, on_progress)
+    return await (await host.engine()).gets.get(group, name, to, options, on_progress)
 
 
 @handles(Transfers.list)
@@ -272,18 +299,18 @@ async def ps(host: Host) -> list[r.Transfer]:
 
 @handles(Transfers.pause)
 async def pause(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.engine()).downloads.pause(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).gets.pause(*parse_shared_name(shared)))
 
 
 @handles(Transfers.resume)
 async def resume(host: Host, shared: str) -> r.Done:
     host.needed_until = max(host.needed_until, time.monotonic() + CONNECT_SECONDS)
-    return await _done(host, (await host.engine()).downloads.resume(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).gets.resume(*parse_shared_name(shared)))
 
 
 @handles(Transfers.cancel)
 async def cancel(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.engine()).downloads.cancel(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).gets.cancel(*parse_shared_name(shared)))
 
 
 async def _done(host: Host, change: Awaitable[None]) -> r.Done:
@@ -299,8 +326,32 @@ async def _done(host: Host, change: Awaitable[None]) -> r.Done:
 @handles(Client.verify)
 async def verify(host: Host, shared: str) -> r.Transfer:
     engine = await host.engine()
-    await engine.replicas.verify(*parse_shared_name(shared))
-    row = await engine.downloads.verify(*parse_shared_name(shared))
+    group, name = parse_shared_name(shared)
+    is_replicated = await engine.replicas.verify(group, name)
+    rows = []
+    for live in [live for live in engine.copies.named(group, name) if live.is_saved]:
+        is_downloading = live.download is not None
+        async with engine.copies.suspended(live, cancels=is_downloading):
+            if is_downloading:  # A download hashes its staged files when it reopens their folder.
+                await engine.downloads.close_staging(staging_path(live.copy))
+            await engine.scanner.scan(live, suspect=ALL_PATHS)
+            rows.append(transfer_row(engine, engine.reconciler, live))
+    if not rows and is_replicated:
+        head = await engine.downloads.find_version(group, name)
+        return r.Transfer(
+            group=group,
+            name=name,
+            state=r.State.COMPLETE,
+            done_bytes=head.size_bytes,
+            size_bytes=head.size_bytes,
+            rate_bytes_per_second=0.0,
+            peers=0,
+            manifest_id=head.manifest_id,
+            version=head.version,
+        )
+    if not rows:
+        raise errors.no_download(group, name, is_complete=False)
+    row = next((row for row in rows if row.state in (r.State.CHANGED, r.State.MISSING)), rows[-1])
     if row.state in (r.State.CHANGED, r.State.MISSING, r.State.FAILED):
         raise IntegrityError(
             f"{shared} has changed on this device: {row.reason or row.state.value}.",

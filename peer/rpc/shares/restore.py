@@ -30,7 +30,7 @@ from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Listing, Reason, Signature, Status, TrashRow
 from peer.storage.staging import Staging
-from peer.storage.trash import location, make_trash, stored_name
+from peer.storage.trash import location, make_trash, stored_path
 from state_machine import commands as c
 from trimaran import reports as r
 from trimaran.client import Client
@@ -83,7 +83,7 @@ async def _restore_deleted(
     restored = (await host.write(c.RestoreFile(group, name, file_id=file_id))).file
     # The restore has taken effect, so a failure from here on only causes the warning.
     with suppress(TimeoutError, TrimaranError):
-        async with asyncio.timeout(host.settings.timings.revert_wait_seconds):
+        async with asyncio.timeout(host.settings.timings.restore_wait_seconds):
             while not (await host.read(t.ListVersions(group, name))).versions[-1].seeders:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS)
             return restored
@@ -205,7 +205,7 @@ def _keep_staged(
         if staging.has(entry.file_hash):
             source, path = Path(staging.path, entry.file_hash.hex()), entry.path or "file"
             row = TrashRow(
-                stored=stored_name(path),
+                stored=stored_path(path, keeps_depth=False),
                 group_key=str(key),
                 share_id=version.file_id,
                 name=version.name,

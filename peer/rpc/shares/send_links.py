@@ -29,6 +29,7 @@ from cluster.api.types import ValidSeconds
 from peer.errors import path_as_utf8
 from peer.extras import install_command
 from peer.home.home import HomeInUseError
+from peer.home.records import ShareRequest
 from peer.rpc.host import Host, Port, SendData, handles
 from peer.rpc.shares import files, streams
 from peer.send_links.dht import PUBLIC_NODES, Dht
@@ -44,8 +45,8 @@ from peer.send_links.link import SendLink, parse_send_link
 from peer.send_links.trackers import GROUP
 from peer.session.send_link import LinkSession
 from peer.settings import PeerSettings
-from peer.sharing.choices import Given
-from peer.sharing.source_watch import PAUSE_FACTOR
+from peer.sync.reports import transfer_row
+from peer.sync.scanner import PAUSE_FACTOR
 from peer.torrent.messages import Download, Running
 from peer.torrent.process import download
 from trimaran import reports as r
@@ -144,14 +145,10 @@ async def send(
         home = await asyncio.to_thread(home_for_sending, settings.home, path, new_link=new_link)
         async with await _link_host(host, settings, home, None, _places(discovery, on_note)) as linked:
             session = await _start_on_port(linked, home, port)
-            shared = await (await linked.engine()).publisher.share(
-                path,
-                GROUP,
-                name,
-                replace=False,
-                given=Given(exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None),
-                on_progress=on_progress,
+            request = ShareRequest(
+                exclude=exclude, allow_secrets=allow_secrets, dereference=dereference or None
             )
+            shared = await (await linked.engine()).shares.share(path, GROUP, name, request, on_progress)
             for warning in shared.warnings:
                 on_note(warning)
             link = session.link(shared.name, lan=discovery.lan, dht=discovery.dht)
@@ -208,14 +205,14 @@ async def _report_receivers(
     inspect_at = 0.0
     while True:
         if (started_at := loop.time()) >= inspect_at:
-            await engine.source_watch.look()
+            await engine.scanner.scan_all()
             inspect_at = loop.time() + max(1.0, PAUSE_FACTOR * (loop.time() - started_at))
-        for copy in engine.catalog.copies.values():
-            if copy.state in (r.State.CHANGED, r.State.MISSING):
+        for row in [transfer_row(engine, engine.reconciler, live) for live in engine.copies]:
+            if row.state in (r.State.CHANGED, r.State.MISSING):
                 raise ConflictError(
-                    f"{copy.reason.partition('; the rest')[0]}, so the link no longer works.",
+                    f"{row.reason.partition('; the rest')[0]}, so the link no longer works.",
                     code="source-changed",
-                    hint=f"To create a link to the current content: {command_line('send', copy.path)}",
+                    hint=f"To create a link to the current content: {command_line('send', row.path)}",
                 )
         for receiver in session.receivers():
             who = receiver.address.removeprefix("https://") or receiver.peer_id[:12]

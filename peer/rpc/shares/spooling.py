@@ -18,13 +18,12 @@ from typing import Annotated, Final
 import msgspec
 
 from peer.errors import translate_system_error
+from peer.home.records import ShareRequest
 from peer.paths import PathError, check_name, check_share_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
-from peer.sharing.choices import Given
 from peer.sharing.file_rights import FileRights
-from peer.sharing.waiting_shares import ShareRequest
 from peer.storage.unsafe_paths import reject_group_folder
 from trimaran import reports as r
 from trimaran.client import Client
@@ -91,7 +90,8 @@ async def prepare_stream(
     files.check_message(message)
     engine = await host.engine()
     is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
-    current = engine.agent.cache.file(group, name)
+    view = engine.agent.views.named(group)
+    current = view.by_name(name) if view is not None else None
     if is_group_new:
         current = None
     elif not is_offline or engine.agent.credentials.group_id(group) is None:
@@ -132,8 +132,8 @@ async def share_spooled(
     is_offline, is_group_new = await files.check_group(host, group, creates_group=True, wait=False)
     if is_group_new:
         await groups.create(host, group)
-    request = ShareRequest(str(path), group, name, replace, replace, message, Given(), is_saved=True)
-    report = await engine.waiting_shares.share(request, on_progress, is_offline=is_offline)
+    request = ShareRequest(replace=replace, force=replace, message=message, is_spooled=True)
+    report = await engine.shares.share(path, group, name, request, on_progress, is_offline=is_offline)
     on_shared(report)
     done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress) if wait else report
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))

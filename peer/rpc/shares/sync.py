@@ -1,22 +1,28 @@
-"""RPC handlers for synced folders. The receiving modes sync a whole group, and send-only mode watches one share.
-
-A *share* is a named file or folder in a group. The argument `shared` is `GROUP` for the receiving modes,
-which the engine's `follower` implements, and `GROUP/NAME` for send-only mode, which is the flag `is_watched`
-of the share's working copy. In a *mirror*, local changes are moved to the trash.
-"""
+"""RPC handlers for synced folders. A folder syncs either a whole group, or one share (GROUP/NAME)."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import time
+import unicodedata
+from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
+from msgspec.structs import replace
 
+from peer.errors import path_as_utf8, translated_errors
+from peer.home.records import FolderConfig, GroupKey, ShareRequest
+from peer.rpc.admin import groups
 from peer.rpc.folders import require_folder
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
-from peer.settings import SyncOptions
+from peer.session.engine import Engine
+from peer.sharing.file_rights import FileRights
+from peer.sync.situation import Publish
+from state_machine.schema.names import is_key_user
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
 from trimaran.hints import command_line
@@ -24,6 +30,8 @@ from trimaran.rpc.sync import Sync
 from trimaran.values import parse_shared_name
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
+LISTING_SECONDS_MAX: Final = 30.0  # How long `add` waits for the group's list of shares.
+POLL_SECONDS: Final = 0.02
 
 
 @handles(Sync.add)
@@ -31,7 +39,7 @@ async def add(
     host: Host,
     shared: str,
     path: Path | None,
-    mode: r.SyncMode,
+    mode: r.SyncMode | None,
     include: tuple[str, ...],
     exclude: tuple[str, ...],
     max_size_bytes: Count,
@@ -39,94 +47,167 @@ async def add(
     from_now: bool,
     command: str,
     allow_secrets: tuple[str, ...],
+    allow_unsafe: tuple[str, ...],
+    allow_mass_deletion: bool,
+    busy_timeout_seconds: Annotated[float, msgspec.Meta(gt=0)],
     dereference: bool | None,
     on_progress: r.OnProgress,
 ) -> r.SyncFolder:
-    options = SyncOptions(
-        only=include,
-        exclude=exclude,
-        max_size_bytes=max_size_bytes,
-        quota_bytes=quota_bytes,
-        from_now=from_now,
-        command=command.strip(),
-        mirror=mode == "mirror",
-    )
-    if mode != "send-only":
-        if allow_secrets or dereference:
-            raise usage_error("--allow-secret and --dereference need --mode send-only. Nothing was changed.")
-        return await _receive(host, shared, path, options)
-    if options != SyncOptions(exclude=exclude):
-        raise usage_error(
-            "--include, --max-size, --quota, --from-now and --exec need a mode that receives. Nothing was changed."
-        )
-    if path is None or "/" not in shared:
+    group, name = parse_shared_name(shared) if "/" in shared else (shared, "")
+    engine = await host.engine()
+    if mode == "send-only" and (path is None or not name):
         raise usage_error(
             "Send-only mode needs the name of a share and a path. Nothing was changed.",
             f"For example: {command_line('sync add', 'GROUP/NAME', 'DIR', mode='send-only')}",
         )
-    group, name = parse_shared_name(shared)
-    published = await files.share(
-        host,
-        path,
-        group,
-        name,
-        replace=True,
-        force=False,
-        message="",
+    folder = FolderConfig(
+        group=GroupKey(group, 0),
+        name=unicodedata.normalize("NFC", name),
+        path=await _resolve_path(engine, group, name, path),
+        mode=mode or await _default_mode(engine, group),
+        include=include,
         exclude=exclude,
-        allow_secrets=allow_secrets or None,
-        watch=True,
-        dereference=dereference,
-        creates_group=False,
-        wait=False,
-        timeout_seconds=None,
-        on_progress=on_progress,
+        max_size_bytes=max_size_bytes,
+        quota_bytes=quota_bytes,
+        command=command.strip(),
+        allow_secrets=allow_secrets,
+        allow_unsafe=allow_unsafe,
+        allow_mass_deletion=allow_mass_deletion,
+        dereference=bool(dereference),
+        busy_timeout_seconds=busy_timeout_seconds,
     )
-    reason = "no tracker is reachable" if published.is_waiting else " ".join(published.warnings)
-    return _send_only(group, published.name, str(path), reason)
+    _check_options(folder, from_now=from_now)
+    await engine.folders.check(folder)
+    if folder.mode == "send-only":
+        return await _add_send_only(host, engine, folder, dereference, on_progress)
+
+    if folder.publishes:
+        await groups.reject_reader(host, group)
+    with translated_errors():
+        await engine.agent.ensure_token(group)
+        listing = await engine.client.list_files(group)
+    key = GroupKey(group, engine.agent.credentials.require_group_id(group))
+    folder = replace(folder, group=key, since_revision=listing.revision if from_now else 0)
+    engine.agent.join_group(group)
+    for head in listing.files:
+        engine.agent.views.apply(key, head)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(LISTING_SECONDS_MAX):
+            while not engine.agent.views.get(key).is_listed:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_SECONDS)
+    await engine.folders.add(folder)
+    warnings = await _publish_first_version(engine, folder) if folder.publishes and folder.name else ()
+    await engine.rollout.flush(group)
+    return replace(await engine.folder_report(folder), warnings=warnings)
 
 
-async def _receive(host: Host, group: str, path: Path | None, options: SyncOptions) -> r.SyncFolder:
-    if "/" in group:
-        group, name = parse_shared_name(group)
-        raise usage_error(
-            "Only send-only mode syncs a single share. Nothing was changed.",
-            f"To receive just this share: {command_line('sync add', group, include=f'/{name}')}",
-        )
-    follower = (await host.engine()).follower
+async def _resolve_path(engine: Engine, group: str, name: str, path: Path | None) -> str:
+    """Return the real path of a folder. It defaults to the previous one, and at first to one below `~/Trimaran`."""
     if path is None:
-        previous = {report.group: report.folder for report in await follower.reports()}
-        path = Path(previous.get(group, f"~/Trimaran/{group}")).expanduser()
-    await asyncio.to_thread(require_folder, path)
-    return await follower.follow(group, path, options)
+        known = (
+            folder for folder in engine.folders.all() if (folder.group.name, folder.name) == (group, name)
+        )
+        path = Path(next((folder.path for folder in known), f"~/Trimaran/{group}/{name}"))
+    path = path.expanduser()
+    await asyncio.to_thread(require_folder, path.parent if name else path)
+    return path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path)))
 
 
-def _send_only(group: str, name: str, path: str, reason: str) -> r.SyncFolder:
-    return r.SyncFolder(group=group, name=name, folder=path, mode="send-only", here=1, reason=reason)
+async def _default_mode(engine: Engine, group: str) -> r.SyncMode:
+    if is_key_user(engine.signed_in_as):
+        return "receive-only"
+    rights = await FileRights.ask(engine.client, group, engine.signed_in_as)
+    return "receive-only" if rights.role == "reader" else "two-way"
+
+
+def _check_options(folder: FolderConfig, *, from_now: bool) -> None:
+    if not folder.publishes and (folder.allow_secrets or folder.dereference or folder.allow_mass_deletion):
+        raise usage_error(
+            "--allow-secret, --dereference and --allow-mass-deletion need a mode that publishes. Nothing was changed."
+        )
+    has_receiving_options = (
+        folder.include or folder.max_size_bytes or folder.quota_bytes or folder.allow_unsafe
+    )
+    if not folder.receives and (has_receiving_options or from_now or folder.command):
+        raise usage_error(
+            "--include, --max-size, --quota, --from-now, --allow-unsafe and --exec need a mode that receives. Nothing was changed."
+        )
+    if folder.publishes and folder.command:
+        raise usage_error(
+            "--exec cannot be used with two-way sync, which would publish the command's output. Nothing was changed.",
+            "Add --mode receive-only or --mode mirror.",
+        )
+
+
+async def _add_send_only(
+    host: Host, engine: Engine, folder: FolderConfig, dereference: bool | None, on_progress: r.OnProgress
+) -> r.SyncFolder:
+    """Publish the path as `share --replace` does, and then keep publishing it."""
+    group = folder.group.name
+    request = ShareRequest(
+        replace=True,
+        allow_mass_deletion=folder.allow_mass_deletion,
+        exclude=folder.exclude,
+        allow_secrets=folder.allow_secrets,
+        dereference=dereference,
+    )
+    result = await files.submit_share(
+        host,
+        Path(folder.path),
+        group,
+        folder.name,
+        request,
+        on_progress,
+        checks_secrets=bool(folder.allow_secrets),
+    )
+    folder = replace(folder, group=GroupKey(group, engine.agent.credentials.require_group_id(group)))
+    await engine.folders.add(folder)
+    report = replace(await engine.folder_report(folder), warnings=result.warnings)
+    if result.is_waiting:
+        return replace(report, reason="no tracker is reachable")
+    return replace(report, here=1, reason_code="", reason="") if report.reason_code == "starting" else report
+
+
+async def _publish_first_version(engine: Engine, folder: FolderConfig) -> tuple[str, ...]:
+    """If the group lacks the share of a two-way folder, publish it without the usual delay. Return warnings."""
+    for live in engine.copies.in_folder(folder):
+        if engine.agent.views.get(folder.group).by_name(folder.name) is not None:
+            break
+        live.local.assume_settled(time.monotonic(), engine.timings.settle_seconds)
+        await engine.scanner.scan(live)
+        while isinstance(live.step, Publish) or engine.reconciler.status(live).state is r.SyncState.SYNCING:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_SECONDS)
+        if live.copy.base is not None:
+            shared = f"{folder.group.name}/{folder.name}"
+            restrict = command_line("editors", shared, "owner")
+            return (
+                f"Every member of {folder.group.name} can edit {folder.name}. To restrict that: {restrict}",
+            )
+    return ()
 
 
 @handles(Sync.remove)
 async def remove(host: Host, shared: str) -> None:
     engine = await host.engine()
-    if "/" not in shared:
-        await engine.follower.unfollow(shared)
-        return
-    watched = [copy for copy in engine.catalog.find(*parse_shared_name(shared)) if copy.is_watched]
-    if not watched:
+    group, name = parse_shared_name(shared) if "/" in shared else (shared, "")
+
+    def has_name(folder: FolderConfig) -> bool:
+        if not (folder.name and name):
+            return folder.name == name
+        return name in (folder.name, *map(engine.copies.name_of, engine.copies.in_folder(folder)))
+
+    folders = [folder for folder in engine.folders.all() if folder.group.name == group and has_name(folder)]
+    if not folders:
         raise NotFoundError(
             f"{shared} is not synced on this device.",
             code="not-followed",
-            hint=f"To see what is: {command_line('sync list')}",
+            hint=f"To list the synced folders: {command_line('sync list')}",
         )
-    for copy in watched:
-        copy.is_watched = False
-        await engine.catalog.save(copy)
+    for folder in folders:
+        await engine.folders.remove(folder)
+    await engine.rollout.flush(group)
 
 
 @handles(Sync.list)
 async def list_folders(host: Host) -> list[r.SyncFolder]:
-    session = await host.session()
-    sending = [
-        _send_only(row.group, row.name, row.path, row.reason) for row in await session.ps() if row.is_watched
-    ]
-    return [*await session.followed(), *sending]
+    return await (await host.session()).synced_folders()

@@ -46,6 +46,8 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     with suppress(NotFoundError):
         before = await _history(host, group, name)
     answer = await host.write(c.RenameFile(group, name, new_name))
+    if (engine := host.running_engine) is not None and (view := engine.agent.views.named(group)) is not None:
+        engine.agent.views.apply(view.key, answer.file)  # The user's next command may use the new name.
     try:
         after = await _history(host, group, new_name)
     except TrimaranError:  # The rename took effect, so this call must not fail.

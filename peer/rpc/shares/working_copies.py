@@ -1,9 +1,8 @@
 """Queries about this device's working copies, which the web UI uses for status badges and to plan downloads.
 
-A *working copy* (`Copy`) holds the files of one share, a named file or folder in a group. `kept` is set if it
-belongs to a replica rather than to the user, `is_source` if the user shared it from here, and `is_mixed` if
-it has files of several versions. `top` is its name on disk. The answers come from the database, not from the
-disk, so they can lag behind local edits.
+A *working copy* holds the files of one share, a named file or folder in a group. `base` is its version, `top` its
+name on disk, and `is_source` is set if the user shared it from here. The answers come from the database, not from
+the disk, so they can lag behind local edits.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Literal
 
-from peer.download.download import Download
-from peer.home.records import Copy, GroupKey
+from peer.home.records import GetRequest, WorkingCopy
 from peer.rpc.host import Host
-from peer.sharing.choices import Given
 from peer.storage.index import Index, Status
 from peer.storage.unsafe_paths import first_unsafe_path
-from trimaran.reports import Entry, State, Transfer
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Get, Presence
+from trimaran.reports import Entry, Transfer
 
 # The local state of an entry: absent, up to date, partly downloaded, outdated, or modified locally.
 Mark = Literal["", "here", "part", "old", "changed"]
@@ -31,40 +30,41 @@ def unusual(host: Host) -> dict[str, dict[str, object]]:
     """Return `{"GROUP/NAME": {"is_part": True}}` for each working copy that has only part of its share."""
     found: dict[str, dict[str, object]] = {}
     engine = host.running_engine
-    for copy in engine.catalog.copies.values() if engine else ():
-        is_part = (
-            copy.version is None or copy.is_mixed or (copy.selection.only and not copy.selection.has_name)
-        )
-        if is_part and _is_own(copy):
+    for live in engine.copies if engine else ():
+        copy = live.copy
+        is_part = not copy.is_complete or (copy.selection.only and not copy.selection.has_name)
+        if is_part and _is_current_share(live):
             found[f"{copy.group.name}/{copy.name}"] = {"is_part": True}
     return found
 
 
-def _is_own(copy: Copy) -> bool:
-    """Return whether this is a user's working copy of an existing share, as opposed to a replica's copy."""
-    return copy.kept is None and not copy.is_removed
+def _is_current_share(live: LiveCopy) -> bool:
+    """Return whether a working copy has or is receiving files of a share that still exists."""
+    copy = live.copy
+    return live.is_saved and bool(copy.base or copy.staging) and not copy.is_removed
 
 
 def own_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
     """Return the transfer rows without the downloads of replicas."""
     engine = host.running_engine
-    downloads = engine.downloads.unfinished.values() if engine else ()
-    replica_paths = {download.copy.path for download in downloads if download.copy.kept}
-    return [row for row in rows if row.path not in replica_paths]
+    return [row for row in rows if engine is None or not engine.is_in_replica(Path(row.path))]
 
 
 async def name_for(host: Host, group: str, path: Path) -> str:
     """Return the name under which `share` would publish a path. For a working copy, it is the share's current name."""
-    engine = await host.engine()
-    key = GroupKey(group, engine.agent.credentials.group_id(group) or 0)
-    return (await engine.publisher.choose(path, key, None, Given()))[0].name
+    _, name = await (await host.engine()).shares.name_for(group, path)
+    return name
 
 
 async def marks(host: Host, entries: Sequence[Entry]) -> list[Mark]:
     """Return the local state of each entry, according to the index. All entries must belong to one share."""
     engine = await host.engine()
-    found = engine.catalog.find(entries[0].group, entries[0].name) if entries else []
-    copies = [copy for copy in found if _is_own(copy) and copy.state is not State.MISSING]
+    found = engine.copies.named(entries[0].group, entries[0].name) if entries else []
+    copies = [
+        live.copy
+        for live in found
+        if _is_current_share(live) and live.local.disk.presence is not Presence.DELETED
+    ]
 
     def best(entry: Entry) -> Mark:
         of_copies = {_mark(engine.store.index, copy, entry) for copy in copies}
@@ -73,16 +73,16 @@ async def marks(host: Host, entries: Sequence[Entry]) -> list[Mark]:
     return await asyncio.to_thread(lambda: [best(entry) for entry in entries])
 
 
-def _mark(index: Index, copy: Copy, entry: Entry) -> Mark:
+def _mark(index: Index, copy: WorkingCopy, entry: Entry) -> Mark:
     """Return the state of an entry in one working copy. Blocks on the database."""
     path = f"{copy.top}/{entry.path}"
     if (held := index.held_at(copy, path)) is None:
         return ""
     content, status = held
     if entry.kind == "folder":
-        if copy.version and copy.version.manifest_id != entry.manifest_id and copy.is_whole:
+        if copy.base and copy.base.manifest_id != entry.manifest_id and copy.is_whole:
             return "old"
-        is_current = copy.version and copy.version.manifest_id == entry.manifest_id and not copy.is_mixed
+        is_current = copy.base and copy.base.manifest_id == entry.manifest_id and copy.is_complete
         return "here" if is_current and index.held_bytes_below(copy, path) >= entry.size_bytes else "part"
     if status is not Status.HELD:
         return "changed" if status is Status.CHANGED else ""
@@ -94,30 +94,28 @@ async def earlier_copy(host: Host, group: str, name: str) -> Path | None:
 
     After a share is renamed, `get` renames a downloaded copy too. Such a copy is ignored if the new name is unsafe.
     """
-    catalog = (await host.engine()).catalog
+    registry = (await host.engine()).copies
     copies = [
-        copy
-        for copy in catalog.find(group, name)
-        if _is_own(copy) and (copy.top == name or copy.is_source or first_unsafe_path(name) is None)
+        live.copy
+        for live in registry.named(group, name)
+        if _is_current_share(live)
+        if live.copy.top == name or live.copy.is_source or first_unsafe_path(name) is None
     ]
-    # Prefer a watched copy, whose file watcher is waiting for the update.
-    copies.sort(key=lambda copy: copy.is_watched)
+    # Prefer a working copy in a folder that publishes, because it cannot publish until it is up to date.
+    copies.sort(key=lambda copy: (folder := registry.folder_of(copy)) is not None and folder.publishes)
     return copies[-1].output if copies else None
 
 
 async def selects_other_files(host: Host, group: str, name: str, only: tuple[str, ...]) -> bool:
-    """Return whether an unfinished download of the share selects different files than `only`."""
-    return any(download.update.selection.only != only for download in await _unfinished(host, group, name))
+    """Return whether an unfinished `get` of the share, which has not failed, selects other files than `only`."""
+    return any(
+        isinstance(live.copy.request, GetRequest) and live.copy.request.selection.only != only
+        for live in (await host.engine()).gets.unfinished(group, name)
+        if Get not in live.failures
+    )
 
 
 async def resume_paused(host: Host, group: str, name: str) -> None:
-    for download in await _unfinished(host, group, name):
-        if download.state is State.PAUSED:
-            await download.start()
-
-
-async def _unfinished(host: Host, group: str, name: str) -> list[Download]:
-    found = (await host.engine()).downloads.find(group, name)
-    return [
-        download for download in found if download.copy.kept is None and download.state is not State.FAILED
-    ]
+    gets = (await host.engine()).gets
+    if any(live.copy.is_paused for live in gets.unfinished(group, name)):
+        await gets.resume(group, name)

@@ -63,7 +63,7 @@ async def test_no_old_version_goes_to_another_user(devices: Devices, tmp_path: P
     await fails("foreign-folder", ben.get("boats/plan", mark.parent, replace=True))
     assert (mark.parent / "plan").read_text() == "first"
     assert not names(mark)
-    await fails("foreign-folder", ben.sync.add("boats", mark.parent))
+    await fails("foreign-folder", ben.sync.add("boats", mark.parent, mode="receive-only"))
 
 
 async def test_a_file_system_that_reports_a_different_owner_for_every_file_works(
@@ -72,4 +72,4 @@ async def test_a_file_system_that_reports_a_different_owner_for_every_file_works
     ben = await devices.add("ben")
     monkeypatch.setattr(os, "geteuid", lambda: 5001)
     for _ in range(2):
-        await ben.sync.add("boats", tmp_path / "stick")
+        await ben.sync.add("boats", tmp_path / "stick", mode="receive-only")

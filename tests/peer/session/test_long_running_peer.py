@@ -12,10 +12,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from peer.sharing.inspection import Inspection, inspect
 
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn, load_sign_in
-from peer.sharing.inspection import Inspection, inspect
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, fast, running_devices
 from testkit.waiting import eventually, until

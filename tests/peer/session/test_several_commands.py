@@ -216,7 +216,10 @@ async def test_only_share_and_ls_default_to_the_only_group(devices: Devices) -> 
 
 async def test_numbers_out_of_range_are_rejected(devices: Devices) -> None:
     ada = await devices.add("ada")
-    for call in (ada.links.create("boats/x", valid_seconds=10**15), ada.sync.add("boats", quota_bytes=-1)):
+    for call in (
+        ada.links.create("boats/x", valid_seconds=10**15),
+        ada.sync.add("boats", mode="receive-only", quota_bytes=-1),
+    ):
         assert "Expected `int`" in (await fails("usage", call)).message
 
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-
 from peer.sharing.inspection import inspect
+
 from peer.sharing.listener import DESCRIPTORS
 from testkit.files import random_file
 from testkit.peers.devices import Devices, fails, fast

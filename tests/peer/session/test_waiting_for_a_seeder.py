@@ -26,7 +26,7 @@ async def test_a_get_and_a_synced_folder_learn_of_a_returning_seeder(
         await ada.share(tmp_path / name, "boats")
     await ada.stop()
 
-    report = await cho.sync.add("boats", tmp_path / "followed", include=["mast.bin"])
+    report = await cho.sync.add("boats", tmp_path / "followed", mode="receive-only", include=["mast.bin"])
     assert ("mast.bin", "no-peers") in [(held.name, held.code) for held in report.skipped]
     told: list[Progress] = []
     getting = asyncio.create_task(ben.get("boats/hull.bin", tmp_path / "there", on_progress=told.append))

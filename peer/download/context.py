@@ -1,0 +1,17 @@
+"""The parts of the running peer that downloads and their callers use."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from peer.download.drivers import DriverContext, Drivers
+
+if TYPE_CHECKING:
+    from peer.download.downloads import Downloads
+
+
+class DownloadContext(DriverContext, Protocol):
+    """`Engine` implements this protocol."""
+
+    drivers: Drivers
+    downloads: Downloads

@@ -1,0 +1,152 @@
+"""The downloads of this peer, and the lookups of versions and manifests that precede them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.download import errors
+from peer.download.context import DownloadContext
+from peer.download.download import Download
+from peer.download.manifest_quota import ManifestQuota
+from peer.download.queue import DownloadQueue
+from peer.errors import is_unanswered, translate_tracker_error
+from peer.home.records import GroupKey
+from peer.manifest import Manifest, ManifestError
+from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
+from peer.storage.staging import Staging
+from trimaran.reports import OnProgress, Progress, State
+
+log = logging.getLogger("trimaran.peer.download")
+
+
+class Downloads:
+    """For the event loop only."""
+
+    def __init__(self, context: DownloadContext) -> None:
+        self._context = context
+        self._queue = DownloadQueue(context.settings.downloads_max, context.timings)
+        self._stagings: dict[Path, Staging] = {}
+        self.manifest_quota = ManifestQuota(context)
+        self.active: set[Download] = set()  # Including those that are queued.
+
+    @asynccontextmanager
+    async def open(
+        self,
+        group: GroupKey,
+        version: t.FileView,
+        staging_path: Path,
+        *,
+        account: str = "",
+        quota_bytes: int = 0,
+        has_failed: bool = False,
+        on_queued: Callable[[Download], None] = lambda download: None,
+        keeps_staging_open: bool = False,
+    ) -> AsyncIterator[Download]:
+        """Queue a download, and wait until it may start. The staging folder stays on disk afterwards.
+
+        With `keeps_staging_open`, the caller must call `close_staging`. Until then, the next download into the same
+        folder continues without hashing the staged files again.
+        """
+        context = self._context
+        download = Download(context, group, version, staging_path, account, quota_bytes)
+        self.active.add(download)
+        try:
+            on_queued(download)
+            async with self._queue.admission(download, has_failed=has_failed):
+                yield download
+        finally:
+            self.active.remove(download)
+            context.store.pinned_lists.pop(id(download), None)
+            if not keeps_staging_open:
+                await self.close_staging(staging_path)
+
+    async def open_staging(self, path: Path, group: GroupKey) -> Staging:
+        """Open a staging folder, creating it if necessary. Raises `OSError`."""
+
+        def create() -> None:
+            self._stagings[path] = Staging(path, group, self._context.store)
+            self._context.store.stagings[str(path)] = group
+
+        if path not in self._stagings:
+            await finish_even_if_cancelled(asyncio.to_thread(create))
+        return self._stagings[path]
+
+    async def close_staging(self, path: Path, *, syncs: bool = True) -> None:
+        """Close a staging folder if it is open. Errors are only logged, because reopening it hashes its files."""
+        staging = self._stagings.pop(path, None)
+        if staging is None:
+            return
+        try:
+            if syncs:
+                await finish_even_if_cancelled(asyncio.to_thread(staging.sync))
+        except OSError as error:
+            log.warning("syncing %s failed: %s", path, error.strerror)
+        finally:
+            staging.close()
+
+    async def find_version(self, group: str, name: str, number: int | None = None) -> t.FileView:
+        """Return a version from the trackers, or from the group view during an outage. Raises `TrimaranError`."""
+        agent = self._context.agent
+        try:
+            await agent.ensure_token(group)
+            return (await quick_client(self._context).show_file(group, name, version=number)).file
+        except TrackerError as error:
+            if not is_unanswered(error):
+                raise translate_tracker_error(error) from error
+            if agent.credentials.token(group) is None:
+                raise errors.no_token(group, group in agent.rights.tokens, error) from error
+            view = agent.views.named(group)
+            cached = view.by_name(name) if view is not None else None
+            if cached is None or number not in (None, cached.version):
+                raise errors.file_unknown() from error
+            return cached
+
+    async def fetch_manifest(
+        self,
+        file: t.FileView,
+        patience_seconds: float | None,
+        on_progress: OnProgress = lambda _: None,
+        *,
+        slow_seconds_max: float = 0.0,
+    ) -> Manifest:
+        """Fetch and save the manifest of a version, without queueing. Raises `TrimaranError` and `OSError`."""
+
+        def on_waiting(code: str, reason: str) -> None:
+            on_progress(
+                Progress(
+                    group=file.group,
+                    name=file.name,
+                    state=State.WAITING,
+                    done_bytes=0,
+                    size_bytes=file.size_bytes,
+                    reason_code=code,
+                    message=reason,
+                )
+            )
+
+        group = GroupKey(file.group, self._context.agent.credentials.require_group_id(file.group))
+        request = FetchRequest(
+            group, file.name, file.manifest_id, on_waiting, patience_seconds, slow_seconds_max
+        )
+        return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
+
+    async def checked_manifest(self, fetcher: Fetcher, file: t.FileView, *, saves: bool) -> Manifest:
+        """Fetch a manifest, and check it against what the trackers list. Raises `TrimaranError` and `OSError`."""
+        try:
+            manifest = await fetcher.manifest(saves=saves)
+            if (manifest.kind, manifest.size_bytes, manifest.pieces) != (
+                file.kind,
+                file.size_bytes,
+                file.pieces,
+            ):
+                raise ManifestError("its kind or size differs from the group's listing")
+        except ManifestError as error:
+            raise errors.bad_manifest(file, error) from error
+        return manifest

@@ -1,0 +1,126 @@
+"""The one download queue, for `get`, synced folders and replicas.
+
+A download needs a slot to request pieces. The queue is fair between the authors of versions, so that one member's slow
+or unavailable shares cannot block those of the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import time
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import Final, NamedTuple
+
+from peer.download.download import Download
+from peer.settings import Timings
+
+OPEN_PER_AUTHOR_MAX: Final = 32  # Downloads that have started, including stalled and slow ones.
+
+
+class _Lane(NamedTuple):
+    """Downloads that wait in one line. Those that a command requested do not compete with automatic ones."""
+
+    is_requested: bool
+    author: str
+
+
+class _Ticket(NamedTuple):
+    """A place in a lane. Tickets sort by priority."""
+
+    is_new: bool
+    has_failed: bool
+    size_bytes: int
+    number: int
+    download: Download
+
+
+class DownloadQueue:
+    """For the event loop only."""
+
+    def __init__(self, slots: int, timings: Timings) -> None:
+        self._slots = slots
+        self._timings = timings
+        self._numbers = count()
+        self._lanes: dict[_Lane, list[_Ticket]] = {}  # Heaps. Tickets of ended downloads are skipped lazily.
+        self._waiting: dict[Download, asyncio.Event] = {}
+        # The downloads that have started, with the time at which each got its slot. None means that it has none.
+        self._open: dict[Download, float | None] = {}
+        self._next_round: asyncio.TimerHandle | None = None
+
+    @asynccontextmanager
+    async def admission(self, download: Download, *, has_failed: bool) -> AsyncIterator[None]:
+        """Wait until a download may start. Small ones go first, and those that have failed before go last."""
+        try:
+            await self._enqueue(download, has_failed=has_failed).wait()
+            yield
+        finally:
+            self._waiting.pop(download, None)
+            self._open.pop(download, None)
+            self._schedule(0)
+
+    def _enqueue(self, download: Download, *, has_failed: bool = False) -> asyncio.Event:
+        is_new, size_bytes = download not in self._open, download.version.size_bytes
+        ticket = _Ticket(is_new, has_failed, size_bytes, next(self._numbers), download)
+        heapq.heappush(self._lanes.setdefault(_lane_of(download), []), ticket)
+        granted = self._waiting[download] = asyncio.Event()
+        self._schedule(0)
+        return granted
+
+    def _schedule(self, delay_seconds: float) -> None:
+        if self._next_round is not None:
+            self._next_round.cancel()
+        self._next_round = asyncio.get_running_loop().call_later(delay_seconds, self._run_round)
+
+    def _run_round(self) -> None:
+        """Take the slots of stalled downloads, queue those that could continue, and hand out the free slots."""
+        for download, since in self._open.items():
+            download.activity.note(download.progress())
+            if download.is_stalled:
+                self._open[download] = None
+            elif since is None and download not in self._waiting:
+                self._enqueue(download)
+        self._grant_slots()
+        for download, since in self._open.items():
+            # A stalled download keeps asking its peers, because nothing else shows that a silent one is back.
+            is_probing = download.is_stalled and download.driver is not None and download.driver.has_source
+            download.set_held(since is None and not is_probing)
+        if self._open:
+            self._schedule(self._timings.stall_seconds / 4)
+
+    def _grant_slots(self) -> None:
+        now = time.monotonic()
+        started = Counter(map(_lane_of, self._open))
+        moving = Counter(
+            _lane_of(download)
+            for download, since in self._open.items()
+            if since is not None and now - since < self._timings.turn_seconds
+        )
+        while (lane := self._next_lane(started, moving)) is not None:
+            ticket = heapq.heappop(self._lanes[lane])
+            self._open[ticket.download] = now
+            self._waiting.pop(ticket.download).set()
+            started[lane] += ticket.is_new
+            moving[lane] += 1
+
+    def _next_lane(self, started: Counter[_Lane], moving: Counter[_Lane]) -> _Lane | None:
+        """Return the lane whose first ticket gets the next slot. Every lane gets one slot, even beyond the limit."""
+        used_slots = Counter(lane.is_requested for lane in moving.elements())
+        eligible = []
+        for lane, tickets in list(self._lanes.items()):
+            while tickets and tickets[0].download not in self._waiting:
+                heapq.heappop(tickets)
+            if not tickets:
+                del self._lanes[lane]
+                continue
+            is_full = tickets[0].is_new and started[lane] >= OPEN_PER_AUTHOR_MAX and not lane.is_requested
+            if not is_full and (not moving[lane] or used_slots[lane.is_requested] < self._slots):
+                eligible.append(lane)
+        return min(eligible, key=lambda lane: self._lanes[lane][0], default=None)
+
+
+def _lane_of(download: Download) -> _Lane:
+    return _Lane(not download.account, download.version.shared_by)

@@ -1,0 +1,81 @@
+"""Free space checks for downloads. All functions block, and raise `TrimaranError` if a download does not fit.
+
+When space runs out, old versions are evicted from the trash, but only if that makes the download fit.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from peer.chunks import list_bytes_max
+from peer.download import errors
+from peer.home.records import GroupKey
+from peer.manifest import FileEntry
+from peer.sharing.context import SharingContext
+from peer.storage.index import TrashRow, disk_bytes
+
+# Automatic downloads leave this much of each disk free, or a twentieth of a smaller disk.
+FREE_BYTES: Final = 5 << 30
+_NEGLIGIBLE_LISTS_BYTES: Final = 64 << 10
+
+
+def free_disk_bytes(disk: tuple[int, int, int], *, keeps_reserve: bool) -> int:
+    """Return the usable space, given the result of `shutil.disk_usage`."""
+    total, _, free = disk
+    if not total:  # Some file systems do not report their size.
+        return sys.maxsize
+    return free - (min(FREE_BYTES, total // 20) if keeps_reserve else 0)
+
+
+def require_space_for_lists(context: SharingContext, files: Iterable[FileEntry]) -> None:
+    """Check that the chunk lists of these files leave the reserve of the home's disk free.
+
+    The home may be on a much smaller disk than the files, and sparse files have chunk lists but take no space.
+    """
+    lists_bytes = sum(list_bytes_max(file.size_bytes) for file in files)
+    if lists_bytes > _NEGLIGIBLE_LISTS_BYTES:
+        disk = shutil.disk_usage(context.home.folder)
+        if lists_bytes > free_disk_bytes(disk, keeps_reserve=True):
+            raise errors.home_almost_full()
+
+
+def require_disk_space(
+    context: SharingContext, group: GroupKey, folder: Path, needed_bytes: int, is_automatic: bool
+) -> None:
+    """Check that the disk of `folder` has `needed_bytes` free. Also raises `OSError`."""
+    disk = shutil.disk_usage(folder)
+    lacking_bytes = needed_bytes - free_disk_bytes(disk, keeps_reserve=is_automatic)
+    if not needed_bytes or lacking_bytes <= 0:
+        return
+    if not _evict(context, group, _trash_of(context, group, folder), lacking_bytes):
+        raise (
+            errors.disk_almost_full() if is_automatic else errors.no_space(folder, needed_bytes, disk.free)
+        )
+
+
+def require_quota(
+    context: SharingContext, group: GroupKey, folder: Path, quota_bytes: int, added_bytes: int
+) -> None:
+    """Check that a group's working copies in a folder, with their trash and `added_bytes`, fit into a quota."""
+    trash = _trash_of(context, group, folder)
+    trash_bytes = sum(disk_bytes(row.size_bytes) for row in trash)
+    excess_bytes = (
+        context.store.index.used_bytes(group, str(folder)) + trash_bytes + added_bytes - quota_bytes
+    )
+    if excess_bytes > 0 and not _evict(context, group, trash, excess_bytes):
+        raise errors.over_quota(trash_bytes)
+
+
+def _trash_of(context: SharingContext, group: GroupKey, folder: Path) -> list[TrashRow]:
+    return [row for row in context.trash.rows(folder) if row.group_key == str(group)]
+
+
+def _evict(context: SharingContext, group: GroupKey, trash: list[TrashRow], needed_bytes: int) -> bool:
+    evictable_bytes = sum(disk_bytes(row.size_bytes) for row in context.trash.evictable_rows(trash))
+    if evictable_bytes < needed_bytes:
+        return False
+    return context.trash.evict_old_versions(group, trash, needed_bytes) >= needed_bytes

@@ -1,0 +1,62 @@
+"""Adds a version to a share on the trackers, by compare-and-set on the share's head."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Literal
+
+import msgspec
+
+from cluster.api import types as t
+from peer.errors import translated_errors
+from peer.home.pending_writes import PendingWrites
+from peer.home.records import GroupKey
+from peer.manifest import Manifest
+from peer.sharing.context import SharingContext
+from state_machine.commands import PublishVersion
+
+
+async def publish_manifest(
+    context: SharingContext,
+    group: GroupKey,
+    name: str,
+    manifest: Manifest,
+    *,
+    parent_id: int,
+    message: str = "",
+    is_automatic: bool = False,
+    editors: Literal["owner", "all"] = "owner",
+) -> t.FileView:
+    """Save a manifest, publish it as the successor of the version `parent_id`, and return the new version.
+
+    Parent 0 creates the share. If the head has this manifest already, it is returned. Raises `TrimaranError`, with
+    the code `conflict` if the head is another version, and `OSError` if the home's disk is full.
+    """
+    # If this content was withdrawn earlier, a check of the offers that is still running would withdraw it again.
+    await context.offers.settled(group)
+    await asyncio.to_thread(context.store.save_manifest, manifest)
+    command = PublishVersion(
+        group.name,
+        name,
+        kind=manifest.kind,
+        size_bytes=manifest.size_bytes,
+        pieces=manifest.pieces,
+        piece_bytes=manifest.piece_bytes,
+        manifest_id=manifest.id,
+        replace=bool(parent_id),
+        parent_id=parent_id or None,
+        message=message,
+        is_watch=is_automatic,
+        is_busy=bool(manifest.busy),
+        editors=editors,
+        machine=context.agent.announcer.machine,
+    )
+    with translated_errors():
+        response = await PendingWrites(context.database).once(
+            f"{context.records_owner}/publish/{group.name}/{name}",
+            lambda key: context.client.publish_file(command, key=key),
+            body=msgspec.msgpack.encode(command),
+        )
+    context.store.fetched.append((group, manifest.id))
+    context.agent.views.apply(group, response.file)
+    return response.file

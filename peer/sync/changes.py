@@ -1,0 +1,317 @@
+"""Compares a working copy on disk with its rows, and tracks which of the differences have settled.
+
+Size, time and inode only decide whether a file is hashed again. Nothing relies on the result for integrity, because
+the store verifies every byte that it reads.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Collection, Container, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, TypeAlias, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.state_db import StateDatabase
+from peer.paths import METADATA_FOLDER, covering_path, original_of
+from peer.storage.atomic import Tree
+from peer.storage.index import FOLDER, Row, Signature, Status, is_file
+from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
+from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.untracked import untracked
+from peer.sync.choices import Choices, SavedChoices
+from peer.sync.situation import DiskState, Presence
+from trimaran.errors import TrimaranError
+
+T = TypeVar("T")
+
+# What is at a changed path: a file or link, `FOLDER_ROW`, or None. Modes that do not publish always use None.
+Change: TypeAlias = ScannedFile | Row | None
+
+
+class _AllPaths:
+    def __contains__(self, path: object) -> bool:
+        return True
+
+
+ALL_PATHS: Final = _AllPaths()
+
+
+class Observation(Struct):
+    """The result of one scan. Paths are those of the index."""
+
+    presence: Presence = Presence.PRESENT
+    modified: dict[str, Row] = {}  # The rows whose files are changed or gone.
+    changes: dict[str, Change] = {}  # Only in synced folders.
+    added: dict[str, None] = {}  # The untracked paths of a receive-only folder.
+    conflicts: dict[str, None] = {}  # The conflict copies.
+    issues: dict[str, PathIssue] = {}
+    ignored: dict[str, None] = {}
+    warnings: list[str] = []
+    row_updates: dict[str, Row] = {}  # New statuses and signatures for the index.
+    # Files that have their row's size but other content, so that they are not hashed again while they look the same.
+    hashed: dict[str, Signature] = {}
+    has_unread: bool = False  # Some file must be hashed, and the scan was not allowed to.
+
+    def completed_by(self, earlier: Observation, scanned: Container[str]) -> Observation:
+        """Complete the observation of the `scanned` subtrees with what an earlier one found elsewhere."""
+
+        def merged(old: dict[str, T], new: dict[str, T]) -> dict[str, T]:
+            return {path: value for path, value in old.items() if not covering_path(path, scanned)} | new
+
+        names = ("modified", "changes", "added", "conflicts", "issues", "ignored", "hashed")
+        return replace(self, **{name: merged(getattr(earlier, name), getattr(self, name)) for name in names})
+
+
+@dataclass
+class Comparison:
+    """One scan of a working copy. `run` blocks, changes nothing, and raises `OSError` if no file can be opened."""
+
+    copy: WorkingCopy
+    folder: FolderConfig | None
+    store: Store
+    database: StateDatabase
+    hashed: Mapping[str, Signature]  # From the previous observation.
+    only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
+    suspect: Container[str] = ()  # Files to hash even if they look unchanged.
+    on_read: Callable[[int], object] | None = None  # Without it, nothing is hashed.
+
+    def run(self) -> Observation:
+        copy, folder, index = self.copy, self.folder, self.store.index
+        rows = index.rows(copy) if self.only is None else index.rows_below(copy, self.only)
+        found = Observation()
+        for path, row in rows.items():
+            if is_file(row.content):
+                rows[path] = self._check_file(path, row, found)
+        if folder is not None and is_away(copy, folder):
+            found.presence = Presence.AWAY
+        elif not os.path.lexists(copy.path):
+            found.presence = Presence.DELETED if rows or index.has_rows(copy) else Presence.PRESENT
+        elif folder is not None:
+            if folder.publishes:
+                self._find_publishable(folder, rows, found)
+            else:
+                self._find_deviations(folder, rows, found)
+            paths = (*rows, *found.changes, *found.added)
+            candidates = (
+                path for path in paths if original_of(path) and not original_of(path.rpartition("/")[0])
+            )
+            found.conflicts = dict.fromkeys(
+                path for path in candidates if os.path.lexists(copy.folder / path)
+            )
+        return found
+
+    def _check_file(self, path: str, row: Row, found: Observation) -> Row:
+        """Return a file's row with its current status."""
+        location = f"{self.copy.path.rpartition('/')[0]}/{path}"
+        signature, status = row.signature, Status.GONE
+        with suppress(OSError):
+            signature, status = Signature.of(os.stat(location)), Status.CHANGED  # noqa: PTH116 - faster
+        if status is Status.GONE or signature.size_bytes != row.signature.size_bytes:
+            pass  # Hashing cannot change that.
+        elif signature == row.signature and row.status is not Status.GONE and path not in self.suspect:
+            status = row.status
+        elif self.hashed.get(path) == signature and path not in self.suspect:
+            found.hashed[path] = signature
+        elif self.on_read is None:
+            found.has_unread, status, signature = True, row.status, row.signature
+        elif self._has_content(location, row, self.on_read):
+            status = Status.HELD
+        else:
+            found.hashed[path] = signature
+        # A changed file keeps its old signature. That tells an edit, which is published, from corruption.
+        if status is not row.status or (status is Status.HELD and signature != row.signature):
+            row = replace(row, status=status, signature=signature if status is Status.HELD else row.signature)
+            found.row_updates[path] = row
+        if status is not Status.HELD:
+            found.modified[path] = row
+        return row
+
+    def _has_content(self, location: str, row: Row, on_read: Callable[[int], object]) -> bool:
+        try:
+            with opened(location) as file:
+                return self.store.has_content(
+                    self.copy.group, file, row.content, row.signature.size_bytes, on_read
+                )
+        except OSError as error:
+            if error.errno in NO_RESOURCES:
+                raise
+            return False
+
+    def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
+        copy, selector = self.copy, Selector(folder.selection)
+        options = scan_options(self.store, SavedChoices(self.database, copy.group.name).of(copy), folder)
+        # A member could send a harmless file with a secret's name, so an edit of a received file is checked.
+        known = {
+            path for path, row in rows.items() if is_file(row.content) and (row.ctime_ns or not row.status)
+        }
+        try:
+            scanned = scan(Path(copy.path), replace(options, known=known), self.only)
+        except TrimaranError as error:
+            found.issues[copy.top] = PathIssue(error.code, error.message)
+            return
+        if str(scanned.path) != copy.path:
+            found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
+            return
+        skipped = {*scanned.ignored, *scanned.issues}
+        for path, change in _differences(scanned, rows).items():
+            is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
+            is_selected = path == copy.top or selector.takes(path, is_folder=is_folder)
+            is_scanned = self.only is None or covering_path(path, self.only)
+            if is_selected and is_scanned and not covering_path(path, skipped):
+                found.changes[path] = change
+        for path, issue in scanned.issues.items():
+            is_unchanged = path in rows and is_file(rows[path].content) and path not in found.modified
+            if not is_unchanged and (selector.takes(path) and selector.takes(path, is_folder=True)):
+                found.issues[path] = issue
+        found.ignored, found.warnings = dict.fromkeys(scanned.ignored), scanned.warnings
+
+    def _find_deviations(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
+        """Find what differs from the rows in a folder that only receives, apart from the output of its hook."""
+        copy, selector = self.copy, Selector(folder.selection)
+        with Tree(copy.folder) as tree:
+            for path, row in rows.items():
+                is_selected = path == copy.top or selector.takes(path, is_folder=row.content == FOLDER)
+                if is_selected and not _matches_row(tree, path, row, checks_mode=folder.mode == "mirror"):
+                    found.changes[path] = None
+            added = untracked(tree, copy.top, rows, selector) if rows else []
+        (found.changes if folder.mode == "mirror" else found.added).update(dict.fromkeys(added))
+        for paths in (found.changes, found.added):
+            for path in [path for path in paths if covering_path(path, copy.hook_output)]:
+                del paths[path]
+
+
+def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) -> ScanOptions:
+    """Combine the options that `share` has saved for a working copy with those of its synced folder. Blocks."""
+    exclude, allow_secrets, dereference = choices.exclude, choices.allow_secrets, choices.dereference
+    if folder is not None:
+        # In a group folder, patterns with a slash start at the folder and not at the share. The selector applies them.
+        exclude += tuple(
+            pattern for pattern in folder.exclude if folder.name or "/" not in pattern.rstrip("/")
+        )
+        allow_secrets += folder.allow_secrets
+        dereference |= folder.dereference
+    received_links = store.index.received_links() if dereference else ()
+    return ScanOptions(
+        exclude=exclude, allow_secrets=allow_secrets, dereference=dereference, received_links=received_links
+    )
+
+
+def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
+    """Whether the folder around a synced working copy is missing. An empty mount point must not be filled."""
+    return not os.path.isdir(copy.folder if folder.name else copy.folder / METADATA_FOLDER)  # noqa: PTH112
+
+
+def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
+    changes: dict[str, Change] = dict.fromkeys(rows.keys() - scanned.files.keys() - set(scanned.folders))
+    for path in scanned.folders:
+        if path not in rows or rows[path].content != FOLDER:
+            changes[path] = FOLDER_ROW
+    for path, file in scanned.files.items():
+        row = rows.get(path)
+        if (
+            row is None
+            or (row.signature, row.executable) != (file.signature, file.executable)
+            or (row.ctime_ns not in (0, file.ctime_ns) and file.target is None)
+        ):
+            changes[path] = file
+    return changes
+
+
+def _matches_row(tree: Tree, path: str, row: Row, *, checks_mode: bool) -> bool:
+    try:
+        status = tree.at(path).status()
+    except OSError:
+        return False
+    if row.content == FOLDER:
+        return stat.S_ISDIR(status.st_mode)
+    if not is_file(row.content):
+        return stat.S_ISLNK(status.st_mode) and status.st_mtime_ns == row.signature.mtime_ns
+    has_mode = not checks_mode or bool(status.st_mode & stat.S_IXUSR) == row.executable
+    return has_mode and stat.S_ISREG(status.st_mode) and row.status is Status.HELD
+
+
+class _Timing(Struct):
+    """When a changed path was first seen changed, and first seen as it looks now. The times are monotonic."""
+
+    since: float
+    stable_since: float
+
+
+@dataclass
+class LocalState:
+    """What the scans have found out about one working copy."""
+
+    observation: Observation = field(default_factory=Observation)
+    disk: DiskState = field(default_factory=DiskState)
+    # Paths that stayed busy past the timeout, such as logs. They no longer mark versions as busy.
+    chronic: set[str] = field(default_factory=set)
+    hashes: dict[str, tuple[ScannedFile, Row]] = field(
+        default_factory=dict
+    )  # Of changes that are not published yet.
+    _timings: dict[str, _Timing] = field(default_factory=dict)
+
+    @classmethod
+    def of_new_copy(cls) -> LocalState:
+        return cls(disk=DiskState(presence=Presence.PRESENT))
+
+    def record(
+        self, found: Observation, now: float, settle_seconds: float, busy_timeout_seconds: float
+    ) -> None:
+        """Take a complete observation, and decide which of its changes have settled."""
+        before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
+        timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
+        for path, change in found.changes.items():
+            if before.changes.get(path) != change:
+                timings[path].stable_since = now
+        self._timings = timings
+        quiet = {path for path, timing in timings.items() if now - timing.stable_since >= settle_seconds}
+        overdue = {
+            path for path in timings.keys() - quiet if now - timings[path].since >= busy_timeout_seconds
+        }
+        self.chronic = (self.chronic - quiet) | overdue
+        ready = quiet | overdue
+        # Changes that belong together, such as the two halves of a rename, settle at slightly different times.
+        if len(ready) < len(timings) and all(
+            now - timings[path].since < 2 * settle_seconds for path in ready
+        ):
+            ready = set()
+        is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(
+            before.changes.get(path) == found.changes[path] for path in ready
+        )
+        self.disk = DiskState(
+            presence=found.presence,
+            changes=ready,
+            added=found.added.keys(),
+            busy=timings.keys() - ready,
+            issues=found.issues,
+            serial=self.disk.serial + (not is_same),
+        )
+
+    def next_check_at(self, now: float, settle_seconds: float) -> float:
+        """Return when the busy paths should be scanned again: when all may have settled, or the first is overdue."""
+        timings = [self._timings[path] for path in self.disk.busy]
+        all_settled_at = max(timing.stable_since for timing in timings) + settle_seconds
+        deadlines = (timing.since + 2 * settle_seconds for timing in timings)
+        return min(all_settled_at, min((at for at in deadlines if at > now), default=all_settled_at))
+
+    def busy_seconds(self, now: float) -> dict[str, float]:
+        """Return for how long each path that should mark a version as busy has been changing."""
+        return {path: now - self._timings[path].since for path in self.disk.busy if path not in self.chronic}
+
+    def restart_timeouts(self, paths: Collection[str], now: float) -> None:
+        """Publish these overdue paths again only after another timeout."""
+        for path in self._timings.keys() & paths:
+            self._timings[path].since = now
+
+    def assume_settled(self, now: float, settle_seconds: float) -> None:
+        """Treat the known changes as settled, because the user has just asked to publish them."""
+        for timing in self._timings.values():
+            timing.stable_since = now - settle_seconds

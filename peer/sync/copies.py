@@ -1,0 +1,287 @@
+"""The registry of this device's synced folders and working copies, with the run-time state of each."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import secrets
+import time
+from bisect import bisect_left, insort
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.download import Download
+from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
+from peer.sharing.context import SharingContext
+from peer.sync.changes import LocalState
+from peer.sync.situation import Failure, Step
+from trimaran.reports import OnProgress
+
+log = logging.getLogger("trimaran.peer.sync")
+
+
+@dataclass(eq=False)
+class LiveCopy:
+    """A working copy in the running daemon. Nothing here outlasts a restart, except `copy`."""
+
+    copy: WorkingCopy
+    # A share of a synced group has a working copy before anything is downloaded. That one is only in memory.
+    is_saved: bool = False
+    lock: asyncio.Lock = field(
+        default_factory=asyncio.Lock
+    )  # Held while the files or their rows are compared or changed.
+    local: LocalState = field(default_factory=LocalState)
+    has_tried_adoption: bool = False
+
+    step: Step | None = None  # The step that `task` runs.
+    task: asyncio.Task[None] | None = None
+    started_at: float = 0.0
+    download: Download | None = None
+    claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
+    failures: dict[type, Failure] = field(default_factory=dict)
+    interruptions: int = 0  # How often in a row a download was cut off for another step.
+    has_open_staging: bool = False
+    timer: asyncio.TimerHandle | None = None  # Runs the planner again.
+    holds: int = 0  # No step starts while a command is changing the working copy.
+
+    # The result of `copy.request`, or its `TrimaranError`. It is cancelled if the request is withdrawn.
+    outcome: asyncio.Future[Any] | None = None
+    listeners: list[OnProgress] = field(default_factory=list)  # One for each command that waits.
+    bytes_per_second_max: int = 0
+
+    @property
+    def has_unfinished_download(self) -> bool:
+        copy = self.copy
+        return bool(copy.staging or copy.is_paused or self.download or isinstance(copy.request, GetRequest))
+
+    @property
+    def has_queued_share(self) -> bool:
+        request = self.copy.request
+        return isinstance(request, ShareRequest) and request.is_queued and request.error is None
+
+    def expect_outcome(self) -> asyncio.Future[Any]:
+        if self.outcome is None or self.outcome.done():
+            self.outcome = asyncio.get_running_loop().create_future()
+        return self.outcome
+
+    def finish_request(self, outcome: object) -> None:
+        """Wake the commands that wait for the request."""
+        future, self.outcome = self.outcome, None
+        if future is not None and not future.done():
+            future.set_result(outcome)
+
+
+class WorkingCopies:
+    """For the event loop only. Methods that save raise `OSError` if the disk is full."""
+
+    def __init__(self, context: SharingContext) -> None:
+        self._context = context
+        self.records: dict[int, WorkingCopy] = {}  # By id. The store's threads read this.
+        self.by_id: dict[int, LiveCopy] = {}
+        self.folders: dict[tuple[GroupKey, str], FolderConfig] = {}  # By group and path.
+        self.running: set[LiveCopy] = set()
+        self.dirty: dict[LiveCopy, None] = {}  # An ordered set of those that the planner must look at.
+        self.has_dirty = asyncio.Event()
+        self.backing_off: set[LiveCopy] = set()  # Those that wait to retry a step.
+        # Called with the group, the path and the share id that a working copy has given up.
+        self.on_vacated: Callable[[GroupKey, str, int], None] = lambda group, path, share_id: None
+        self._by_key: dict[
+            tuple[object, object], list[LiveCopy]
+        ] = {}  # By group and share id, and by both names.
+        self._paths: list[tuple[str, int]] = []  # Sorted pairs of a path with a trailing slash, and an id.
+        self._indexed: dict[int, tuple[str, list[tuple[object, object]]]] = {}
+
+    def __iter__(self) -> Iterator[LiveCopy]:
+        return iter(list(self.by_id.values()))
+
+    def __contains__(self, live: LiveCopy) -> bool:
+        return live.copy.id in self.by_id
+
+    # --- lookups --------------------------------------------------------------------------------
+
+    def of_share(self, group: GroupKey, share_id: int) -> list[LiveCopy]:
+        return list(self._by_key.get((group, share_id), ()))
+
+    def named(self, group: str, name: str) -> list[LiveCopy]:
+        """Return the working copies that users know as GROUP/NAME, including those of deleted shares and groups."""
+        found = list(self._by_key.get((group, name), ()))
+        view = self._context.agent.views.named(group)
+        if view is not None and (head := view.by_name(name)) is not None:
+            found += self.of_share(view.key, head.file_id)
+        return [live for live in dict.fromkeys(found) if self.name_of(live) == name]
+
+    def wanting_name(self, group: GroupKey, name: str) -> list[LiveCopy]:
+        """Return the working copies whose next step may depend on which share has this name."""
+        found = list(self._by_key.get((group.name, name), ()))
+        for folder in self.folders.values():
+            if folder.group == group and folder.name in ("", name):
+                found += self.at(folder.path if folder.name else f"{folder.path.rstrip('/')}/{name}")
+        return found
+
+    def within(self, path: str) -> list[LiveCopy]:
+        """Return the working copies of any group at or below a path."""
+        path = path.rstrip("/")
+        first, end = (bisect_left(self._paths, (path + last,)) for last in "/0")  # "0" follows "/".
+        return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
+
+    def at(self, path: str) -> list[LiveCopy]:
+        key = path.rstrip("/") + "/"
+        first, end = bisect_left(self._paths, (key,)), bisect_left(self._paths, (key, math.inf))
+        return [self.by_id[copy_id] for _, copy_id in self._paths[first:end]]
+
+    def others_within(self, live: LiveCopy, path: str = "") -> list[LiveCopy]:
+        """Return the other saved working copies at or below a path, which defaults to that of `live`."""
+        return [
+            other for other in self.within(path or live.copy.path) if other is not live and other.is_saved
+        ]
+
+    def head_of(self, live: LiveCopy) -> t.FileView | None:
+        return self._context.agent.views.get(live.copy.group).shares.get(live.copy.share_id)
+
+    def name_of(self, live: LiveCopy) -> str:
+        head = self.head_of(live)
+        return head.name if head is not None else live.copy.name
+
+    def folder_of(self, copy: WorkingCopy) -> FolderConfig | None:
+        """Return the synced folder that a working copy belongs to."""
+        own = self.folders.get((copy.group, copy.path))
+        if own is not None and own.name:
+            return own
+        parent = self.folders.get((copy.group, copy.path.rpartition("/")[0] or "/"))
+        return parent if parent is not None and not parent.name and not copy.has_own_name else None
+
+    def effective_folder(self, live: LiveCopy) -> FolderConfig | None:
+        """Like `folder_of`, but a mirror does not revert the user's own shares, or a folder that contains one."""
+        folder = self.folder_of(live.copy)
+        if (
+            folder is not None
+            and folder.mode == "mirror"
+            and (live.copy.is_source or self.others_within(live))
+        ):
+            return replace(folder, mode="receive-only")
+        return folder
+
+    def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
+        return [live for live in self.within(folder.path) if self.folder_of(live.copy) is folder]
+
+    # --- changes --------------------------------------------------------------------------------
+
+    def create(self, group: GroupKey, name: str, path: Path, head: t.FileView | None = None) -> LiveCopy:
+        """Add a working copy that has no files yet. It is not saved."""
+        user = self._context.records_owner
+        copy = WorkingCopy(id=secrets.randbits(62), user=user, group=group, name=name, path=str(path))
+        if head is not None:
+            copy.share_id, copy.era = head.file_id, self._context.agent.views.get(group).era
+        live = LiveCopy(copy, local=LocalState.of_new_copy())
+        self.add(live)
+        return live
+
+    def add(self, live: LiveCopy) -> None:
+        self.by_id[live.copy.id], self.records[live.copy.id] = live, live.copy
+        self._context.agent.join_group(live.copy.group.name)
+        self.reindex(live)
+
+    def reindex(self, live: LiveCopy) -> None:
+        """Update the lookups after the path, the name or the share of a working copy has changed."""
+        copy = live.copy
+        if (previous := self._indexed.pop(copy.id, None)) is not None:
+            del self._paths[bisect_left(self._paths, (previous[0], copy.id))]
+            for key in previous[1]:
+                self._by_key[key].remove(live)
+                if not self._by_key[key]:
+                    del self._by_key[key]
+        if live in self:
+            path, keys = self._indexed[copy.id] = (
+                copy.path.rstrip("/") + "/",
+                [(copy.group, copy.share_id), (copy.group.name, copy.name)],
+            )
+            insort(self._paths, (path, copy.id))
+            for key in keys:
+                self._by_key.setdefault(key, []).append(live)
+            self.touch(live)
+
+    def touch(self, live: LiveCopy) -> None:
+        """Have the planner look at a working copy."""
+        self.dirty[live] = None
+        self.has_dirty.set()
+
+    @asynccontextmanager
+    async def suspended(self, live: LiveCopy, *, cancels: bool = True) -> AsyncIterator[None]:
+        """Start no step of a working copy until the block ends. With `cancels`, first cancel the one that runs."""
+        live.holds += 1
+        try:
+            if cancels and (task := live.task) is not None:
+                task.cancel()
+                await asyncio.wait({task})
+            yield
+        finally:
+            live.holds -= 1
+            self.touch(live)
+
+    def retry_soon(self, live: LiveCopy, *step_types: type) -> None:
+        """Shorten the backoff of these steps, because what made them fail may have changed."""
+        soon = time.monotonic() + self._context.timings.debounce_seconds
+        for step_type in step_types:
+            failure = live.failures.get(step_type)
+            if failure is not None and soon < failure.retry_at < math.inf:
+                live.failures[step_type] = replace(failure, retry_at=soon)
+                self.touch(live)
+
+    async def save(self, live: LiveCopy) -> None:
+        def put() -> None:
+            with self._context.database.transaction():
+                if live in self:  # It may have been forgotten meanwhile.
+                    self._context.database.put_copy(live.copy)
+                    live.is_saved = True
+
+        await finish_even_if_cancelled(asyncio.to_thread(put))
+
+    async def save_if_possible(self, live: LiveCopy) -> None:
+        """Save a working copy, and only log a full disk. A restart then uses what was saved before."""
+        try:
+            await self.save(live)
+        except OSError as error:
+            log.warning("not saved: %s/%s: %s", live.copy.group.name, live.copy.name, error.strerror)
+
+    async def save_or_forget(self, live: LiveCopy) -> None:
+        """Save a working copy, or forget it if it has no files and nothing is going to arrive."""
+        copy = live.copy
+        has_rows = await asyncio.to_thread(self._context.store.index.has_rows, copy)
+        is_in_use = has_rows or copy.request or copy.pending or copy.staging
+        if is_in_use or (self.folder_of(copy) and (copy.is_dismissed or copy.is_paused or live.is_saved)):
+            await self.save(live)
+        elif self.folder_of(copy) is None:
+            await self.forget(live)
+
+    async def forget(self, live: LiveCopy) -> None:
+        """Delete the record of a working copy. Its files stay on disk, and are no longer served."""
+        context, copy = self._context, live.copy
+        async with live.lock:
+            if live not in self:
+                return
+            del self.by_id[copy.id]
+            self.reindex(live)
+            try:
+                if live.is_saved:
+                    await finish_even_if_cancelled(asyncio.to_thread(context.database.delete_copy, copy))
+            except OSError:
+                self.add(live)
+                raise
+            del self.records[copy.id]
+        self.on_vacated(copy.group, copy.path, copy.share_id)
+        await self.release(copy.group, copy.share_id)
+
+    async def release(self, group: GroupKey, share_id: int) -> None:
+        """Update the offers of a share that has lost one of its working copies."""
+        if any(other.is_saved or other.task for other in self.of_share(group, share_id)):
+            await self._context.offers.refresh(group, share_id)
+        elif share_id:
+            await self._context.offers.release(group, share_id)

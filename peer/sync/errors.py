@@ -1,0 +1,291 @@
+"""The errors of `get`, `share` and synced folders. The sync status shows only their `message`."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+from typing import Final
+
+from cluster.api import types as t
+from peer.download.errors import no_space
+from peer.errors import is_disk_full
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.manifest import ManifestError
+from peer.paths import PathError
+from trimaran.errors import (
+    ConflictError,
+    DeniedError,
+    IntegrityError,
+    NotFoundError,
+    TrimaranError,
+    UnfinishedError,
+    UsageError,
+)
+from trimaran.formatting import format_count, format_names
+from trimaran.hints import command_line
+
+# Errors of the trackers that go away without a change to the request.
+TRANSIENT_CODES: Final = ("unauthenticated", "rate-limited")
+
+
+def label(copy: WorkingCopy) -> str:
+    """Return GROUP/NAME, or only the name for the share of a send link, which is in no group."""
+    return f"{copy.group.name}/{copy.name}" if copy.group.name else copy.name
+
+
+def bad_name(name: str, error: PathError) -> TrimaranError:
+    return IntegrityError(
+        f"{name[:300]!r} cannot be the name of a file here: {error.reason}.",
+        code="bad-name",
+        hint="Nothing was written.",
+    )
+
+
+def unsafe_path_message(copy: WorkingCopy) -> str:
+    """Explain why an unsafe path was skipped, and how to accept it."""
+    once = command_line("get", label(copy), output=copy.output, replace=True)
+    return f"it can make other programs run code. If you trust the group, sync with --allow-unsafe, or once: {once}"
+
+
+def nothing_selected(group: str, name: str) -> TrimaranError:
+    shared = f"{group}/{name}".lstrip("/")
+    hint = f"To list its files: {command_line('ls', shared)}"
+    return NotFoundError(f"{shared} has no such file.", code="not-selected", hint=hint)
+
+
+def target_exists(copy: WorkingCopy, paths: list[str]) -> TrimaranError:
+    inner = sorted(filter(None, (path.partition("/")[2] for path in paths)))
+    named = f" ({format_names(inner)})" if inner else ""
+    return ConflictError(
+        f"{copy.path} exists with different content{named}. It was not changed.",
+        code="target-exists",
+        hint="Overwrite it with --replace (replaced files stay in the trash for 30 days), or choose another folder with -o.",
+    )
+
+
+def in_replica(path: Path) -> TrimaranError:
+    return ConflictError(
+        f"{path} belongs to a replica. Nothing was changed.", code="kept", hint="Use another folder."
+    )
+
+
+def folder_missing(copy: WorkingCopy) -> TrimaranError:
+    return UnfinishedError(f"{copy.folder} is missing, or its disk is unmounted.", code="directory-missing")
+
+
+def not_all_written(copy: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"{format_count(len(copy.issues), 'path')} of {label(copy)} could not be written. All others are in {copy.path}.",
+        code="not-all-written",
+        hint="Clear these paths and download it again, or choose a folder on another disk with -o.",
+        details=tuple(
+            f"{copy.folder / path}: {issue.message}" for path, issue in sorted(copy.issues.items())[:50]
+        ),
+    )
+
+
+def of_disk(copy: WorkingCopy, error: OSError, needed_bytes: int, *, has_begun: bool) -> TrimaranError:
+    """Translate an error of the disk during a download."""
+    if is_disk_full(error):
+        return no_space(copy.folder, needed_bytes)
+    if error.errno == errno.EFBIG:
+        return DeniedError(
+            f"A file of {label(copy)} is too large for the file system of {copy.folder}.",
+            code="file-too-large",
+            hint="Choose a folder on another disk with -o. FAT limits files to less than 4 GiB.",
+        )
+    if not has_begun:
+        return DeniedError(
+            f"Cannot write to the folder of {copy.path}: {error.strerror}.",
+            code="target-unwritable",
+            hint="Choose a writable folder with -o.",
+        )
+    return UnfinishedError(
+        f"Cannot write {label(copy)} to the disk: {error.strerror}.",
+        code="disk-trouble",
+        hint="The downloaded data is kept. Try again when the disk works.",
+    )
+
+
+def no_download(group: str, name: str, *, is_complete: bool) -> TrimaranError:
+    if is_complete:
+        hint = f"To stop sharing it and keep the file: {command_line('unshare', f'{group}/{name}')}"
+        return ConflictError(f"{group}/{name} is complete.", code="complete", hint=hint)
+    return NotFoundError(
+        f"This device is not downloading {group}/{name}.",
+        code="not-downloading",
+        hint=f"To list the transfers: {command_line('transfer list')}",
+    )
+
+
+def paused(copy: WorkingCopy) -> TrimaranError:
+    return UnfinishedError(
+        f"{label(copy)} was paused by another command. The downloaded data is kept.",
+        code="unfinished",
+        hint=f"To resume: {command_line('transfer resume', label(copy))}",
+    )
+
+
+def gave_up(copy: WorkingCopy, reason: str) -> TrimaranError:
+    if not copy.staging:
+        hint = "Try again when a peer that has it is reachable. Nothing was written."
+        return UnfinishedError(
+            f"{label(copy)} cannot be downloaded now: {reason}.", code="no-peers", hint=hint
+        )
+    hint = "The downloaded data is kept. Repeat the command to resume."
+    return UnfinishedError(f"{label(copy)} is not complete: {reason}.", code="unfinished", hint=hint)
+
+
+def cancelled(copy: WorkingCopy) -> TrimaranError:
+    return UnfinishedError(
+        f"{label(copy)} was cancelled by another command. The downloaded data was deleted.",
+        code="cancelled",
+        hint="Repeat the command to start over.",
+    )
+
+
+def withdrawn(copy: WorkingCopy, reason: str) -> TrimaranError:
+    return DeniedError(
+        f"{label(copy)} is no longer available: {reason}.",
+        code="withdrawn",
+        hint="Downloaded data is kept until you cancel the download.",
+    )
+
+
+def unexpected(copy: WorkingCopy, error: Exception, log_file: Path) -> TrimaranError:
+    return TrimaranError(
+        f"{label(copy)}: unexpected error ({type(error).__name__}).",
+        code="unexpected",
+        hint=f"The details are in {log_file}. Downloaded data is kept.",
+    )
+
+
+def stale_copy(copy: WorkingCopy, head: t.FileView) -> TrimaranError:
+    """Return the error for publishing files that lack some or all of the changes in the head."""
+    is_part = copy.base is not None and copy.base.version_id == head.version_id
+    why = "Your copy has only a part of version" if is_part else "The group now has version"
+    theirs = command_line("get", label(copy), output=copy.output, replace=True)
+    mine = command_line("share", copy.path, group=copy.group.name, force=True)
+    return ConflictError(
+        f"{why} {head.version}, by {head.shared_by}. Nothing was shared, because your copy would undo it.",
+        code="stale-copy",
+        hint=f"To download it and move your changes to the trash: `{theirs}`. To overwrite it with yours, if you have permission: {mine}",
+    )
+
+
+def mass_deletion(copy: WorkingCopy, loss: str) -> TrimaranError:
+    again = command_line("share", copy.path, group=copy.group.name, replace=True, allow_mass_deletion=True)
+    if not copy.is_whole and copy.base is not None:
+        again = "add the synced folder again with --allow-mass-deletion"
+    message = f"{label(copy)} was not published, because {loss}. If that is intended: {again}"
+    return ConflictError(message, code="mass-deletion")
+
+
+def bad_share_name(name: str, error: PathError) -> TrimaranError:
+    message = f"{name[:300]!r} cannot be the name of a share: {error.reason}."
+    return UsageError(message, code="bad-name", hint="Choose another name with --name.")
+
+
+def not_shareable(copy: WorkingCopy, error: ManifestError) -> TrimaranError:
+    return UsageError(
+        f"{str(Path(copy.path, error.path or ''))!r} cannot be shared: {error.reason}.",
+        code="not-shareable",
+        hint="Share it in parts, or skip some files with --exclude. Nothing was shared.",
+    )
+
+
+def source_changed(path: Path) -> TrimaranError:
+    return ConflictError(
+        f"{path} changed while it was being read; nothing was shared.",
+        code="source-changed",
+        hint="Share it again while nothing writes to it, or skip it with --exclude.",
+    )
+
+
+def cannot_compare(copy: WorkingCopy, *, may_replace: bool) -> TrimaranError:
+    way_out = (
+        "publish yours as a new version with --replace" if may_replace else "choose another name with --name"
+    )
+    return ConflictError(
+        f"{label(copy)} has the same size as yours, but cannot be compared because no peer that has it is reachable. Nothing was shared.",
+        code="conflict",
+        hint=f"Try again when such a peer is online, or {way_out}.",
+    )
+
+
+def own_name_taken(copy: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"You already share different content as {label(copy)}. Nothing was changed.",
+        code="conflict",
+        hint="To publish a new version, add --replace. Otherwise, choose another name with --name.",
+    )
+
+
+def unresolved_conflict(path: Path) -> TrimaranError:
+    hint = "Merge what you need from it, delete it, and share again."
+    return ConflictError(f"{path} is a conflict copy. Nothing was shared.", code="conflict", hint=hint)
+
+
+def being_downloaded(copy: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"A download into {copy.path} is unfinished. Nothing was shared.",
+        code="downloading",
+        hint=f"Wait for it, or cancel it: {command_line('transfer cancel', label(copy))}",
+    )
+
+
+def not_shared(group: str, name: str) -> TrimaranError:
+    hint = f"To list what it shares: {command_line('transfer list')}"
+    return NotFoundError(f"This device does not share {group}/{name}.", code="not-shared", hint=hint)
+
+
+def group_replaced(copy: WorkingCopy) -> TrimaranError:
+    return ConflictError(
+        f"{copy.group.name} was deleted, and another group has its name.", code="group-replaced"
+    )
+
+
+def withdrawn_before_restore(copy: WorkingCopy) -> TrimaranError:
+    again = command_line("share", copy.path, group=copy.group.name, force=True)
+    message = (
+        f"the trackers have lost this version, and it has withdrawn files; to publish it anyway: {again}"
+    )
+    return ConflictError(message, code="ahead")
+
+
+def name_in_use(copy: WorkingCopy) -> TrimaranError:
+    return UnfinishedError(
+        f"not renamed from {copy.top} yet: another share has to give up the name", code="name-in-use"
+    )
+
+
+def not_renamed(copy: WorkingCopy, error: OSError | TrimaranError) -> TrimaranError:
+    if isinstance(error, TrimaranError):
+        if error.code == "name-in-use":
+            return error
+        why = f"{copy.name!r} is an unsafe path" if error.code == "unsafe-path" else error.message
+    else:
+        why = (
+            "another file has the old or the new name"
+            if isinstance(error, FileExistsError)
+            else str(error.strerror)
+        )
+    return ConflictError(f"not renamed from {copy.top}: {why}", code="rename-blocked")
+
+
+def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
+    shared = f"{other.group.name}/{other.name}".rstrip("/")
+    return ConflictError(
+        f"{path} overlaps {other.path}, which is synced with {shared}. Nothing was changed.",
+        code="already-synced",
+        hint=f"Choose another folder, or first stop syncing that one: {command_line('sync remove', shared)}",
+    )
+
+
+def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
+    named = format_names(sorted(ascii(name)[1:-1] for name in names))
+    return ConflictError(
+        f"{folder.path} contains files that do not belong to {folder.group.name} ({named}). Nothing was changed.",
+        code="target-exists",
+        hint="A mirror needs its own folder. Choose a new or empty one.",
+    )

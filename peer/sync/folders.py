@@ -1,0 +1,322 @@
+"""Adds and removes synced folders, and keeps a working copy for each share that belongs in one.
+
+A folder that syncs one share is itself the working copy. A *group folder* contains a working copy for each share of
+its group, named after the share. It has a metadata folder, whose absence means that its disk is unmounted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, GroupKey
+from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name
+from peer.patterns import DEFAULT_IGNORES, Patterns
+from peer.storage.atomic import Tree
+from peer.storage.plan import Selector
+from peer.storage.secret_files import why_secret
+from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.storage.update import has_any_file
+from peer.sync import errors
+from peer.sync.changes import LocalState
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.hook_process import check_command
+from peer.sync.situation import RunHook
+from peer.sync.steps.identity import rename_on_disk
+from peer.sync.steps.update import discard_download
+from peer.tracker.group_view import GroupView
+from trimaran.ownership import make_own_folder
+
+log = logging.getLogger("trimaran.peer.sync")
+
+# At the top of a two-way folder, such a file would become a share of its own, which outlives the file.
+_TEMPORARY_NAMES: Final = (".*", "*.tmp", "*.part", "*.crdownload", "lost+found")
+
+
+class Folders:
+    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if a disk fails."""
+
+    def __init__(self, context: SyncContext) -> None:
+        self._context = context
+        self._copies = context.copies
+        self.unavailable: dict[FolderConfig, str] = {}  # The group folders that cannot be read, and why.
+        self.changed = asyncio.Event()  # Set when a folder is added or removed.
+        self._copies.on_vacated = self._fill_vacancy
+        context.agent.views.subscribe(self._view_changed)
+
+    def all(self) -> list[FolderConfig]:
+        return sorted(
+            self._copies.folders.values(), key=lambda folder: (folder.group, folder.name, folder.path)
+        )
+
+    async def load(self) -> None:
+        """Load the user's synced folders. Call this after the working copies are loaded."""
+        context = self._context
+        for folder in await asyncio.to_thread(context.database.folders, context.records_owner):
+            self._activate(folder)
+
+    # --- adding and removing --------------------------------------------------------------------
+
+    async def check(self, folder: FolderConfig) -> None:
+        """Reject a folder that cannot be synced. Nothing is changed."""
+        context, path = self._context, Path(folder.path)
+        Selector(folder.selection)  # These raise for an invalid pattern.
+        Patterns((*folder.allow_secrets, *folder.allow_unsafe))
+        if context.is_in_replica(path):
+            raise errors.in_replica(path)
+        if folder.receives:
+            if not folder.name:
+                reject_group_folder(folder.group.name, path)
+            await asyncio.to_thread(reject_homes, context.home.folder, path / METADATA_FOLDER)
+        await asyncio.to_thread(check_command, folder.command, path)
+        for other in self.all():
+            overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
+            # A two-way folder would publish the files of the other one, perhaps to another group.
+            if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
+                raise errors.already_synced(path, other)
+
+    async def add(self, folder: FolderConfig) -> None:
+        """Start syncing a checked folder. It replaces the earlier one for its path, or for its whole group."""
+        context, copies = self._context, self._copies
+        async with context.lock("folders"):
+            names = {head.name for head in context.agent.views.get(folder.group).shares.values()}
+            own = (
+                live.copy for live in copies.within(folder.path) if live.copy.group.name == folder.group.name
+            )
+            await asyncio.to_thread(
+                _prepare_directory, folder, names, {copy.path for copy in own if copy.base}
+            )
+            previous = copies.folders.get((folder.group, folder.path))
+            if previous is not None and bool(previous.name) != bool(folder.name):
+                previous = None
+            for other in self.all():
+                if other is not previous and _replaces(folder, other):
+                    await self._remove(other)
+            await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
+            self.unavailable.pop(previous or folder, None)
+            self._activate(folder)
+            if previous is not None and previous.command not in ("", folder.command):
+                await context.hooks.end(previous)
+            for live in copies.in_folder(folder):
+                await self._apply_new_options(live, folder, previous)
+        await self.scan_top_level(folder)
+        if scanned := copies.in_folder(folder):
+            await context.scanner.scan_all(scanned)
+
+    async def _apply_new_options(
+        self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
+    ) -> None:
+        if previous is not None and previous.command == folder.command and isinstance(live.step, RunHook):
+            return
+        async with self._copies.suspended(live):
+            live.failures.clear()
+            if live.is_saved:
+                live.local = LocalState()  # What counts as a change depends on the options.
+            if live.copy.is_pinned or live.copy.issues:
+                live.copy.is_pinned = False
+                live.copy.is_complete &= not live.copy.issues
+                await self._copies.save(live)
+
+    async def remove(self, folder: FolderConfig) -> None:
+        """Stop syncing a folder. Complete files stay and are still served, and unfinished downloads are deleted."""
+        async with self._context.lock("folders"):
+            if self._copies.folders.get((folder.group, folder.path)) is folder:
+                await self._remove(folder)
+
+    async def _remove(self, folder: FolderConfig) -> None:
+        context, copies = self._context, self._copies
+        members = copies.in_folder(folder)
+        await asyncio.to_thread(context.database.delete_folder, context.records_owner, folder)
+        del copies.folders[folder.group, folder.path]
+        self.unavailable.pop(folder, None)
+        self.changed.set()
+        for live in members:
+            if live.copy.request is not None:
+                continue
+            async with copies.suspended(live):
+                live.failures.clear()
+                if live.copy.staging:
+                    with suppress(OSError):
+                        await discard_download(context, live)
+                elif not live.is_saved or live.copy.base is None:
+                    await copies.save_or_forget(live)
+        if folder.command:
+            await context.hooks.end(folder)
+        with suppress(OSError):  # The directory is checked again before it can become a mirror once more.
+            await asyncio.to_thread(_mirror_marker(folder).unlink)
+
+    def _activate(self, folder: FolderConfig) -> None:
+        self._copies.folders[folder.group, folder.path] = folder
+        self._context.agent.join_group(folder.group.name)
+        view = self._context.agent.views.get(folder.group)
+        self._populate(folder, view, view.shares.values())
+        self.changed.set()
+
+    # --- working copies for the group's shares --------------------------------------------------
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        for folder in self._copies.folders.values():
+            if folder.group == view.key:
+                heads = view.shares.values() if share_ids is None else map(view.shares.get, share_ids)
+                self._populate(folder, view, filter(None, heads))
+                if share_ids is None and view.is_listed and folder.publishes and not folder.name:
+                    self._context.run_in_background(self.scan_top_level(folder))
+
+    def _fill_vacancy(self, group: GroupKey, path: str, share_id: int) -> None:
+        """Create the working copies that are missing after another one has left a path or a share."""
+        view = self._context.agent.views.get(group)
+        heads = [view.shares.get(share_id), view.by_name(path.rpartition("/")[2])]
+        for folder in self._copies.folders.values():
+            if folder.group == group:
+                self._populate(folder, view, filter(None, heads))
+
+    def _populate(self, folder: FolderConfig, view: GroupView, heads: Iterable[t.FileView]) -> None:
+        """Create the missing working copies of these shares. A share whose path is taken must wait for it."""
+        copies = self._copies
+
+        def has_member(candidates: Iterable[LiveCopy]) -> bool:
+            return any(copies.folder_of(live.copy) is folder for live in candidates)
+
+        if folder.name:
+            if not has_member(copies.at(folder.path)):
+                live = copies.create(folder.group, folder.name, Path(folder.path))
+                live.local = LocalState()
+                self._context.scanner.request(live, [live.copy.top])
+        elif view.is_listed:
+            for head in heads:
+                path = f"{folder.path.rstrip('/')}/{head.name}"
+                if not has_member((*copies.of_share(folder.group, head.file_id), *copies.at(path))):
+                    copies.create(folder.group, head.name, Path(path), head)
+
+    # --- working copies for the user's new files ------------------------------------------------
+
+    async def scan_top_levels(self) -> None:
+        for folder in self.all():
+            await self.scan_top_level(folder)
+
+    async def scan_top_level(self, folder: FolderConfig) -> None:
+        """Check that a group folder is available. In a two-way folder, also find new and renamed shares."""
+        context, copies = self._context, self._copies
+        if folder.name:
+            return
+        async with context.lock(("top level", folder.path)):
+            try:
+                names = await asyncio.to_thread(_list_top_level, folder)
+            except OSError as error:
+                self.unavailable[folder] = error.strerror or "unknown error"
+                return
+            if self.unavailable.pop(folder, None) is not None:
+                for live in copies.in_folder(folder):
+                    live.failures.clear()
+                    copies.touch(live)
+            if not folder.publishes or not context.agent.views.get(folder.group).is_listed:
+                return
+            members = copies.in_folder(folder)
+            vanished = [live for live in members if live.copy.top not in names and not live.copy.is_removed]
+            for live in vanished:
+                if (
+                    not live.is_saved
+                    and not live.copy.share_id
+                    and live.copy.request is None
+                    and live.task is None
+                ):
+                    await copies.forget(live)
+            for name in sorted(names - {live.copy.top for live in members}):
+                with suppress(OSError):  # The next scan tries again.
+                    await self._add_local_entry(folder, name, [live for live in vanished if live.copy.base])
+
+    async def _add_local_entry(self, folder: FolderConfig, name: str, vanished: list[LiveCopy]) -> None:
+        """Create a working copy for a new file or directory, unless it is an existing one under a new name."""
+        context, copies, path = self._context, self._copies, Path(folder.path, name)
+
+        def is_taken() -> bool:
+            is_current = copies.folders.get((folder.group, folder.path)) is folder
+            return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
+
+        def find_renamed() -> LiveCopy | None:
+            with Tree(Path(folder.path)) as tree:
+                gone = (live for live in vanished if not os.path.lexists(live.copy.path))
+                return next(
+                    (live for live in gone if has_any_file(live.copy, context.store, tree, name)), None
+                )
+
+        if (
+            is_taken()
+            or context.is_in_replica(path)
+            or not await asyncio.to_thread(_may_publish, folder, path)
+        ):
+            return
+        renamed = await asyncio.to_thread(find_renamed) if vanished else None
+        if is_taken():
+            return
+        if renamed is None:
+            live = copies.create(folder.group, name, path)
+            live.local = LocalState()
+            context.scanner.request(live, [name])
+            return
+        async with copies.suspended(renamed):
+            renamed.copy.is_renamed_locally = name != copies.name_of(renamed)
+            await rename_on_disk(context, renamed, name)
+
+
+def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
+    """Whether adding one folder ends another. A group has one group folder, and a path syncs one thing per group."""
+    return new.group.name == old.group.name and (new.path == old.path or not (new.name or old.name))
+
+
+def _mirror_marker(folder: FolderConfig) -> Path:
+    path = Path(folder.path)
+    if folder.name:
+        return path.parent / METADATA_FOLDER / f"mirror-of-{folder.group.name}-in-{path.name[:100]}"
+    return path / METADATA_FOLDER / f"mirror-of-{folder.group.name}"
+
+
+def _prepare_directory(
+    folder: FolderConfig, share_names: Collection[str], copy_paths: Collection[str]
+) -> None:
+    """Create a folder's directory. A mirror must not start in a directory of the user, which it would trash. Blocks."""
+    path, marker = Path(folder.path), _mirror_marker(folder)
+    if folder.mode != "mirror":
+        with suppress(OSError):
+            marker.unlink()
+    elif not os.path.lexists(marker) and folder.path not in copy_paths and os.path.lexists(path):
+        entries = list(path.iterdir()) if path.is_dir() else [path]
+        known = () if folder.name else share_names
+        others = [entry.name for entry in entries if entry.name not in known and str(entry) not in copy_paths]
+        if foreign := [name for name in others if name != "lost+found" and not is_internal_name(name)]:
+            raise errors.mirror_not_empty(folder, foreign)
+    marker.parent.parent.mkdir(parents=True, exist_ok=True)
+    if not folder.name or folder.mode == "mirror":
+        make_own_folder(marker.parent)
+    if folder.mode == "mirror":
+        marker.touch()
+
+
+def _list_top_level(folder: FolderConfig) -> set[str]:
+    """Return the names in a group folder, if it publishes. Blocks. Raises `OSError` if the folder is unavailable."""
+    Path(folder.path, METADATA_FOLDER).stat()
+    return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
+
+
+def _may_publish(folder: FolderConfig, path: Path) -> bool:
+    """Whether a new entry at the top of a two-way folder should become a share. Blocks."""
+    try:
+        check_share_name(path.name)
+    except PathError:
+        return False
+    is_folder = path.is_dir()
+    ignored = Patterns((*DEFAULT_IGNORES, *_TEMPORARY_NAMES, *folder.exclude))
+    if path.is_symlink() or ignored.match(path.name, is_folder=is_folder):
+        return False
+    if is_folder:
+        return any(path.iterdir())  # A new, empty directory is usually about to be renamed.
+    is_allowed = Patterns(folder.allow_secrets).match(path.name)
+    is_selected = not folder.include or Patterns(folder.include).match(path.name)
+    return path.is_file() and is_selected and (is_allowed or not why_secret(path, path.stat()))

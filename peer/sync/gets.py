@@ -1,0 +1,408 @@
+"""The commands that control downloads: `get`, `transfer pause`, `resume` and `cancel`.
+
+A command only changes a working copy's `request` or flags, and waits. The reconciler does the work, so a download
+continues when its command ends, and resumes after a restart of the daemon.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import math
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.errors import path_as_utf8
+from peer.home.records import GetRequest, GroupKey, Selection
+from peer.paths import PathError, check_name
+from peer.sharing.fetcher import NO_PEER_ONLINE
+from peer.storage.index import Reason
+from peer.storage.plan import Selector
+from peer.storage.trash import location
+from peer.sync import errors
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Failure, Get, Status, Update
+from peer.sync.steps.identity import bind_to_share, follow_rename
+from peer.sync.steps.update import UpdateResult, discard_download
+from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.reports import DownloadResult, OnProgress, Progress, State, SyncState
+
+PROGRESS_SECONDS: Final = 0.2  # Between reports while a download is young. The interval grows with its age.
+PROGRESS_SECONDS_MAX: Final = 0.5
+
+
+class GetOptions(Struct, frozen=True, kw_only=True):
+    """The options of a `get`. `GetRequest` explains those that are saved."""
+
+    version: int | None = None  # None means the head.
+    replace: bool = False
+    selection: Selection = Selection()
+    umask: int | None = None
+    consent: str | None = None
+    bytes_per_second_max: int = 0
+    checksum: bool = False
+    gives_up: bool = True  # Whether it fails after `Timings.give_up_seconds` without a peer.
+
+
+class Gets:
+    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if the home's disk is full."""
+
+    def __init__(self, context: SyncContext) -> None:
+        self._context = context
+        self._copies = context.copies
+        self.is_stopping = (
+            False  # While the daemon stops, an interrupted command does not pause its download.
+        )
+
+    def target(self, group: str, name: str, folder: Path) -> Path:
+        """Return the path of a download into a folder. A path that was shared under another name is its own target."""
+        try:
+            check_name(name)
+        except PathError as error:
+            raise errors.bad_name(name, error) from error
+        target = Path(os.path.realpath(folder.expanduser()), name)
+        path_as_utf8(target)
+        is_own_target = any(
+            live.copy.path == str(target.parent) and live.copy.top != name
+            for live in self._copies.named(group, name)
+            if live.copy.is_source
+            or ((synced := self._copies.folder_of(live.copy)) is not None and synced.name)
+        )
+        return target.parent if is_own_target else target
+
+    def unfinished(self, group: str, name: str) -> list[LiveCopy]:
+        """Return the working copies of a share that are being downloaded, or whose download has stopped."""
+        return [live for live in self._copies.named(group, name) if live.has_unfinished_download]
+
+    async def get(
+        self, group: str, name: str, folder: Path, options: GetOptions, on_progress: OnProgress
+    ) -> DownloadResult:
+        """Bring the working copy in a folder to a version. If the call is cancelled, the download pauses."""
+        target, started_at = self.target(group, name, folder), time.monotonic()
+        Selector(options.selection)  # This raises for an invalid pattern.
+        version, key = await self._find_version(group, name, target, options.version)
+        if options.selection.only and version.kind == "file":
+            raise errors.nothing_selected(group, name)
+        request = GetRequest(
+            version=version,
+            is_pinned=options.version is not None,
+            replace=options.replace,
+            selection=options.selection,
+            umask=options.umask,
+            consent=options.consent,
+        )
+        while True:
+            async with self._context.lock(("request", group, name)):
+                live = await self._working_copy(key, version, target)
+                if not _must_wait(live, request):
+                    break
+            on_progress(_waiting(version, "queued", "waiting for another download into this folder"))
+            await asyncio.sleep(PROGRESS_SECONDS)
+
+        live.bytes_per_second_max = options.bytes_per_second_max
+        own = live.copy.request
+        if not (isinstance(own, GetRequest) and live.task is not None and _serves(own, request)):
+            # A download that was started with --replace is not resumed with that permission by a plain `get`.
+            live.copy.request = request
+        outcome = self._start(live)
+        live.listeners.append(on_progress)
+        try:
+            result = await self._wait(live, outcome, on_progress, gives_up=options.gives_up)
+        except asyncio.CancelledError:
+            if len(live.listeners) == 1 and not self.is_stopping and not outcome.done():
+                await finish_even_if_cancelled(self._interrupt(live))
+            raise
+        finally:
+            live.listeners.remove(on_progress)
+        return await asyncio.to_thread(
+            _result_of, live, result, result.download.progress(), options, time.monotonic() - started_at
+        )
+
+    async def pause(self, group: str, name: str) -> None:
+        paused = [await self._pause(live) for live in self._require_unfinished(group, name)]
+        if not any(paused):
+            raise errors.no_download(group, name, is_complete=True)
+
+    async def resume(self, group: str, name: str) -> None:
+        for live in self._require_unfinished(group, name):
+            was_paused = live.copy.is_paused
+            self._start(live)
+            if was_paused:
+                await self._copies.save_if_possible(live)
+
+    async def cancel(self, group: str, name: str) -> None:
+        cancelled = [await self.cancel_download(live) for live in self._require_unfinished(group, name)]
+        if not any(cancelled):
+            raise errors.no_download(group, name, is_complete=True)
+
+    async def cancel_download(self, live: LiveCopy) -> bool:
+        """Stop a download, and delete what it has fetched. Return False if it was complete first."""
+        copy, step, base = live.copy, live.step, live.copy.base
+        async with self._copies.suspended(live):
+            was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
+            if not (live.has_unfinished_download or was_cut_off):
+                return False
+            if isinstance(copy.request, GetRequest):
+                copy.request = None
+            if self._copies.folder_of(copy) is not None:
+                copy.is_dismissed = copy.base is None
+                if isinstance(
+                    step, Update
+                ):  # A synced folder must not start the same download again at once.
+                    status = Status(SyncState.WAITING, "cancelled", "its download was cancelled")
+                    live.failures[Update] = Failure(
+                        step, status, time.monotonic() + self._context.timings.rescan_seconds
+                    )
+            live.finish_request(errors.cancelled(copy))
+            await discard_download(self._context, live)
+        return True
+
+    def _require_unfinished(self, group: str, name: str) -> list[LiveCopy]:
+        if not (found := self.unfinished(group, name)):
+            is_complete = any(live.is_saved for live in self._copies.named(group, name))
+            raise errors.no_download(group, name, is_complete=is_complete)
+        return found
+
+    async def _find_version(
+        self, group: str, name: str, target: Path, number: int | None
+    ) -> tuple[t.FileView, GroupKey]:
+        context = self._context
+        try:
+            version = await context.downloads.find_version(group, name, number)
+        except UnavailableError:
+            # An unfinished download continues when a tracker or a peer responds.
+            for live in self._copies.named(group, name):
+                if isinstance(live.copy.request, GetRequest) and live.copy.path == str(target):
+                    return live.copy.request.version, live.copy.group
+            raise
+        key = GroupKey(group, context.agent.credentials.require_group_id(group))
+        # The planner takes a version that the group view does not have yet for a withdrawn one.
+        if number is None:
+            context.agent.views.apply(key, version)
+        elif not context.agent.trackers_unreachable:
+            with suppress(TrackerError):
+                await context.agent.views.refresh(key, name)
+        return version, key
+
+    async def _working_copy(self, group: GroupKey, version: t.FileView, target: Path) -> LiveCopy:
+        """Return the working copy of a share at a path. One that has the share's former name is renamed first."""
+        context, copies = self._context, self._copies
+        if context.is_in_replica(target):
+            raise errors.in_replica(target)
+
+        def at_target() -> list[LiveCopy]:
+            return [live for live in copies.at(str(target)) if live.copy.group == group]
+
+        siblings = [
+            live for live in copies.of_share(group, version.file_id) if live.copy.folder == target.parent
+        ]
+        if target.name == version.name and all(live.copy.top != target.name for live in siblings):
+            for live in siblings:
+                folder = copies.folder_of(live.copy)
+                if live.is_saved and not live.copy.is_source and not (folder is not None and folder.name):
+                    async with copies.suspended(live):
+                        with suppress(FileExistsError, TrimaranError):
+                            await follow_rename(context, live, target.name)
+                    break
+        for live in at_target():
+            if live.copy.share_id == version.file_id:
+                return live
+        for live in at_target():
+            if copies.head_of(live) is None and live.copy.name == version.name and live.copy.pending is None:
+                async with copies.suspended(live):
+                    live.copy.request = None
+                    await bind_to_share(context, live, version)
+                return live
+        return copies.create(group, version.name, target, version)
+
+    def _start(self, live: LiveCopy) -> asyncio.Future[Any]:
+        """Let a download run, and return the future of its outcome."""
+        live.copy.is_paused = live.copy.is_dismissed = False
+        live.failures.pop(Get, None)
+        live.failures.pop(Update, None)
+        self._copies.touch(live)
+        return live.expect_outcome()
+
+    async def _wait(
+        self, live: LiveCopy, outcome: asyncio.Future[Any], on_progress: OnProgress, *, gives_up: bool
+    ) -> UpdateResult:
+        context = self._context
+        started_at = moved_at = time.monotonic()
+        done_bytes = None
+        while not outcome.done():
+            age_seconds = time.monotonic() - started_at
+            await asyncio.wait(
+                {outcome}, timeout=min(max(PROGRESS_SECONDS, age_seconds / 10), PROGRESS_SECONDS_MAX)
+            )
+            if (progress := self._progress(live, outcome)) is None:
+                continue
+            on_progress(progress)
+            is_behind_other = live.download is not None and live.download.is_behind_other
+            is_waiting = progress.state not in (State.VERIFYING, State.QUEUED) and not progress.peers
+            if (
+                progress.done_bytes != done_bytes
+                or not is_waiting
+                or is_behind_other
+                or context.agent.trackers_unreachable
+            ):
+                moved_at, done_bytes = time.monotonic(), progress.done_bytes
+            elif gives_up and time.monotonic() - moved_at > context.timings.give_up_seconds:
+                await self._give_up(live, progress)
+        if outcome.cancelled():
+            raise errors.cancelled(live.copy)
+        result: UpdateResult | TrimaranError = outcome.result()
+        if isinstance(result, TrimaranError):
+            raise result
+        return result
+
+    def _progress(self, live: LiveCopy, outcome: asyncio.Future[Any]) -> Progress | None:
+        if outcome.done():
+            result = None if outcome.cancelled() else outcome.result()
+            if not isinstance(result, UpdateResult):
+                return None
+            progress = result.download.progress()
+            return replace(
+                progress, state=State.COMPLETE, done_bytes=progress.size_bytes, reason_code="", message=""
+            )
+        if live.download is not None:
+            progress = live.download.progress()
+            if (
+                progress.message == NO_PEER_ONLINE
+                and live.copy.base is None
+                and os.path.lexists(live.copy.path)
+            ):
+                # Only the user may offer the content of an existing file to the group.
+                advice = f". If {live.copy.path} has the same content, cancel the download and share it again"
+                return replace(progress, message=progress.message + advice)
+            return progress
+        failure, request = live.failures.get(Get), live.copy.request
+        if failure is not None and failure.status is not None and isinstance(request, GetRequest):
+            waiting = _waiting(request.version, failure.status.code, failure.status.message)
+            return replace(waiting, done_bytes=live.copy.done_bytes)
+        return None
+
+    async def _give_up(self, live: LiveCopy, progress: Progress) -> None:
+        copy, reason = live.copy, progress.message or NO_PEER_ONLINE
+        step = live.step or (failure.step if (failure := live.failures.get(Get)) else None)
+        async with self._copies.suspended(live):
+            if not isinstance(copy.request, GetRequest):
+                return
+            error = errors.gave_up(copy, reason)
+            if not copy.staging:
+                copy.request = None
+                await self._copies.save_or_forget(live)
+            elif step is not None:
+                live.failures[Get] = Failure(
+                    step, Status(SyncState.WAITING, progress.reason_code, reason), math.inf
+                )
+            live.finish_request(error)
+
+    async def _interrupt(self, live: LiveCopy) -> None:
+        """Pause the download of an interrupted command. If nothing has been fetched, forget the request."""
+        async with self._copies.suspended(live):
+            if not isinstance(live.copy.request, GetRequest) or len(live.listeners) > 1:
+                return
+            with suppress(OSError):
+                if live.copy.staging:
+                    live.copy.is_paused = True
+                    await self._copies.save(live)
+                else:
+                    live.copy.request = None
+                    await self._copies.save_or_forget(live)
+
+    async def _pause(self, live: LiveCopy) -> bool:
+        """Pause a download. Return False if it was complete first."""
+        copy, step, base = live.copy, live.step, live.copy.base
+        async with self._copies.suspended(live):
+            was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
+            if not (live.has_unfinished_download or was_cut_off):
+                return False
+            copy.is_paused = True
+            live.failures.pop(Get, None)
+            live.failures.pop(Update, None)
+            await self._copies.save_if_possible(live)
+            live.finish_request(errors.paused(copy))
+        return True
+
+
+def _serves(running: GetRequest, new: GetRequest) -> bool:
+    """Whether a running request does everything that a new one asks for."""
+    if _selected(running) != _selected(new):
+        return False
+    if not new.replace or (new.consent == "" and not running.replace):
+        return True
+    return running.replace and running.consent in (None, new.consent)
+
+
+def _selected(request: GetRequest) -> tuple[Selection, int]:
+    return request.selection, request.version.version_id if request.is_pinned else 0
+
+
+def _must_wait(live: LiveCopy, new: GetRequest) -> bool:
+    """Whether a new request must wait, because another command waits for something else from the working copy."""
+    own = live.copy.request
+    if isinstance(own, GetRequest):
+        return bool(live.listeners) and live.outcome is not None and _selected(own) != _selected(new)
+    return live.outcome is not None and bool(live.listeners)
+
+
+def _waiting(version: t.FileView, code: str, reason: str) -> Progress:
+    return Progress(
+        group=version.group,
+        name=version.name,
+        state=State.WAITING,
+        done_bytes=0,
+        size_bytes=version.size_bytes,
+        reason_code=code,
+        message=reason,
+    )
+
+
+def _result_of(
+    live: LiveCopy, result: UpdateResult, progress: Progress, options: GetOptions, seconds: float
+) -> DownloadResult:
+    """Describe a finished download. If one file of a folder was selected, the path names that file. Blocks."""
+    copy, download, manifest = live.copy, result.download, result.download.manifest
+    assert manifest is not None
+    path, is_file = Path(copy.path), manifest.kind == "file"
+    if options.selection.only and not is_file:
+        selector = Selector(options.selection)
+        selected = [entry.path for entry in manifest.files if selector.takes(f"/{entry.path}")]
+        if is_file := len(selected) == 1:
+            path /= selected[0]
+    sha256 = None
+    if options.checksum and is_file:
+        with path.open("rb") as file:
+            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+    received_bytes = sum(source.bytes for source in download.sources.values())
+    changes = [row for row in result.trashed if row.reason is Reason.CHANGED]
+    return DownloadResult(
+        group=copy.group.name,
+        name=copy.name,
+        path=str(path),
+        size_bytes=download.size_bytes,
+        manifest_id=manifest.id,
+        version=download.version.version,
+        verified=True,
+        seconds=round(seconds, 6),
+        received_bytes=received_bytes,
+        reused_bytes=max(0, download.size_bytes - received_bytes),
+        sources=progress.sources,
+        sha256=sha256,
+        kept_path=str(location(changes[0])) if changes else None,
+        is_own_copy=result.is_own_copy,
+        trashed=len(result.trashed),
+        trashed_changes=[str(copy.folder / row.path) for row in changes],
+        unsafe_paths=result.unsafe_paths,
+        outdated_files=result.outdated_files,
+    )

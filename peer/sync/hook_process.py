@@ -1,0 +1,154 @@
+"""The process of one run of a hook: its environment, its start and its outcome. All functions block.
+
+A hook runs under `supervisor.py`, so that it outlives the daemon. Each synced folder has a state file in the daemon's
+home. The supervisor holds a lock on that file while the hook runs, and writes the outcome into it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from trimaran.errors import usage_error
+from trimaran.formatting import format_period, printable
+
+COMMAND_SECONDS_MAX: Final = 3600
+COMMAND_CHARS_MAX: Final = 10_000
+LINE_CHARS_MAX: Final = 150
+_RECORD_BYTES_MAX: Final = 1 << 16
+_SUPERVISOR: Final = Path(__file__).with_name("supervisor.py")
+_SERVICE_VARIABLES: Final = ("CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET")  # systemd sets these for the daemon.
+
+
+class Run(Struct, frozen=True):
+    """The content of a state file: what the supervisor has recorded about the latest run."""
+
+    mark: str = ""
+    pid: int = 0  # Of the supervisor, which leads the process group.
+    started_at: float = 0.0
+    exit_code: int | None = None
+    is_overdue: bool = False
+    last_line: str = ""
+
+    @property
+    def failure(self) -> str:
+        """Why the run failed, or "" if it succeeded."""
+        if self.exit_code == 0:
+            return ""
+        if self.is_overdue:
+            what = f"timed out after {format_period(COMMAND_SECONDS_MAX)}"
+        elif self.exit_code is None:
+            what = "was killed, or could not start"
+        elif self.exit_code < 0:
+            what = f"was killed by signal {-self.exit_code}"
+        else:
+            what = f"failed with exit code {self.exit_code}"
+        line = printable(self.last_line)[:LINE_CHARS_MAX]
+        return f"the command {what}: {line}" if line else f"the command {what}"
+
+
+def check_command(command: str, folder: Path) -> None:
+    """Raise TrimaranError for a command that cannot run, or whose program the members of the group could replace."""
+    if "\0" in command or len(command) > COMMAND_CHARS_MAX:
+        raise usage_error("The command is too long or contains a null byte.", "Put it in a script.")
+    with suppress(ValueError):  # The shell will report the syntax error.
+        for program in shlex.split(command)[:1]:
+            if "/" in program and _is_inside(os.path.join("/", os.path.expanduser(program)), folder):  # noqa: PTH111
+                raise usage_error(
+                    f"{program} is in the synced folder, so members could replace it. Nothing was changed.",
+                    "Keep the script outside that folder.",
+                )
+
+
+def _is_inside(path: str, folder: Path) -> bool:
+    return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder))
+
+
+def _environment(variables: Mapping[str, str], folder: Path) -> dict[str, str]:
+    """Omit Trimaran's variables, which may hold secrets, and the entries of PATH that members can write to."""
+    own = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("TRIMARAN_") and name not in _SERVICE_VARIABLES
+    }
+    places = [each for each in os.get_exec_path() if each.startswith("/") and not _is_inside(each, folder)]
+    return {**own, "PATH": os.pathsep.join(places) or os.defpath, **variables}
+
+
+def start(
+    file: Path, mark: str, command: str, variables: Mapping[str, str], folder: Path
+) -> subprocess.Popen[bytes]:
+    """Start a run. The previous one must have ended. Raises OSError."""
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    lock = os.open(file, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Only `read_state` can hold the lock now, and only briefly.
+        os.ftruncate(lock, 0)
+        words = [str(_SUPERVISOR), str(lock), mark, str(COMMAND_SECONDS_MAX), command]
+        return subprocess.Popen(  # noqa: S603
+            [sys.executable, "-I", "-S", *words],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            env=_environment(variables, folder),
+            pass_fds=[lock],
+            start_new_session=True,
+        )
+    finally:
+        os.close(lock)
+
+
+def read_state(file: Path) -> tuple[Run, bool]:
+    """Return the latest run, and whether it is still running."""
+    run, is_locked = Run(), False
+    with suppress(OSError, msgspec.DecodeError), file.open("rb") as opened:
+        try:
+            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            is_locked = True
+        run = msgspec.json.decode(opened.read(_RECORD_BYTES_MAX), type=Run)
+    return run, is_locked or _has_lost_its_supervisor(run)
+
+
+def _has_lost_its_supervisor(run: Run) -> bool:
+    """Whether a run's process group has outlived its leader. If a leader exists, the id has been reused."""
+    is_open = run.pid > 1 and run.exit_code is None and not run.is_overdue
+    is_recent = 0 <= time.time() - run.started_at < COMMAND_SECONDS_MAX
+    return is_open and is_recent and _exists(-run.pid) and not _exists(run.pid)
+
+
+def _exists(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True
+
+
+def end(file: Path, grace_seconds: float = 5.0) -> None:
+    """Terminate the current run and its children, if there is one."""
+    deadline, pid = time.monotonic() + grace_seconds, 0
+    while True:
+        run, is_running = read_state(file)
+        if not is_running or pid not in (0, run.pid):
+            return
+        is_late = time.monotonic() > deadline
+        if run.pid > 1 and (is_late or not pid):
+            with suppress(OSError):
+                os.killpg(pid := run.pid, signal.SIGKILL if is_late else signal.SIGTERM)
+        if is_late:
+            return
+        time.sleep(0.02)

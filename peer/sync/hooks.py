@@ -1,0 +1,83 @@
+"""Runs the hooks of synced folders (`sync add --exec`), one at a time for each folder.
+
+A hook outlives the daemon, because half a deployment is worse than a whole one. The next daemon waits for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import threading
+import time
+from pathlib import Path
+from typing import Final
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.sharing.context import SharingContext
+from peer.sync import hook_process
+
+_POLL_SECONDS_MIN: Final = 0.02
+_POLL_SECONDS_MAX: Final = 0.5
+
+
+class Hooks:
+    """For the event loop only."""
+
+    def __init__(self, context: SharingContext) -> None:
+        self._context = context
+        self.running: set[WorkingCopy] = set()
+        self._inherited: dict[
+            Path, hook_process.Run
+        ] = {}  # The last run of an earlier daemon, by state file.
+
+    async def run(self, folder: FolderConfig, copy: WorkingCopy, mark: str) -> str:
+        """Run a folder's hook for the base version of a working copy. Return why it failed, or "" if it did not."""
+        assert copy.base is not None
+        file = self._state_file(folder)
+        variables = {
+            "TRIMARAN_EVENT_GROUP": copy.group.name,
+            "TRIMARAN_EVENT_NAME": copy.name,
+            "TRIMARAN_EVENT_VERSION": str(copy.base.version),
+            "TRIMARAN_EVENT_PATH": copy.path,
+            "TRIMARAN_HOME": str(
+                self._context.home.folder
+            ),  # With this, `trimaran` in the hook finds this daemon.
+        }
+        async with self._context.lock(file):
+            inherited = self._inherited.setdefault(file, await _wait_for_end(file))
+            if (inherited.mark, inherited.exit_code) == (mark, 0):
+                self._inherited[file] = hook_process.Run()
+                return ""
+            self.running.add(copy)
+            try:
+                process = await finish_even_if_cancelled(
+                    asyncio.to_thread(
+                        hook_process.start, file, mark, folder.command, variables, Path(folder.path)
+                    )
+                )
+                threading.Thread(target=process.wait, daemon=True).start()  # This only reaps the process.
+                return (await _wait_for_end(file)).failure
+            except OSError as error:
+                return f"the command could not start: {error.strerror}"
+            finally:
+                self.running.discard(copy)
+
+    async def end(self, folder: FolderConfig) -> None:
+        """Kill a folder's hook if it is running. The user may be replacing a command that hangs."""
+        await asyncio.to_thread(hook_process.end, self._state_file(folder))
+
+    def _state_file(self, folder: FolderConfig) -> Path:
+        name = hashlib.sha256(f"{folder.group}/{folder.path}".encode()).hexdigest()[:32]
+        return self._context.home.folder / "commands" / name
+
+
+async def _wait_for_end(file: Path) -> hook_process.Run:
+    started_at = time.monotonic()
+    while True:
+        run, is_running = await asyncio.to_thread(hook_process.read_state, file)
+        if not is_running:
+            return run
+        await asyncio.sleep(
+            min(max(_POLL_SECONDS_MIN, (time.monotonic() - started_at) / 10), _POLL_SECONDS_MAX)
+        )

@@ -1,0 +1,402 @@
+"""The reconcile loop: asks the planner about every working copy whose situation may have changed, and runs its step.
+
+A working copy runs at most one step at a time, and only that step changes its files and its index rows. Everything
+else, such as an event from the trackers, a scan or a command, changes a fact and marks the working copy as dirty. A
+step that fails is recorded as a `Failure`, and the planner skips it until its backoff has passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Collection
+from functools import lru_cache
+from typing import Any, Final
+
+from cluster.api import types as t
+from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import cancel_and_wait
+from peer.errors import translate_system_error
+from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
+from peer.patterns import Patterns
+from peer.sync import errors
+from peer.sync import situation as s
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.planner import PAUSED, STARTING, next_step, status_of
+from peer.sync.steps import hook, identity, publish, share, update
+from peer.tracker.group_view import GroupView
+from trimaran.errors import TrimaranError, UnavailableError, UnfinishedError
+from trimaran.reports import State, SyncState
+
+log = logging.getLogger("trimaran.peer.sync")
+
+HOOK_RETRY_SECONDS_MAX: Final = 600.0
+COPIES_PER_TURN: Final = 200  # Other tasks get a turn after this many working copies were planned.
+RETRIES_PER_SECOND: Final = (
+    50  # The average rate at which changes of swarms restart downloads that lacked a peer.
+)
+
+_STEP_FUNCTIONS: Final[dict[type, Callable[[SyncContext, LiveCopy, s.Situation, Any], Awaitable[None]]]] = {
+    s.Get: update.get,
+    s.Update: update.update,
+    s.Discard: update.discard,
+    s.Share: share.share,
+    s.Publish: publish.publish,
+    s.Resend: publish.resend,
+    s.Confirm: publish.confirm,
+    s.Record: identity.record,
+    s.Adopt: identity.adopt,
+    s.Rebase: identity.rebase,
+    s.Rebind: identity.rebind,
+    s.Move: identity.move,
+    s.SetAside: identity.set_aside,
+    s.RenameShare: identity.rename_share,
+    s.RunHook: hook.run_hook,
+}
+_compile_patterns: Final = lru_cache(maxsize=256)(Patterns)
+
+
+class Reconciler:
+    """For the event loop only."""
+
+    def __init__(self, context: SyncContext) -> None:
+        self._context = context
+        self._copies = context.copies
+        self._is_resumed = False
+        self._loop_task: asyncio.Task[None] | None = None
+        self._groups_with_new_peers: set[str] = set()
+        self._has_new_peers = asyncio.Event()
+        self.on_reconciled: Callable[[GroupKey], None] = lambda group: None
+        context.agent.views.subscribe(self._view_changed)
+
+    async def load(self) -> None:
+        """Load the user's working copies from the home."""
+        context = self._context
+        for copy in await asyncio.to_thread(context.database.copies):
+            if copy.user != context.records_owner:
+                continue
+            if isinstance(copy.request, ShareRequest) and not copy.request.is_queued:
+                copy.request = None  # Its command has ended with the previous daemon.
+            self._copies.add(LiveCopy(copy, is_saved=True))
+            if copy.staging and not copy.is_removed:
+                context.store.stagings[str(update.staging_path(copy))] = copy.group
+
+    def start(self) -> None:
+        """Start the loop. Until `resume`, it runs no hook, and only the downloads that a command asks for."""
+        self._loop_task = self._context.run_in_background(self._run())
+        self._context.run_in_background(self._retry_when_peers_appear())
+
+    def resume(self) -> None:
+        self._is_resumed = True
+        for live in self._copies:
+            self._copies.touch(live)
+
+    async def stop(self) -> None:
+        await cancel_and_wait(self._loop_task)
+        await cancel_and_wait(*(live.task for live in self._copies.running))
+        for live in self._copies:
+            if live.timer is not None:
+                live.timer.cancel()
+            if live.outcome is not None:
+                live.outcome.cancel()
+            await self._close_staging(live)
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def situation(self, live: LiveCopy) -> s.Situation:
+        copy, folder = live.copy, self._copies.effective_folder(live)
+        view = self._context.agent.views.get(copy.group)
+        head = view.shares.get(copy.share_id)
+        is_excluded = is_elsewhere = False
+        if folder is not None and not folder.name and head is not None:
+            is_excluded, is_elsewhere = _is_excluded(folder, head), self._is_elsewhere(live, folder, head)
+        return s.Situation(
+            copy=copy,
+            folder=folder,
+            view=view,
+            disk=live.local.disk,
+            failures=live.failures,
+            now=time.monotonic(),
+            is_excluded=is_excluded,
+            is_elsewhere=is_elsewhere,
+            has_tried_adoption=live.has_tried_adoption,
+        )
+
+    def status(self, live: LiveCopy) -> s.Status:
+        """Return the current sync status of a working copy."""
+        transfer = None
+        if (download := live.download) is not None:
+            progress = download.progress()
+            if download.is_stalled:
+                transfer = s.Status(
+                    SyncState.WAITING,
+                    progress.reason_code or "stalled",
+                    progress.message or "no peer is sending",
+                )
+            elif progress.state is State.DOWNLOADING:
+                transfer = s.Status(SyncState.SYNCING)
+        return status_of(self.situation(live), live.step, transfer)
+
+    def _is_elsewhere(self, live: LiveCopy, folder: FolderConfig, head: t.FileView) -> bool:
+        if live.copy.base is not None:
+            return False
+        for other in self._copies.named(head.group, head.name):
+            copy = other.copy
+            if other is live or copy.group != live.copy.group:
+                continue
+            if folder.publishes:
+                if (other_folder := self._copies.folder_of(copy)) is not None and other_folder.name:
+                    return True
+            elif copy.is_source:
+                published = (
+                    version.manifest_id for version in (copy.base, copy.pending) if version is not None
+                )
+                if head.manifest_id in published and not (copy.is_removed and copy.pending is None):
+                    return True
+        return False
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        if share_ids is None:
+            affected = [live for live in self._copies if live.copy.group == view.key]
+            self.retry_waiting(affected)
+        else:
+            affected = [live for share_id in share_ids for live in self._copies.of_share(view.key, share_id)]
+            # A working copy also depends on the share that has its name, or the name of its path.
+            for head in filter(None, map(view.shares.get, share_ids)):
+                affected += self._copies.wanting_name(view.key, head.name)
+        for live in affected:
+            self._copies.touch(live)
+
+    def swarms_changed(self, group: str) -> None:
+        self._groups_with_new_peers.add(group)
+        self._has_new_peers.set()
+
+    def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
+        """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are."""
+        count = 0
+        for live in list(self._copies.backing_off) if copies is None else copies:
+            for step_type, failure in list(live.failures.items()):
+                if failure.status is not None and failure.status.state is SyncState.WAITING:
+                    self._copies.retry_soon(live, step_type)
+                    count += 1
+        return count
+
+    async def _retry_when_peers_appear(self) -> None:
+        """Retry downloads after swarms have changed. The rate is limited, because any member can change a swarm."""
+        while True:
+            await self._has_new_peers.wait()
+            self._has_new_peers.clear()
+            groups, self._groups_with_new_peers = self._groups_with_new_peers, set()
+            count = self.retry_waiting(
+                [live for live in self._copies.backing_off if live.copy.group.name in groups]
+            )
+            await asyncio.sleep(2 * self._context.timings.debounce_seconds + count / RETRIES_PER_SECOND)
+
+    # --- the loop -------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        copies = self._copies
+        while True:
+            await copies.has_dirty.wait()
+            copies.has_dirty.clear()
+            batch, copies.dirty = copies.dirty, {}
+            for number, live in enumerate(batch, 1):
+                try:
+                    self._reconcile(live)
+                except Exception:  # A bug that one working copy triggers must not stop all the others.
+                    log.exception("planning failed for %s", live.copy.path)
+                if number % COPIES_PER_TURN == 0:
+                    await asyncio.sleep(0)
+
+    def _reconcile(self, live: LiveCopy) -> None:
+        if live.timer is not None:
+            live.timer.cancel()
+        self.on_reconciled(live.copy.group)
+        self._copies.backing_off.discard(live)
+        if live not in self._copies or live.holds:
+            return
+        situation = self.situation(live)
+        wanted = next_step(situation)
+        if live.task is not None:
+            self._interrupt_if_obsolete(live, wanted)
+        elif isinstance(wanted, s.Status):
+            self._rest(live, wanted, situation.now)
+        elif (
+            self._is_resumed
+            or live.outcome is not None
+            or not isinstance(wanted, s.Get | s.Update | s.RunHook)
+        ):
+            live.step, live.started_at = wanted, situation.now
+            live.task = self._context.run_in_background(self._run_step(live, wanted))
+            live.task.add_done_callback(lambda _: self._step_ended(live))
+            self._copies.running.add(live)
+
+    def _rest(self, live: LiveCopy, status: s.Status, now: float) -> None:
+        """Handle a working copy that has no step to take now."""
+        retry_times = [
+            failure.retry_at for failure in live.failures.values() if now < failure.retry_at < math.inf
+        ]
+        if retry_times:
+            self._copies.backing_off.add(live)
+            self._wake_after(live, min(retry_times) - now)
+        elif status.state is SyncState.BLOCKED and isinstance(live.copy.request, GetRequest):
+            live.finish_request(
+                errors.paused(live.copy) if status is PAUSED else errors.withdrawn(live.copy, status.message)
+            )
+        if status is STARTING:
+            self._track_history(live)
+        if live.has_open_staging:
+            self._context.run_in_background(self._close_staging(live))
+
+    def _track_history(self, live: LiveCopy) -> None:
+        """Load the history that the planner may be waiting for."""
+        copy, views = live.copy, self._context.agent.views
+        head = self._copies.head_of(live) or views.get(copy.group).by_name(copy.name)
+        if head is not None and live.is_saved:
+            views.track(copy.group, head.file_id)
+
+    def _wake_after(self, live: LiveCopy, seconds: float) -> None:
+        live.timer = asyncio.get_running_loop().call_later(seconds + 0.001, self._copies.touch, live)
+
+    def _interrupt_if_obsolete(self, live: LiveCopy, wanted: s.Step | s.Status) -> None:
+        """Cancel a download that the planner no longer wants. Other steps are short, or must not be cut off."""
+        step, download, timings = live.step, live.download, self._context.timings
+        if not isinstance(step, s.Get | s.Update) or live.task is None or live.task.cancelling():
+            return
+        if isinstance(step, s.Get) and live.copy.request is None:
+            return  # It is about to finish.
+        if isinstance(wanted, s.Status) and wanted.state in (SyncState.WAITING, SyncState.SYNCING):
+            return
+        is_same_kind = type(wanted) is type(step) and getattr(wanted, "request", None) is getattr(
+            step, "request", None
+        )
+        if is_same_kind and getattr(wanted, "version_id", None) == step.version_id:
+            return
+        can_wait = is_same_kind or isinstance(wanted, s.Publish | s.RunHook)
+        state = download.progress().state if download is not None else State.QUEUED
+        if download is not None and can_wait and state is not State.QUEUED:
+            if isinstance(step, s.Get):
+                is_due = download.activity.idle_seconds > timings.superseded_seconds
+            else:
+                # The patience doubles each time, so that a steady stream of versions cannot starve the download.
+                patience_seconds = timings.superseded_seconds * 2 ** min(live.interruptions, 10)
+                is_due = download.is_stalled or time.monotonic() - live.started_at > patience_seconds
+            if not is_due or state is State.VERIFYING:
+                self._wake_after(live, timings.superseded_seconds / 5)
+                return
+            live.interruptions += 1
+        live.task.cancel()
+
+    async def _run_step(self, live: LiveCopy, step: s.Step) -> None:
+        copy, situation = live.copy, self.situation(live)
+        if live not in self._copies or next_step(situation) != step:
+            return  # The situation has changed while the task was waiting to start.
+        before = copy.path, copy.share_id, copy.has_own_name
+        try:
+            await _STEP_FUNCTIONS[type(step)](self._context, live, situation, step)
+        except Exception as error:
+            await self._step_failed(live, step, error)
+        else:
+            self._step_succeeded(live, step)
+        finally:
+            if before != (copy.path, copy.share_id, copy.has_own_name):
+                self._copies.on_vacated(copy.group, *before[:2])
+
+    def _step_ended(self, live: LiveCopy) -> None:
+        self._copies.running.discard(live)
+        live.task = live.step = None
+        for affected in (live, *self._copies.named(live.copy.group.name, live.copy.name)):
+            self._copies.touch(affected)
+
+    def _step_succeeded(self, live: LiveCopy, step: s.Step) -> None:
+        previous = live.failures.pop(type(step), None)
+        if isinstance(step, s.Get | s.Update):
+            live.interruptions = 0
+        if next_step(self.situation(live)) == step:  # Repeating it at once would be a busy loop.
+            self._back_off(live, step, None, previous)
+
+    async def _step_failed(self, live: LiveCopy, step: s.Step, cause: Exception) -> None:
+        copy = live.copy
+        error = self._as_trimaran_error(live, cause)
+        status, previous = _status_after(error), live.failures.get(type(step))
+        if status.state is SyncState.BLOCKED and (previous is None or previous.status != status):
+            log.warning("%s: %s", errors.label(copy), error.message)
+        self._back_off(live, step, status, previous)
+        if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):
+            if live.failures[type(step)].retry_at < math.inf and copy.request is step.request:
+                return
+            if isinstance(step, s.Share) and not step.request.is_queued:
+                copy.request = None
+            live.finish_request(
+                error.with_traceback(None)
+            )  # The frames of a traceback can hold a large plan.
+
+    def _as_trimaran_error(self, live: LiveCopy, cause: Exception) -> TrimaranError:
+        if isinstance(cause, TrimaranError):
+            return cause
+        if isinstance(cause, OSError):
+            return translate_system_error(cause) or UnfinishedError(
+                f"disk error: {cause.strerror}", code="disk-trouble"
+            )
+        log.error("a step of %s failed unexpectedly", live.copy.path, exc_info=cause)
+        return errors.unexpected(live.copy, cause, self._context.home.folder / "peer.log")
+
+    def _back_off(
+        self, live: LiveCopy, step: s.Step, status: s.Status | None, previous: s.Failure | None
+    ) -> None:
+        timings = self._context.timings
+        count = previous.count + 1 if previous is not None and previous.step == step else 1
+        is_transient = status is None or status.state is SyncState.WAITING
+        seconds = backoff_seconds(
+            count, min(timings.peer_retry_seconds, timings.rescan_seconds), timings.rescan_seconds
+        )
+        if isinstance(step, s.RunHook):
+            seconds = backoff_seconds(count, timings.hook_retry_seconds, HOOK_RETRY_SECONDS_MAX)
+        elif isinstance(step, s.Get):
+            # A failed command is not repeated behind the user's back, unless it only lacks its disk.
+            seconds = (
+                timings.peer_retry_seconds if status and status.code == "directory-missing" else math.inf
+            )
+        elif isinstance(step, s.Share):
+            seconds = timings.peer_retry_seconds if step.request.is_queued and is_transient else math.inf
+        elif status is not None and (status.state is SyncState.SKIPPED or status.code == "bad-manifest"):
+            seconds = math.inf
+        elif not is_transient and not isinstance(step, s.Move):
+            seconds = timings.rescan_seconds
+        live.failures[type(step)] = s.Failure(step, status, time.monotonic() + seconds, count)
+
+    async def _close_staging(self, live: LiveCopy) -> None:
+        """Flush an unfinished download to the disk, and save its progress."""
+        if live.has_open_staging and live.task is None:
+            live.has_open_staging = False
+            await self._context.downloads.close_staging(update.staging_path(live.copy))
+            if live.is_saved:
+                await self._copies.save_if_possible(live)
+
+
+def _is_open(request: GetRequest | ShareRequest | None) -> bool:
+    """Whether a request still has to run."""
+    return request is not None and not (isinstance(request, ShareRequest) and request.error is not None)
+
+
+def _is_excluded(folder: FolderConfig, head: t.FileView) -> bool:
+    """Whether a group folder's patterns leave out a whole share. For a folder, `include` needs the manifest."""
+    is_folder = head.kind == "folder"
+    if folder.exclude and _compile_patterns(folder.exclude).match(head.name, is_folder=is_folder):
+        return True
+    return bool(folder.include) and not is_folder and not _compile_patterns(folder.include).match(head.name)
+
+
+def _status_after(error: TrimaranError) -> s.Status:
+    if error.code == "not-selected":
+        return s.Status(SyncState.SKIPPED, "not-included", "the patterns leave it out")
+    is_transient = (
+        isinstance(error, UnavailableError | UnfinishedError) or error.code in errors.TRANSIENT_CODES
+    )
+    needs_user = not is_transient or error.code in ("directory-missing", "disk-trouble")
+    return s.Status(SyncState.BLOCKED if needs_user else SyncState.WAITING, error.code, error.message)

@@ -1,0 +1,431 @@
+"""Renders the sync status for `transfer list` and `sync list`. Nothing here is stored: it is derived on request."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from peer.bitfield import density_map
+from peer.download.download import Download
+from peer.errors import banned_error
+from peer.home.records import FolderConfig, GetRequest, ShareKey, ShareRequest, WorkingCopy
+from peer.home.state_db import StateDatabase
+from peer.paths import METADATA_FOLDER, original_of
+from peer.storage import index
+from peer.swarm.swarm import Swarm
+from peer.sync import errors
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.planner import has_version
+from peer.sync.reconciler import Reconciler
+from peer.sync.situation import Presence, Status
+from trimaran.formatting import format_names
+from trimaran.hints import command_line
+from trimaran.reports import Conflict, SkippedShare, State, SyncFolder, SyncState, Transfer
+
+MAP_PARTS_MAX: Final = 100
+UNPUBLISHED_MAX: Final = 100
+NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
+NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
+_WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING)
+
+
+# --- transfers ----------------------------------------------------------------------------------
+
+
+def transfer_rows(context: SyncContext, reconciler: Reconciler, reachability: str) -> list[Transfer]:
+    """Return a row for each working copy, queued share and download of a replica."""
+    rows = [
+        _download_row(download, str(download.staging_path))
+        for download in context.downloads.active
+        if download.account == "replica"
+    ]
+    for live in context.copies:
+        if isinstance(live.copy.request, ShareRequest) and live.copy.request.is_queued:
+            rows.append(_queued_row(live.copy, live.copy.request))
+        has_begun = live.is_saved or (live.download is not None and live.download.manifest is not None)
+        if has_begun and (live.copy.base is not None or live.has_unfinished_download):
+            rows.append(transfer_row(context, reconciler, live))
+    return _sorted([replace(row, reachability=reachability) for row in rows])
+
+
+def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
+    """Return the rows of a home whose daemon is not running. Blocks."""
+    rows, saved_index = [], index.Index(database)
+    for copy in database.copies():
+        if isinstance(copy.request, ShareRequest) and copy.request.is_queued:
+            rows.append(_queued_row(copy, copy.request))
+        if copy.staging or isinstance(copy.request, GetRequest):
+            rows.append(_stopped_row(copy, None, Status(SyncState.WAITING, "", "the daemon is not running")))
+        elif copy.base is not None:
+            row = _resting_row(copy, saved_index.modified_rows(copy), exists=os.path.lexists(copy.path))
+            is_sent = any(
+                folder.path == copy.path and folder.publishes for folder in database.folders(copy.user)
+            )
+            rows.append(replace(row, is_watched=is_sent))
+    return _sorted(rows)
+
+
+def transfer_row(context: SyncContext, reconciler: Reconciler, live: LiveCopy) -> Transfer:
+    copy, status = live.copy, reconciler.status(live)
+    folder, head = context.copies.folder_of(copy), context.copies.head_of(live)
+    if live.download is not None:
+        row = _download_row(live.download, copy.path)
+    elif live.has_unfinished_download:
+        row = _stopped_row(copy, head, status)
+    else:
+        exists = live.local.disk.presence not in (Presence.DELETED, Presence.AWAY)
+        row = _resting_row(copy, live.local.observation.modified, exists=exists)
+        swarm = context.swarms.get((copy.group, row.manifest_id))
+        row = row if swarm is None else _with_uploads(replace(row, peers=len(swarm.connections)), swarm)
+        if folder is not None and folder.publishes and not copy.is_removed:
+            warning = " ".join(live.local.observation.warnings[:1])
+            row = replace(row, reason_code=status.code, reason=status.message or warning)
+        if problem := _why_not_seeding(context, live, row):
+            row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
+    is_behind = head is not None and copy.base is not None and head.manifest_id != copy.base.manifest_id
+    return replace(
+        row,
+        name=context.copies.name_of(live),
+        has_new_version=is_behind
+        and not copy.is_pinned
+        and not live.has_unfinished_download
+        and copy.pending is None,
+        is_source=copy.is_source,
+        is_removed=copy.is_removed,
+        sync_state=status.state if folder is not None else None,
+        is_watched=folder is not None and folder.publishes,
+        is_group_lost=bool(context.agent.views.get(copy.group).lost_reason),
+    )
+
+
+def _why_not_seeding(context: SyncContext, live: LiveCopy, row: Transfer) -> tuple[str, str] | None:
+    """Return a code and a message if other peers cannot download from a working copy."""
+    copy, group = live.copy, live.copy.group.name
+    view = context.agent.views.get(copy.group)
+    if view.lost_reason:
+        return "", view.lost_reason
+    if copy.is_removed:
+        return None
+    if view.is_listed and copy.share_id not in view.shares:
+        return "ahead", "not seeding: the trackers have lost this share; share it again"
+    if rejection := context.offers.rejection(ShareKey(group, copy.name, row.manifest_id)):
+        return "", f"not seeding: {rejection}"
+    if row.state is not State.COMPLETE:
+        return None
+    if context.agent.credentials.session_error is not None:
+        return "session-ended", "not seeding: the session has ended; log in again"
+    if context.authorizer.is_banned(group, context.peer_id):
+        error = banned_error(group, context.peer_id)
+        return error.code, f"not seeding: {error.message} {error.hint}"
+    return None
+
+
+def _row(
+    copy: WorkingCopy, version: t.FileView | None, state: State, done_bytes: int, reason: str
+) -> Transfer:
+    return Transfer(
+        group=copy.group.name,
+        name=copy.name,
+        state=state,
+        done_bytes=done_bytes,
+        size_bytes=version.size_bytes if version else 0,
+        rate_bytes_per_second=0.0,
+        peers=0,
+        manifest_id=version.manifest_id if version else "",
+        version=version.version if version else 0,
+        path=copy.path,
+        reason=reason,
+        is_source=copy.is_source,
+        is_removed=copy.is_removed,
+    )
+
+
+def _resting_row(copy: WorkingCopy, modified: Mapping[str, index.Row], *, exists: bool) -> Transfer:
+    """Describe a working copy that has no download, given its rows whose files are changed or gone."""
+    size_bytes = copy.base.size_bytes if copy.base else 0
+    lost_bytes = sum(row.signature.size_bytes for row in modified.values())
+    is_all_gone = lost_bytes >= size_bytes and all(
+        row.status is index.Status.GONE for row in modified.values()
+    )
+    state, done_bytes, reason = State.COMPLETE, size_bytes, ""
+    if not exists:
+        state, done_bytes, reason = State.MISSING, 0, f"{copy.path} is gone"
+    elif modified:
+        state, done_bytes = State.MISSING if is_all_gone else State.CHANGED, max(0, size_bytes - lost_bytes)
+        reason = describe_changes(copy, modified) + ("; the rest is shared" if done_bytes else "")
+    elif not copy.is_complete or (copy.selection.has_patterns and not copy.selection.has_name):
+        reason = f"only some of its files are in {copy.path}"
+    if copy.is_removed:
+        state, reason = State.WAITING, "not seeding: it was deleted from the group"
+    elif copy.issues:
+        reason = format_names([f"{path}: {issue.message}" for path, issue in sorted(copy.issues.items())])
+    return _row(copy, copy.base, state, done_bytes, reason)
+
+
+def describe_changes(copy: WorkingCopy, modified: Mapping[str, index.Row]) -> str:
+    """Say which files of a working copy are changed or gone."""
+    if len(modified) > 1:
+        return f"{len(modified)} files changed or are gone: {format_names(sorted(str(copy.folder / path) for path in modified))}"
+    [(path, row)] = modified.items()
+    if row.status is index.Status.GONE:
+        return f"{copy.folder / path} is gone"
+    with suppress(OSError):
+        if index.Signature.of((copy.folder / path).stat()) == row.signature:
+            return f"{copy.folder / path} changed: its size and time are the same, but its content is corrupt"
+    return f"{copy.folder / path} changed"
+
+
+def _stopped_row(copy: WorkingCopy, head: t.FileView | None, status: Status) -> Transfer:
+    """Describe an unfinished download that is not running."""
+    version = head or copy.base
+    if isinstance(copy.request, GetRequest) and (copy.request.is_pinned or head is None):
+        version = copy.request.version
+    if copy.is_paused and status.code in ("paused", ""):
+        return _row(copy, version, State.PAUSED, copy.done_bytes, "")
+    is_failed = status.state is SyncState.BLOCKED and status.code not in (
+        "directory-missing",
+        *errors.TRANSIENT_CODES,
+    )
+    state = (
+        State.FAILED if is_failed else State.QUEUED if status.state is SyncState.SYNCING else State.WAITING
+    )
+    return replace(_row(copy, version, state, copy.done_bytes, status.message), reason_code=status.code)
+
+
+def _download_row(download: Download, path: str) -> Transfer:
+    progress, driver = download.progress(), download.driver
+    row = Transfer(
+        group=progress.group,
+        name=progress.name,
+        state=progress.state,
+        done_bytes=progress.done_bytes,
+        size_bytes=progress.size_bytes,
+        rate_bytes_per_second=progress.rate_bytes_per_second,
+        peers=progress.peers,
+        manifest_id=download.version.manifest_id,
+        version=download.version.version,
+        path=path,
+        reason_code=progress.reason_code,
+        reason=progress.message,
+    )
+    if driver is None:
+        return row
+    piece_map = density_map(driver.scheduler.have, driver.swarm.pieces, MAP_PARTS_MAX)
+    return _with_uploads(replace(row, piece_map=piece_map), driver.swarm)
+
+
+def _queued_row(copy: WorkingCopy, request: ShareRequest) -> Transfer:
+    code, reason = "share-pending", "not shared yet; queued until a tracker is reachable"
+    if (error := request.error) is not None:
+        code = error.code
+        reason = f"not shared (to cancel: `{command_line('unshare', errors.label(copy))}`). {error.message} {error.hint}"
+    row = _row(copy, None, State.WAITING, 0, reason)
+    return replace(row, size_bytes=request.size_bytes, reason_code=code, is_source=True, is_removed=False)
+
+
+def _with_uploads(row: Transfer, swarm: Swarm) -> Transfer:
+    rate = swarm.upload_rate.bytes_per_second(asyncio.get_running_loop().time())
+    return replace(row, uploaded_bytes=swarm.uploaded_bytes, upload_bytes_per_second=rate)
+
+
+def _sorted(rows: list[Transfer]) -> list[Transfer]:
+    return sorted(rows, key=lambda row: (not row.manifest_id, row.group, row.name, row.path))
+
+
+# --- synced folders -----------------------------------------------------------------------------
+
+
+def share_statuses(
+    context: SyncContext, reconciler: Reconciler, folder: FolderConfig
+) -> Iterator[tuple[t.FileView | None, LiveCopy | None, Status]]:
+    """Yield the head, the working copy and the status of each share in a folder. At most one of the first two is None."""
+    view, members = context.agent.views.get(folder.group), context.copies.in_folder(folder)
+    for live in members:
+        yield view.shares.get(live.copy.share_id), live, reconciler.status(live)
+    if view.is_listed and not folder.name:
+        for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
+            head = view.shares[share_id]
+            occupants = context.copies.at(f"{folder.path.rstrip('/')}/{head.name}")
+            is_blocked = any(reconciler.status(live).state is SyncState.BLOCKED for live in occupants)
+            yield head, None, NAME_TAKEN if is_blocked else Status(SyncState.SYNCING)
+
+
+async def folder_report(
+    context: SyncContext, reconciler: Reconciler, folder: FolderConfig, unlisted_reason: str
+) -> SyncFolder:
+    await context.folders.scan_top_level(folder)
+    trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
+    report = replace(
+        _empty_report(folder),
+        conflicts=top_conflicts,
+        old_versions=len(trash),
+        old_versions_bytes=sum(row.size_bytes for row in trash),
+        unlisted_reason=unlisted_reason,
+    )
+    if (problem := _folder_problem(context, folder)) is not None:
+        here = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
+        here = here if problem.code == "access-lost" else 0
+        return replace(
+            report, sync_state=problem.state, here=here, reason_code=problem.code, reason=problem.message
+        )
+
+    here, coming, states = 0, 0, set()
+    missing_since: list[str] = []
+    for head, live, status in share_statuses(context, reconciler, folder):
+        if live is not None:
+            report.conflicts.extend(_conflicts(context, live, folder))
+            disk = live.local.disk
+            changed = (*disk.changes, *disk.busy) if folder.mode != "mirror" else ()
+            report.unpublished.extend(
+                str(live.copy.folder / path) for path in islice(changed, UNPUBLISHED_MAX)
+            )
+            if live.copy in context.hooks.running:
+                report = replace(report, command_runs_for=live.copy.name)
+            if folder.name:
+                message = status.message or " ".join(live.local.observation.warnings[:1])
+                report = replace(
+                    report, name=context.copies.name_of(live), reason_code=status.code, reason=message
+                )
+        if head is None and status.state is SyncState.SKIPPED:
+            continue
+        name = head.name if head is not None else live.copy.name if live is not None else ""
+        states.add(status.state)
+        has_arrived = head is not None and live is not None and _has_arrived(live, head, status)
+        if status.code == "hook-failed":
+            report.command_failures.append(SkippedShare(name=name, code=status.code, why=status.message))
+        if has_arrived or status.code == "synced-elsewhere":
+            here += 1
+        elif status.state is SyncState.SYNCING or status.code in ("scanning", "starting", "no-share"):
+            coming += 1
+        is_intentional = status.state is SyncState.SKIPPED
+        since = head.shared_at if head is not None and not is_intentional and not has_arrived else None
+        missing_since += filter(None, [since])
+        if _is_skipped(status, has_arrived=has_arrived):
+            skipped = SkippedShare(
+                name=name, code=status.code, why=status.message, is_intentional=is_intentional, since=since
+            )
+            report.skipped.append(skipped)
+    return replace(
+        report,
+        sync_state=next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE),
+        here=here,
+        coming=coming,
+        skipped=sorted(report.skipped, key=lambda skipped: skipped.name),
+        behind_since=min(missing_since, default=None),
+        conflicts=sorted(report.conflicts, key=lambda conflict: conflict.path),
+        unpublished=sorted(report.unpublished)[:UNPUBLISHED_MAX],
+    )
+
+
+def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]:
+    """Return the synced folders of a home whose daemon is not running. Blocks."""
+    copies = [
+        copy
+        for copy in database.copies()
+        if copy.user == user and copy.base is not None and not copy.is_removed
+    ]
+    reports = []
+    for folder in database.folders(user):
+        paths = (
+            copy.path if folder.name else str(copy.folder) for copy in copies if copy.group == folder.group
+        )
+        here = sum(path == folder.path for path in paths)
+        reports.append(replace(_empty_report(folder), here=here, reason="the daemon is not running"))
+    return reports
+
+
+def _has_arrived(live: LiveCopy, head: t.FileView, status: Status) -> bool:
+    is_updating = live.download is not None
+    is_there = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
+    return has_version(live.copy, head) and live.copy.is_complete and is_there and not is_updating
+
+
+def _is_skipped(status: Status, *, has_arrived: bool) -> bool:
+    """Whether a status belongs in `SyncFolder.skipped`, as opposed to one of the report's other fields."""
+    if status.state in (SyncState.UP_TO_DATE, SyncState.SYNCING):
+        return False
+    if status.code in ("scanning", "starting", "no-share", "synced-elsewhere", "hook-failed", "unpublished"):
+        return False
+    return not (has_arrived and status.code == "local-changes")
+
+
+def _empty_report(folder: FolderConfig) -> SyncFolder:
+    return SyncFolder(
+        group=folder.group.name,
+        name=folder.name,
+        folder=folder.path,
+        mode=folder.mode,
+        include=folder.include,
+        exclude=folder.exclude,
+        max_size_bytes=folder.max_size_bytes,
+        quota_bytes=folder.quota_bytes,
+        command=folder.command,
+    )
+
+
+def _folder_problem(context: SyncContext, folder: FolderConfig) -> Status | None:
+    """Return why nothing in a folder can be synced, or None."""
+    view = context.agent.views.get(folder.group)
+    if context.agent.credentials.is_former_group(*folder.group):
+        again = command_line("sync add", folder.group.name)
+        return Status(
+            SyncState.BLOCKED,
+            "group-replaced",
+            f"another group now has this name; to sync that group: {again}",
+        )
+    if view.lost_reason:
+        return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
+    if not view.is_listed:
+        return Status(SyncState.WAITING, "starting", "waiting for the file list from the trackers")
+    if (why := context.folders.unavailable.get(folder)) is not None:
+        message = (
+            f"{folder.path} is gone, or its disk is not connected ({why}); "
+            f"if you moved it or deleted {METADATA_FOLDER} in it, add the synced folder again"
+        )
+        return Status(SyncState.BLOCKED, "directory-missing", message)
+    return None
+
+
+def _read_folder(context: SyncContext, folder: FolderConfig) -> tuple[list[index.TrashRow], list[Conflict]]:
+    """Return a folder's trash entries, and the conflict copies of whole shares, which lie next to them. Blocks."""
+    path = Path(folder.path)
+    parent, trash, conflicts = path.parent if folder.name else path, [], []
+    with suppress(OSError):
+        rows = context.trash.rows(parent)
+        trash = [
+            row
+            for row in rows
+            if row.group_key == str(folder.group) and (parent / row.path).is_relative_to(path)
+        ]
+        for entry in parent.iterdir():
+            if (original := original_of(entry.name)) and (not folder.name or original == path.name):
+                conflicts.append(_conflict_copy(entry, original))
+    return trash, conflicts
+
+
+def _conflict_copy(path: Path, original: str) -> Conflict:
+    return Conflict(
+        path=str(path),
+        why=f"a conflicting version of {original.rpartition('/')[2]}; merge it, and delete this file",
+    )
+
+
+def _conflicts(context: SyncContext, live: LiveCopy, folder: FolderConfig) -> Iterator[Conflict]:
+    copy = live.copy
+    for path in live.local.observation.conflicts:
+        if "/" in path and os.path.lexists(copy.folder / path):
+            yield _conflict_copy(copy.folder / path, original_of(path) or path)
+    for path, issue in (*copy.issues.items(), *live.local.disk.issues.items()):
+        yield Conflict(path=str(copy.folder / path), why=issue.message, code=issue.code)
+    is_spared = folder.mode == "mirror" and context.copies.effective_folder(live) != folder
+    if is_spared and (live.local.disk.changes or live.local.disk.added):
+        yield Conflict(path=copy.path, why=NOT_MIRRORED, code="local-changes")

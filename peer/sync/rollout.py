@@ -1,0 +1,164 @@
+"""Derives what `trimaran rollout` shows for this device from the sync status of its folders that receive."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct
+
+from cluster.api import types as t
+from peer.home.records import FolderConfig, GroupKey
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.planner import has_version
+from peer.sync.reconciler import Reconciler
+from peer.sync.reporter import Findings, Reporter, ShareStatus
+from peer.sync.reports import share_statuses
+from peer.sync.situation import Publish, RunHook, Status
+from peer.tracker.group_view import GroupView
+from trimaran.reports import SyncState
+
+PAUSE_FACTOR: Final = (
+    5  # The loop pauses this many times as long as it worked, which matters in very large groups.
+)
+LASTING_REPORTS: Final = (
+    1.5  # A reason to wait is reported when it has lasted this many `status_report_seconds`.
+)
+# If several folders sync one share, the first of these counts.
+_PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "unwanted")
+
+
+class _Wait(Struct):
+    """Why a version has not arrived. Each report is a write to the trackers' log, so only lasting reasons are sent."""
+
+    needed_seconds: float  # It doubles with each reason that is reported.
+    reason: str = ""
+    since: float = 0.0
+    reported: str = ""
+
+
+class Rollout:
+    """For the event loop only."""
+
+    def __init__(self, context: SyncContext, reconciler: Reconciler) -> None:
+        self._context = context
+        self._reconciler = reconciler
+        self.reporter = Reporter(context)
+        self._waits: dict[str, dict[int, _Wait]] = {}  # By group name and version id.
+        self._dirty: set[str] = set()
+        self._has_dirty = asyncio.Event()
+        reconciler.on_reconciled = self.touch
+        context.agent.views.subscribe(self._view_changed)
+
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        if share_ids is None:
+            self.reporter.repeat(view.key.name)
+        self.touch(view.key)
+
+    def touch(self, group: GroupKey) -> None:
+        self._dirty.add(group.name)
+        self._has_dirty.set()
+
+    async def flush(self, group: str) -> None:
+        """Try to report a group now, so that the user's next command sees it."""
+        self._update(group)
+        await self.reporter.flush(group)
+
+    async def run(self) -> None:
+        """Keep the reports current until cancelled."""
+        context = self._context
+        groups = {folder.group.name for folder in context.folders.all() if folder.receives}
+        context.run_in_background(self.reporter.keep_reporting(groups))
+        self._dirty |= groups
+        while True:
+            self._has_dirty.clear()
+            started_at, (groups, self._dirty) = time.monotonic(), (self._dirty, set())
+            for group in groups | self._waits.keys():
+                self._update(group)
+            await asyncio.sleep(
+                max(context.timings.debounce_seconds / 4, PAUSE_FACTOR * (time.monotonic() - started_at))
+            )
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    context.timings.status_report_seconds / 2 if self._waits else None
+                ):
+                    await self._has_dirty.wait()
+
+    def _update(self, group: str) -> None:
+        context, earlier_waits = self._context, self._waits.pop(group, {})
+        view = context.agent.views.named(group)
+        folders = [
+            folder for folder in context.folders.all() if folder.receives and folder.group.name == group
+        ]
+        if folders and (view is None or not (view.is_listed or view.lost_reason)):
+            return
+        folders = [folder for folder in folders if view is not None and folder.group == view.key]
+        if view is None or view.lost_reason or not folders:
+            self.reporter.note(group, None)
+            return
+        if why := next(filter(None, map(context.folders.unavailable.get, folders)), ""):
+            self.reporter.note(
+                group, Findings(view.revision, {}, failure=f"the synced folder is unavailable ({why})")
+            )
+            return
+
+        found: dict[int, tuple[t.SYNC_STATUS, str]] = {}
+        for folder in folders:
+            for head, live, status in share_statuses(context, self._reconciler, folder):
+                if head is not None:
+                    summary = self._summarize(folder, head, live, status)
+                    known = found.get(head.file_id, summary)
+                    found[head.file_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
+        shares = {}
+        for head in view.shares.values():
+            sync_status, why = found.get(head.file_id, ("unwanted", "it syncs other shares"))
+            if sync_status == "fetching":
+                why = self._lasting_reason(group, head, why, earlier_waits)
+            shares[head.name] = ShareStatus.of(head, sync_status, why)
+        has_patterns = any(folder.include or folder.exclude for folder in folders)
+        self.reporter.note(group, Findings(view.revision, shares, has_patterns))
+
+    def _summarize(
+        self, folder: FolderConfig, head: t.FileView, live: LiveCopy | None, status: Status
+    ) -> tuple[t.SYNC_STATUS, str]:
+        why = status.message.replace(folder.path, "FOLDER")  # Other members read it.
+        if status.code == "deleted-locally":
+            return "failed", "deleted on that device"
+        if status.code == "synced-elsewhere":
+            return "unwanted", "it shares this version itself"
+        if status.state is SyncState.SKIPPED:
+            return "unwanted", why
+        if status.state is SyncState.BLOCKED:
+            return "failed", why
+        if live is not None and isinstance(live.step, RunHook):
+            is_running = live.copy in self._context.hooks.running
+            return (
+                "fetching",
+                "the command is still running" if is_running else "waiting for an earlier command",
+            )
+        is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
+        if status.state is SyncState.UP_TO_DATE or (
+            is_publishing and live and has_version(live.copy, head) and live.copy.is_complete
+        ):
+            return "done", ""
+        return "fetching", why
+
+    def _lasting_reason(self, group: str, head: t.FileView, reason: str, earlier: dict[int, _Wait]) -> str:
+        now, wait = time.monotonic(), earlier.get(head.version_id)
+        wait = wait or _Wait(LASTING_REPORTS * self._context.timings.status_report_seconds)
+        self._waits.setdefault(group, {})[head.version_id] = wait
+        if (reason and reason != wait.reason) or (not reason and self._is_moving(head)):
+            wait.reason, wait.since = reason, now
+        if wait.reason != wait.reported and (not wait.reason or now - wait.since >= wait.needed_seconds):
+            wait.reported = wait.reason
+            wait.needed_seconds *= 2 if wait.reason else 1
+        return wait.reported
+
+    def _is_moving(self, head: t.FileView) -> bool:
+        """Whether a version is arriving, as opposed to being between two attempts."""
+        downloads = (live.download for live in self._context.copies.named(head.group, head.name))
+        return any(download is not None and download.progress().peers for download in downloads)

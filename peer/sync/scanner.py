@@ -1,0 +1,184 @@
+"""Schedules the scans of working copies: of changed paths after file system events, and of everything periodically."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from peer.download.context import DownloadContext
+from peer.download.download import read_in_thread
+from peer.paths import covering_path
+from peer.sync.changes import Comparison, Observation
+from peer.sync.copies import LiveCopy, WorkingCopies
+from peer.sync.situation import Presence
+
+log = logging.getLogger("trimaran.peer.sync")
+
+PAUSE_FACTOR: Final = (
+    150  # Periodic scans pause this many times as long as they ran, which bounds their CPU use.
+)
+PAUSE_SECONDS_MAX: Final = 3600.0
+COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
+PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
+RETRY_SECONDS: Final = 10.0
+
+
+@dataclass
+class _Request:
+    """The scan that is due for one working copy."""
+
+    due_at: float = math.inf
+    paths: set[str] = field(default_factory=set)
+    suspect: set[str] = field(default_factory=set)
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Scanner:
+    """For the event loop only."""
+
+    def __init__(self, context: DownloadContext, copies: WorkingCopies) -> None:
+        self._context = context
+        self._copies = copies
+        self._requests: dict[LiveCopy, _Request] = {}  # Each has a task that works it off.
+
+    def request(
+        self, live: LiveCopy, paths: Iterable[str], delay_seconds: float = 0.0, suspect: str = ""
+    ) -> None:
+        """Scan these subtrees in the background. The file `suspect` is hashed even if it looks unchanged."""
+        if live not in self._requests:
+            self._requests[live] = _Request()
+            self._context.run_in_background(self._work_off(live, self._requests[live]))
+        request = self._requests[live]
+        request.due_at = min(request.due_at, time.monotonic() + delay_seconds)
+        request.paths.update(paths)
+        request.suspect.update(filter(None, [suspect]))
+        request.changed.set()
+
+    def suspect(self, copy_id: int, path: str) -> None:
+        """Hash a file in which the store did not find a chunk."""
+        if (live := self._copies.by_id.get(copy_id)) is not None:
+            self.request(live, [path], suspect=path)
+
+    async def _work_off(self, live: LiveCopy, request: _Request) -> None:
+        try:
+            while request.due_at < math.inf and live in self._copies:
+                request.changed.clear()
+                if (seconds := request.due_at - time.monotonic()) > 0:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(seconds):
+                            await request.changed.wait()
+                    continue
+                paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
+                request.due_at, request.paths, request.suspect = math.inf, set(), set()
+                try:
+                    await self.scan(live, paths, suspect)
+                except OSError as error:  # Too many files are open, or the home's disk is full.
+                    log.warning("cannot scan %s: %s", live.copy.path, error.strerror)
+                    self.request(live, paths, RETRY_SECONDS)
+                # A program that keeps writing must not keep the daemon scanning all the time.
+                await asyncio.sleep(min(2 * (time.monotonic() - started_at), RETRY_SECONDS))
+        finally:
+            del self._requests[live]
+
+    async def scan(
+        self,
+        live: LiveCopy,
+        paths: Collection[str] | None = None,
+        suspect: Container[str] = (),
+        *,
+        may_hash: bool = True,
+    ) -> None:
+        """Scan a working copy now: these subtrees and the paths known to have changed, or all. Raises `OSError`."""
+        context, copy, local = self._context, live.copy, live.local
+        async with live.lock:
+            if live not in self._copies:
+                return
+            comparison = self._comparison(live)
+            comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
+
+            def compare(on_read: Callable[[int], None]) -> Observation:
+                comparison.on_read = on_read if may_hash else None
+                found = comparison.run()
+                if found.row_updates:
+                    context.store.index.note(copy, found.row_updates)
+                return found
+
+            found = await read_in_thread(context, compare)
+            if comparison.only is not None and found.presence is Presence.PRESENT:
+                found = found.completed_by(local.observation, comparison.only)
+            self._record(live, found)
+        if found.has_unread:
+            self.request(live, [copy.top])
+        if found.row_updates:
+            await context.offers.refresh(copy.group, copy.share_id)
+
+    def _comparison(self, live: LiveCopy) -> Comparison:
+        context, folder = self._context, self._copies.effective_folder(live)
+        return Comparison(live.copy, folder, context.store, context.database, live.local.observation.hashed)
+
+    def _subtrees(self, live: LiveCopy, paths: Collection[str] | None) -> set[str] | None:
+        """Return the disjoint subtrees to scan, or None for a full scan."""
+        folder = self._copies.folder_of(live.copy)
+        can_scan_part = (
+            folder is not None and folder.publishes and live.local.disk.presence is Presence.PRESENT
+        )
+        if paths is None or not can_scan_part:
+            return None
+        wanted = {*paths, *live.local.observation.changes}
+        subtrees = {path for path in wanted if not covering_path(path.rpartition("/")[0], wanted)}
+        return None if live.copy.top in subtrees or len(subtrees) > PATHS_MAX else subtrees
+
+    def _record(self, live: LiveCopy, found: Observation) -> None:
+        folder, now, local = self._copies.folder_of(live.copy), time.monotonic(), live.local
+        if folder is not None and folder.publishes:
+            settle_seconds = self._context.timings.settle_seconds
+            local.record(found, now, settle_seconds, folder.busy_timeout_seconds)
+            if local.disk.busy:
+                self.request(live, (), local.next_check_at(now, settle_seconds) - now)
+        else:
+            local.record(found, now, 0.0, math.inf)
+        self._copies.touch(live)
+
+    async def scan_all(self, copies: Iterable[LiveCopy] | None = None) -> None:
+        """Scan working copies completely, by default all. Files that must be hashed are left to the background."""
+        # A share that has not arrived yet has nothing to compare.
+        wanted = [live for live in copies or self._copies if live.is_saved or not live.copy.share_id]
+        for start in range(0, len(wanted), COPIES_PER_JOB):
+            batch = wanted[start : start + COPIES_PER_JOB]
+            for live, found in zip(batch, await self._compare_without_locks(batch), strict=True):
+                if found != live.local.observation:
+                    with suppress(OSError):  # The next round tries again.
+                        await self.scan(live, may_hash=False)
+                elif live.local.disk.presence is Presence.UNKNOWN:
+                    self._record(live, found)
+
+    async def _compare_without_locks(self, batch: Sequence[LiveCopy]) -> list[Observation | None]:
+        """Compare many working copies in one job. The results only show which ones need a real scan."""
+        comparisons = [self._comparison(live) for live in batch]
+
+        def compare(comparison: Comparison) -> Observation | None:
+            with suppress(OSError):
+                return comparison.run()
+            return None
+
+        return await read_in_thread(self._context, lambda _: list(map(compare, comparisons)))
+
+    async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
+        """Scan everything periodically, for the changes that no event has reported, until cancelled."""
+        pause_seconds = pause_seconds_min = self._context.timings.rescan_seconds
+        while True:
+            await asyncio.sleep(pause_seconds)
+            started_at = time.monotonic()
+            await self.scan_all()
+            await after_round()
+            # Tests that shorten the interval shorten the factor with it.
+            factor = PAUSE_FACTOR * pause_seconds_min / 60
+            pause_seconds = max(
+                pause_seconds_min, min(factor * (time.monotonic() - started_at), PAUSE_SECONDS_MAX)
+            )

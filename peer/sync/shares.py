@@ -1,0 +1,231 @@
+"""The commands `share` and `unshare`.
+
+`share` attaches a `ShareRequest` to a working copy, and waits for the reconciler to run it. If no tracker responds,
+the request is *queued*: it is saved, and the command returns. The group then gets what is at the path when a tracker
+is back. A queued request that is rejected stays listed with its error, until the name is shared or unshared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import unicodedata
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.errors import path_as_utf8, translated_errors
+from peer.home.records import GetRequest, GroupKey, ShareRequest
+from peer.paths import PathError, check_share_name
+from peer.storage.trash import location
+from peer.sync import errors
+from peer.sync.choices import SavedChoices
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Resend, Share
+from peer.sync.steps.identity import move_to_trash
+from peer.sync.steps.share import scan_source
+from trimaran.errors import TrimaranError, UnavailableError
+from trimaran.reports import OnProgress, ShareResult
+
+
+class Shares:
+    """For the event loop only. Methods raise `TrimaranError`, and `OSError` if the home's disk is full."""
+
+    def __init__(self, context: SyncContext) -> None:
+        self._context = context
+        self._copies = context.copies
+
+    async def name_for(self, group: str, path: Path, name: str | None = None) -> tuple[Path, str]:
+        """Return the real path, and the name under which it is shared. A working copy keeps its share's name."""
+        real = Path(path_as_utf8(Path(await asyncio.to_thread(os.path.realpath, path.expanduser()))))
+        # macOS writes accented letters as two code points, and the trackers store names in composed form.
+        own_name = unicodedata.normalize("NFC", real.name)
+        if name is None:
+            key = GroupKey(group, self._context.agent.credentials.group_id(group) or 0)
+            known = [live for live in self._copies.at(str(real)) if live.copy.group == key and live.copy.base]
+            names = [self._copies.name_of(live) for live in known if not live.copy.is_removed]
+            name = own_name if own_name in names or not names else names[-1]
+        name = unicodedata.normalize("NFC", name)
+        try:
+            check_share_name(name)
+        except PathError as error:
+            raise errors.bad_share_name(name, error) from error
+        return real, name
+
+    async def share(
+        self,
+        path: Path,
+        group: str,
+        name: str | None,
+        request: ShareRequest,
+        on_progress: OnProgress,
+        *,
+        is_offline: bool = False,
+    ) -> ShareResult:
+        """Publish a path, or queue the request if no tracker responds and the group is known."""
+        agent = self._context.agent
+        if not is_offline or agent.credentials.group_id(group) is None:
+            try:
+                with translated_errors():
+                    await agent.ensure_token(group)
+            except UnavailableError:
+                if agent.credentials.group_id(group) is None:
+                    raise
+                is_offline = True
+        key = GroupKey(group, agent.credentials.require_group_id(group))
+        path, share_name = await self.name_for(group, path, name)
+        async with self._context.lock(("request", group, share_name)):
+            live = self._working_copy(key, share_name, path)
+            try:
+                result = await self._publish_or_queue(live, request, on_progress, is_offline=is_offline)
+            finally:
+                if live.copy.base is None and live.task is None:
+                    with suppress(OSError):
+                        await finish_even_if_cancelled(self._forget_if_unused(live))
+            warnings = await self._drop_queued(group, share_name, keep=live)
+        has_other_name = name is None and share_name != unicodedata.normalize("NFC", path.name)
+        kept = (*result.kept, f"--name={share_name}") if has_other_name else result.kept
+        return replace(result, kept=kept, warnings=(*result.warnings, *warnings))
+
+    def queued_outcome(self, group: str, name: str) -> asyncio.Future[Any] | None:
+        """Return the future result or error of a queued request. It is cancelled if the request is dropped."""
+        queued = [live for live in self._copies.named(group, name) if live.has_queued_share]
+        return queued[-1].expect_outcome() if queued else None
+
+    async def unshare(self, group: str, name: str) -> int | None:
+        """Stop serving every working copy of a share. The files stay. Return the trackers' revision, if it changed."""
+        context, copies = self._context, self._copies
+        async with context.lock(("request", group, name)):
+            had_request = any(
+                isinstance(live.copy.request, ShareRequest) for live in copies.named(group, name)
+            )
+            await self._drop_queued(group, name, keep=None)
+            found = [
+                live
+                for live in copies.named(group, name)
+                if live.is_saved and not live.has_unfinished_download
+            ]
+            if not found:
+                if had_request:
+                    return None
+                with translated_errors():
+                    await context.agent.ensure_token(group)  # A non-member gets this error instead.
+                raise errors.not_shared(group, name)
+            await asyncio.to_thread(SavedChoices(context.database, group).drop_permissions, name)
+            for live in found:
+                if (folder := copies.folder_of(live.copy)) is not None and folder.name:
+                    await context.folders.remove(folder)
+                async with copies.suspended(live):
+                    await copies.forget(live)
+        await context.offers.flush()
+        return context.agent.announcer.revision
+
+    def _working_copy(self, group: GroupKey, name: str, path: Path) -> LiveCopy:
+        copies = self._copies
+        if self._context.is_in_replica(path):
+            raise errors.in_replica(path)
+        found = [
+            live for live in copies.at(str(path)) if live.copy.group == group and copies.name_of(live) == name
+        ]
+        if not found:
+            live = copies.create(group, name, path)
+            live.copy.has_own_name = path.name != name
+            return live
+        live = min(found, key=lambda live: live.copy.is_removed)
+        if live.copy.staging or isinstance(live.copy.request, GetRequest):
+            raise errors.being_downloaded(live.copy)
+        return live
+
+    async def _publish_or_queue(
+        self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress, *, is_offline: bool
+    ) -> ShareResult:
+        head = self._context.agent.views.get(live.copy.group).by_name(live.copy.name)
+        if not is_offline:
+            with suppress(UnavailableError):
+                return await self._publish(live, request, on_progress)
+        # The scan lets the user learn of secrets and invalid names now.
+        _, _, result = await scan_source(self._context, live.copy, request)
+        queued = replace(
+            request, seen_version_id=head.version_id if head else 0, size_bytes=result.size_bytes
+        )
+        await self._set_request(live, queued)
+        await self._copies.save(live)
+        warnings = list(result.warnings)
+        if head is not None and not request.replace:
+            warnings.append(f"{head.group} has a file {head.name}. If yours differs, it needs --replace.")
+        saved_at = live.copy.path if request.is_spooled else ""
+        return replace(result, warnings=tuple(warnings), is_waiting=True, saved_at=saved_at)
+
+    async def _publish(self, live: LiveCopy, request: ShareRequest, on_progress: OnProgress) -> ShareResult:
+        earlier = live.copy.request
+        await self._set_request(live, request)
+        outcome = live.expect_outcome()
+        live.listeners.append(on_progress)
+        try:
+            while not outcome.done():
+                await asyncio.wait({outcome}, timeout=self._context.timings.tracker_probe_seconds)
+                # The planner settles an earlier pending version first, and that needs a tracker.
+                if (
+                    live.copy.pending
+                    and self._context.agent.trackers_unreachable
+                    and not isinstance(live.step, Share)
+                ):
+                    raise UnavailableError("No tracker is reachable.", code="cluster-unavailable")
+        finally:
+            live.listeners.remove(on_progress)
+            if live.copy.request is request:
+                await finish_even_if_cancelled(self._set_request(live, None))
+        result: ShareResult | TrimaranError = (
+            errors.cancelled(live.copy) if outcome.cancelled() else outcome.result()
+        )
+        if isinstance(result, TrimaranError):
+            live.copy.request = earlier
+            raise result
+        return result
+
+    async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:
+        """Replace the request of a working copy. If the previous one is running, it is stopped."""
+        if isinstance(live.step, Share):
+            async with self._copies.suspended(live):
+                live.copy.request = request
+        live.copy.request = request
+        if live.outcome is not None:
+            live.outcome.cancel()
+        live.failures.pop(Share, None)
+        self._copies.retry_soon(live, Resend)
+        self._copies.touch(live)
+
+    async def _forget_if_unused(self, live: LiveCopy) -> None:
+        if (
+            live.copy.request is None
+            and live.copy.pending is None
+            and self._copies.folder_of(live.copy) is None
+        ):
+            await self._copies.save_or_forget(live)
+
+    async def _drop_queued(self, group: str, name: str, keep: LiveCopy | None) -> list[str]:
+        """Drop the queued requests for a name, except that of `keep`. Return what to tell the user."""
+        warnings = []
+        for live in self._copies.named(group, name):
+            request = live.copy.request
+            if live is keep or not isinstance(request, ShareRequest):
+                continue
+            await self._set_request(live, None)
+            if request.is_spooled and keep is not None:
+                warnings.append(
+                    f"This replaces an earlier queued input, which will not be shared. {await self._trash(live)}"
+                )
+            await self._copies.save_or_forget(live)
+        return warnings
+
+    async def _trash(self, live: LiveCopy) -> str:
+        """Move a spooled file that will not be shared to the trash, if nothing else uses it. Say where it is."""
+        if live.copy.base is None and not self._copies.others_within(live):
+            with suppress(OSError, TrimaranError):
+                if (row := await move_to_trash(self._context, live.copy)) is not None:
+                    return f"It is in the trash: {location(row)}"
+        return f"It stays in {live.copy.path}."

@@ -1,0 +1,95 @@
+"""Preserves the bytes that a synced folder publishes, because the user may overwrite them before any peer has them.
+
+A snapshot is a hidden entry in a trash inside the daemon's home. The store serves it like any other trashed file, and
+it expires like one. Snapshots are a best effort: large files get none, and the oldest are deleted to bound their size.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Container, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import asdict
+
+from peer.home.records import WorkingCopy
+from peer.sharing.context import SharingContext
+from peer.storage.index import Listing, Reason, Row, Signature, TrashRow, disk_bytes, is_file
+from peer.storage.store import opened
+from peer.storage.trash import TRASH, make_trash, stored_path
+
+FILE_BYTES_MAX: Final = 1 << 20  # Files that never settle may be larger.
+VERSION_BYTES_MAX: Final = 64 << 20
+VERSION_FILES_MAX: Final = 1_000
+TOTAL_BYTES_MAX: Final = 256 << 20
+FREE_BYTES_MIN: Final = 512 << 20  # No snapshot is taken if the home's disk has less free space.
+
+
+def take_snapshots(
+    context: SharingContext, copy: WorkingCopy, rows: Mapping[str, Row], unsettled: Container[str]
+) -> set[str]:
+    """Snapshot the small and the `unsettled` files among `rows`, and return the paths that have one. Blocks."""
+    wanted = [
+        (path, row)
+        for path, row in rows.items()
+        if is_file(row.content) and row.signature.size_bytes
+        if row.signature.size_bytes <= FILE_BYTES_MAX or path in unsettled
+    ]
+    # A first version has no share yet whose withdrawal would unlist its snapshots.
+    if not wanted or not copy.share_id or shutil.disk_usage(context.home.folder).free < FREE_BYTES_MIN:
+        return set()
+    wanted.sort(key=lambda item: item[0] not in unsettled)
+    taken, remaining_bytes = [], VERSION_BYTES_MAX
+    for path, row in wanted[:VERSION_FILES_MAX]:
+        if row.signature.size_bytes <= remaining_bytes and (snapshot := _snapshot(context, copy, path, row)):
+            taken.append(snapshot)
+            remaining_bytes -= snapshot.size_bytes
+    context.store.index.put_trash(taken)
+    _delete_oldest(context)
+    return {snapshot.path for snapshot in taken}
+
+
+def _snapshot(context: SharingContext, copy: WorkingCopy, path: str, row: Row) -> TrashRow | None:
+    """Copy one file. Return None if it cannot be copied, or no longer has the content of its row."""
+    home, stored, size_bytes = (
+        context.home.folder,
+        stored_path(path, keeps_depth=False),
+        row.signature.size_bytes,
+    )
+    target = home / TRASH / stored
+    with suppress(OSError):
+        make_trash(home)
+        with opened(str(copy.folder / path)) as descriptor, open(descriptor, "rb", closefd=False) as source:
+            target.write_bytes(source.read(size_bytes))
+        with opened(str(target)) as descriptor:
+            is_intact = context.store.has_content(copy.group, descriptor, row.content, size_bytes)
+        if is_intact:
+            return TrashRow(
+                stored=stored,
+                group_key=str(copy.group),
+                share_id=copy.share_id,
+                name=copy.name,
+                folder=str(home),
+                path=path,
+                reason=Reason.SNAPSHOT,
+                version=0,
+                trashed_at=time.time(),
+                content=row.content,
+                listing=Listing.LISTED,
+                **asdict(Signature.of(target.stat())),
+            )
+    with suppress(OSError):
+        target.unlink()
+    return None
+
+
+def _delete_oldest(context: SharingContext) -> None:
+    total_bytes, excess = 0, []
+    for snapshot in reversed(context.store.index.snapshots(str(context.home.folder))):
+        total_bytes += disk_bytes(snapshot.size_bytes)
+        if total_bytes > TOTAL_BYTES_MAX:
+            excess.append(snapshot)
+    if excess:
+        context.trash.delete(excess)

@@ -1,0 +1,37 @@
+"""Runs the hook of a synced folder for the version that a working copy has."""
+
+from __future__ import annotations
+
+import logging
+
+from peer.sync import errors
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import RunHook, Situation
+from trimaran.errors import TrimaranError
+
+log = logging.getLogger("trimaran.peer.sync")
+
+
+async def run_hook(context: SyncContext, live: LiveCopy, situation: Situation, step: RunHook) -> None:
+    """Run the hook. The mark is saved only after a success, so a crash cannot lose a run."""
+    copy, folder, local = live.copy, situation.folder, live.local
+    assert folder is not None and copy.base is not None
+    changed_before = {*local.disk.changes, *local.disk.added}
+    failure = await context.hooks.run(folder, copy, step.mark)
+
+    # What the hook writes, such as build output, is not a local change, and a mirror must not revert it.
+    earlier_output, copy.hook_output = copy.hook_output, frozenset()
+    try:
+        await context.scanner.scan(live)
+    except BaseException:
+        copy.hook_output = earlier_output
+        raise
+    copy.hook_output = frozenset({*local.disk.changes, *local.disk.added} - changed_before)
+    copy.hook_mark = "" if failure else step.mark
+    await context.copies.save_if_possible(live)
+    if copy.hook_output:
+        await context.scanner.scan(live)
+    if failure:
+        raise TrimaranError(failure, code="hook-failed")
+    log.info("%s@%d: the command succeeded", errors.label(copy), copy.base.version)

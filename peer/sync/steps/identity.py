@@ -1,0 +1,300 @@
+"""The steps that change which share, base version or path a working copy has, without transferring files.
+
+The *base* is the version that the working copy was last merged with, and its *rows* are its entries in the index.
+Only rows that are `LISTED` are served to the group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.device import device_name
+from cluster.api.durable_files import sync_open_folder
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.errors import translated_errors
+from peer.home.records import Selection, WorkingCopy
+from peer.paths import conflict_copy_path, conflict_label, covering_path
+from peer.storage.atomic import Tree, rename_new
+from peer.storage.hasher import Hasher
+from peer.storage.index import Listing, TrashRow
+from peer.storage.plan import FOLDER_ROW
+from peer.storage.scanner import scan
+from peer.storage.unsafe_paths import reject_homes
+from peer.storage.update import has_any_file, recover
+from peer.sync import errors, merge
+from peer.sync.changes import scan_options
+from peer.sync.choices import SavedChoices
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.planner import common_ancestor
+from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
+from peer.sync.steps.publish import build_manifest, manifest_of_version, tree_of
+from peer.sync.steps.update import discard_download, require_safe_name, staging_path
+from trimaran.errors import TrimaranError
+
+
+async def record(context: SyncContext, live: LiveCopy, situation: Situation, step: Record) -> None:
+    copy, head, folder = live.copy, situation.head, situation.folder
+    if not live.is_saved and copy.request is None and not (folder is not None and folder.name):
+        await context.copies.forget(live)  # If the share still exists, its folder creates a new working copy.
+        return
+    if step.name != copy.name:
+        await asyncio.to_thread(SavedChoices(context.database, copy.group.name).rename, copy.name, step.name)
+    if step.is_removed and copy.staging:
+        context.store.stagings.pop(str(staging_path(copy)), None)  # Withdrawn content must not be reused.
+    if head is not None and copy.base is not None and copy.base.version_id == head.version_id:
+        copy.base = head
+    copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
+    copy.is_renamed_locally &= copy.top != copy.name
+    context.copies.reindex(live)
+    if live.is_saved:
+        await context.copies.save(live)
+
+
+async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step: Adopt) -> None:
+    """Recognize files that are an earlier version of the share, so that their update causes no conflicts."""
+    copy, folder, views = live.copy, situation.folder, context.agent.views
+    assert folder is not None
+    if not folder.name:
+        require_safe_name(copy, folder)
+    if await asyncio.to_thread(os.path.lexists, copy.path):
+        await context.scanner.scan(live)
+        views.track(copy.group, copy.share_id)
+        await views.wait_for_histories(copy.group, [copy.share_id])
+        with suppress(TrimaranError):  # Without a match, the merge keeps both sides of every difference.
+            await _adopt_matching_version(context, live, situation)
+    live.has_tried_adoption = True
+
+
+async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situation: Situation) -> None:
+    copy, folder = live.copy, situation.folder
+    assert folder is not None
+    choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
+    found = await asyncio.to_thread(
+        lambda: scan(Path(copy.path), scan_options(context.store, choices, folder))
+    )
+    size_bytes = sum(seen.signature.size_bytes for seen in found.files.values() if seen.target is None)
+    # A folder that receives needs no base for files that equal the head, because the merge keeps them.
+    versions = list(situation.history or ())[: -1 if folder.receives else None]
+    candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
+    if not candidates or not found.files or str(found.path) != copy.path:
+        return
+    hasher = Hasher(found, found.files, copy.group, context.store.index)
+    await hasher.run(context.file_threads, context.cores)
+    listing = Listing.LISTED if folder.publishes else Listing.OWN
+    rows = {path: replace(row, listing=listing) for path, row in hasher.rows.items()}
+    tree, updates = merge.apply_changes({}, {}, rows | dict.fromkeys(found.folders, FOLDER_ROW))
+    if hasher.changed or hasher.issues:
+        return
+    own = await asyncio.to_thread(build_manifest, copy, tree)
+    for version in candidates:
+        manifest = await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
+        if await asyncio.to_thread(manifest.has_content_of, own):
+            await context.offers.hold(copy.group, version, manifest)
+            await _set_base(context, live, version, updates)
+            return
+
+
+async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebase) -> None:
+    """Turn what the trackers have lost in a restore into local changes, so that it is merged and published again."""
+    copy, share_id = live.copy, live.copy.share_id
+    if not step.version_id:
+        with translated_errors():
+            removed = await context.client.list_removed(copy.group.name)
+        if any(file.file_id == share_id for file in removed.files):
+            copy.is_removed = True
+            await context.copies.save_or_forget(live)
+            return
+    rows = await asyncio.to_thread(context.store.index.rows, copy)
+    if any(row.listing is Listing.UNLISTED for row in rows.values()):
+        raise errors.withdrawn_before_restore(copy)
+
+    ancestor, tree = None, {}
+    # In an incomplete working copy, the files that have yet to arrive would look like local deletions.
+    if step.version_id and copy.base is not None and copy.is_complete:
+        ancestor = common_ancestor(
+            situation.history or (), copy.base, context.offers.held(copy.group, share_id)
+        )
+    if ancestor is not None:
+        manifest = await manifest_of_version(context, ancestor)
+        selected = await asyncio.to_thread(tree_of, manifest, copy, copy.selection)
+        tree = {path: item for path, item in selected.items() if not covering_path(path, copy.issues)}
+    if not step.version_id:
+        copy.share_id = 0
+    live.has_tried_adoption = True
+    await _set_base(context, live, ancestor, await asyncio.to_thread(merge.rebase, rows, None, tree))
+
+
+async def _set_base(
+    context: SyncContext, live: LiveCopy, base: t.FileView | None, rows: merge.RowUpdates
+) -> None:
+    copy = live.copy
+    async with live.lock:
+        copy.base, copy.is_complete, live.is_saved = base, base is not None, True
+        context.copies.reindex(live)
+        await finish_even_if_cancelled(
+            asyncio.to_thread(context.store.index.change, copy, rows, saves_copy=True)
+        )
+    await context.scanner.scan(live)
+    await context.offers.refresh(copy.group, copy.share_id)
+
+
+async def rebind(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebind) -> None:
+    await bind_to_share(context, live, situation.view.shares[step.share_id])
+
+
+async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) -> None:
+    """Make a working copy belong to another share. Its files are served again only if their author republished them."""
+    copy, base, previous_share_id = live.copy, live.copy.base, live.copy.share_id
+    if copy.staging:
+        await discard_download(context, live, keeps_copy=True)
+    manifest = None
+    if base is not None and (base.manifest_id, base.shared_by) == (head.manifest_id, head.shared_by):
+        manifest = await asyncio.to_thread(context.store.manifest, head.manifest_id)
+    if manifest is not None:
+        await context.offers.hold(copy.group, head, manifest)
+    async with live.lock:
+        copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
+        copy.era = context.agent.views.get(copy.group).era
+        copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
+        copy.base = head if manifest is not None else None
+        if manifest is None:
+            copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
+        context.copies.reindex(live)
+        if live.is_saved:
+            listing = Listing.LISTED if manifest is not None else Listing.OWN
+            await finish_even_if_cancelled(asyncio.to_thread(context.store.index.reassign, copy, listing))
+    await context.copies.release(copy.group, previous_share_id)
+    await context.offers.refresh(copy.group, head.file_id)
+
+
+async def move(context: SyncContext, live: LiveCopy, situation: Situation, step: Move) -> None:
+    copy, folder = live.copy, situation.folder
+    assert folder is not None
+    if copy.is_source and not folder.publishes:
+        await _detach(context, live)
+        return
+    try:
+        require_safe_name(copy, folder)
+        await follow_rename(context, live, step.name)
+    except (OSError, TrimaranError) as error:
+        raise errors.not_renamed(copy, error) from error
+
+
+async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None:
+    """Give a working copy its share's new name. If none of its files is left, forget it instead.
+
+    Raises `FileExistsError` if the new name is taken, and also `OSError` and `TrimaranError`.
+    """
+    copy, copies = live.copy, context.copies
+    if copies.others_within(live):
+        raise FileExistsError
+    for other in copies.within(str(copy.folder / name)):
+        if (
+            other.copy.is_source
+            or other.copy.staging
+            or await asyncio.to_thread(os.path.lexists, other.copy.path)
+        ):
+            is_leaving = other.copy.is_removed or other.copy.top != copies.name_of(other)
+            raise errors.name_in_use(copy) if is_leaving else FileExistsError
+        await copies.forget(other)
+
+    def is_lost() -> bool:
+        recover(copy, context.store)
+        with Tree(copy.folder) as tree:
+            has_file = any(has_any_file(copy, context.store, tree, top) for top in (copy.top, name))
+        return not has_file and (context.store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
+
+    await context.scanner.scan(live)  # This updates the signatures by which the files are recognized.
+    folder = copies.folder_of(copy)
+    is_edited = (
+        folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
+    )
+    is_deleted = folder is not None and not await asyncio.to_thread(os.path.lexists, copy.path)
+    if is_edited or is_deleted or not await asyncio.to_thread(is_lost):
+        await rename_on_disk(context, live, name)
+    else:
+        await discard_download(context, live)
+        await copies.forget(live)
+
+
+async def rename_on_disk(context: SyncContext, live: LiveCopy, name: str) -> None:
+    """Rename a working copy within its folder. If its path no longer exists, only the record changes."""
+    copy, old_top = live.copy, live.copy.top
+
+    def rename() -> None:
+        reject_homes(context.home.folder, copy.folder / name)
+        if os.path.lexists(copy.path) and copy.top != name and context.store.index.has_rows(copy):
+            with Tree(copy.folder) as tree:
+                rename_new(tree.at(old_top), tree.at(name))
+                sync_open_folder(tree.root)
+
+    async def rename_and_record() -> None:
+        async with live.lock:
+            await asyncio.to_thread(rename)
+            copy.path, copy.issues, copy.hook_output = str(copy.folder / name), {}, frozenset()
+            context.copies.reindex(live)
+            if live.is_saved:
+                await asyncio.to_thread(context.store.index.move, copy, old_top)
+
+    await finish_even_if_cancelled(rename_and_record())
+    await context.scanner.scan(live)
+
+
+async def set_aside(context: SyncContext, live: LiveCopy, situation: Situation, step: SetAside) -> None:
+    """Free a working copy's path for another share. A mirror trashes it, and other modes give it a conflict name."""
+    copy, folder = live.copy, situation.folder
+    assert folder is not None
+    if copy.staging:
+        await discard_download(context, live)
+    if not await asyncio.to_thread(lambda: os.path.lexists(copy.path) and context.store.index.has_rows(copy)):
+        await context.copies.forget(live)
+    elif (copy.is_source and not folder.publishes) or context.copies.others_within(live):
+        await _detach(context, live)
+    elif folder.mode == "mirror" and situation.head is None:
+        await move_to_trash(context, copy)
+        await context.copies.forget(live)
+    else:
+        label = conflict_label(device_name(), time.time())
+        for number in count(1):
+            with suppress(FileExistsError):
+                await rename_on_disk(context, live, conflict_copy_path(copy.top, label, number))
+                return
+
+
+async def _detach(context: SyncContext, live: LiveCopy) -> None:
+    """Take a working copy out of its synced folder, because the group must not move what the user has shared."""
+    live.copy.has_own_name = True
+    await context.copies.save(live)
+
+
+async def rename_share(context: SyncContext, live: LiveCopy, situation: Situation, step: RenameShare) -> None:
+    copy = live.copy
+    with translated_errors():
+        response = await context.client.rename_file(copy.group.name, copy.name, step.name)
+    context.agent.views.apply(copy.group, response.file)
+
+
+async def move_to_trash(context: SyncContext, copy: WorkingCopy) -> TrashRow | None:
+    """Move a whole working copy to the trash, if it exists. Raises `OSError` and `TrimaranError`."""
+
+    def put() -> TrashRow | None:
+        if not os.path.lexists(copy.path):
+            return None
+        known = context.store.index.rows_below(copy, [copy.top]).get(copy.top)
+        with Tree(copy.folder) as tree:
+            return context.trash.put(copy, tree, copy.top, known)
+
+    context.trash.busy[str(copy.folder)] += 1
+    try:
+        return await finish_even_if_cancelled(asyncio.to_thread(put))
+    finally:
+        context.trash.busy[str(copy.folder)] -= 1

@@ -1,0 +1,290 @@
+"""Publishes local changes as a new version, and settles a version whose response was lost.
+
+The *rows* of a working copy are its entries in the index, and are the merge base of each path. They advance only
+after the trackers have accepted a version. In between, `WorkingCopy.pending` records what was sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Literal
+
+from cluster.api import types as t
+from cluster.api.device import device_name
+from cluster.api.tasks import finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.home.records import FolderConfig, PendingPublish, Selection, WorkingCopy
+from peer.manifest import BusyPath, Manifest, ManifestError
+from peer.sharing.publish import publish_manifest
+from peer.storage.hasher import Hasher
+from peer.storage.index import FOLDER, Row, is_file
+from peer.storage.plan import Selector, Wanted, wanted_of
+from peer.storage.scanner import Scan, ScannedFile
+from peer.storage.staging import sync_new_files
+from peer.sync import errors, merge
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Confirm, Publish, Resend, Situation
+from peer.sync.snapshots import take_snapshots
+from trimaran.errors import DeniedError, TrimaranError, UnavailableError
+
+log = logging.getLogger("trimaran.peer.sync")
+
+# Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
+UNSYNCED_SECONDS: Final = 120.0
+
+
+async def publish(context: SyncContext, live: LiveCopy, situation: Situation, step: Publish) -> None:
+    """Publish the head plus the settled local changes. Nothing is published if they leave the head as it is."""
+    copy, folder, head = live.copy, situation.folder, situation.head
+    assert folder is not None
+    if head is None and not folder.name and context.copies.others_within(live):
+        await context.copies.forget(live)  # The user has shared the same path by hand.
+        return
+    await context.scanner.scan(live, ())  # The files may have changed again since the last scan.
+    changes = await _hash_changes(context, live)
+    parent = await manifest_of_version(context, head) if head is not None else None
+    busy = _busy_paths(live, folder, parent)
+
+    def build() -> tuple[Manifest | None, merge.RowUpdates]:
+        before = tree_of(parent, copy) if parent is not None else {}
+        after, updates = merge.apply_changes(before, context.store.index.rows(copy), changes)
+        has_settled = parent is not None and bool(parent.busy) and not busy
+        if after == before and not has_settled:
+            return None, updates
+        if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after)):
+            raise errors.mass_deletion(copy, loss)
+        return build_manifest(copy, after, busy), updates
+
+    manifest, updates = await asyncio.to_thread(build)
+    if manifest is None:
+        if updates:
+            async with live.lock:
+                await asyncio.to_thread(context.store.index.change, copy, updates)
+    else:
+        pending = PendingPublish(
+            parent_id=step.parent_id,
+            manifest_id=manifest.id,
+            parent_manifest_id=parent.id if parent is not None else "",
+            is_automatic=True,
+        )
+        copy.is_source |= head is None
+        try:
+            version = await send_version(context, live, manifest, pending)
+        except TrimaranError as error:
+            if error.code not in ("conflict", "not-found") or not await _has_head_moved(
+                context, live, pending
+            ):
+                raise
+            return  # Another device was faster. The planner merges its version, and then publishes again.
+        await record_version(context, live, version, manifest, updates, is_whole=head is None)
+        log.info("published %s@%d", errors.label(copy), version.version)
+    live.local.restart_timeouts(updates.keys(), time.monotonic())
+    await context.scanner.scan(live, updates.keys())
+
+
+async def resend(context: SyncContext, live: LiveCopy, situation: Situation, step: Resend) -> None:
+    """Send the pending version again. The planner finds the result in the group view, and confirms it."""
+    copy, pending = live.copy, live.copy.pending
+    assert pending is not None
+    manifest = await asyncio.to_thread(context.store.manifest, pending.manifest_id)
+    try:
+        if manifest is not None:
+            await _send(context, copy, manifest, pending)
+            return
+    except TrimaranError as error:
+        # A rejection of this request says nothing about the first one, which may have moved the head.
+        if not _is_rejection(error):
+            raise
+        if await _has_head_moved(context, live, pending):
+            return
+    copy.pending = None
+    await context.copies.save_or_forget(live)
+
+
+async def confirm(context: SyncContext, live: LiveCopy, situation: Situation, step: Confirm) -> None:
+    """Advance the rows to a version that this device published without learning of it."""
+    copy, pending, store = live.copy, live.copy.pending, context.store
+    assert pending is not None
+    manifest = await asyncio.to_thread(store.manifest, pending.manifest_id)
+    if step.version is None or manifest is None:
+        copy.pending = None
+        await context.copies.save_or_forget(live)
+        return
+    parent = None
+    if pending.parent_manifest_id:
+        parent = await asyncio.to_thread(store.manifest, pending.parent_manifest_id)
+
+    def rebased_rows() -> merge.RowUpdates:
+        old = tree_of(parent, copy) if parent is not None else None
+        return merge.rebase(store.index.rows(copy), old, tree_of(manifest, copy))
+
+    updates = await asyncio.to_thread(rebased_rows)
+    await record_version(context, live, step.version, manifest, updates, is_whole=parent is None)
+    await context.scanner.scan(live)
+
+
+async def send_version(
+    context: SyncContext, live: LiveCopy, manifest: Manifest, pending: PendingPublish
+) -> t.FileView:
+    """Save `pending`, and publish it. On a `TrimaranError`, it stays saved unless the trackers have rejected it."""
+    copy = live.copy
+    await asyncio.to_thread(context.store.save_manifest, manifest)
+    copy.pending = pending
+    try:
+        await context.copies.save(live)
+    except OSError:
+        copy.pending = None
+        raise
+    try:
+        return await _send(context, copy, manifest, pending)
+    except TrimaranError as error:
+        if error.outcome == "definite":
+            copy.pending = None
+            await context.copies.save_if_possible(live)
+        raise
+
+
+async def record_version(
+    context: SyncContext,
+    live: LiveCopy,
+    version: t.FileView,
+    manifest: Manifest,
+    updates: merge.RowUpdates,
+    *,
+    is_whole: bool,
+) -> None:
+    """Make a version that was published here the base, and offer it. `is_whole` means that all of it is on disk."""
+    copy, previous_share_id = live.copy, live.copy.share_id
+
+    def save() -> None:
+        # The trackers count this device as a copy, so its files must survive a power failure.
+        sync_new_files(copy.folder, (path for path, row in updates.items() if row and _may_be_unsynced(row)))
+        context.store.index.change(copy, updates, saves_copy=True)
+
+    async def record() -> None:
+        await context.offers.hold(copy.group, version, manifest)
+        async with live.lock:
+            copy.base, copy.pending, copy.share_id, copy.name = version, None, version.file_id, version.name
+            copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
+            if is_whole:
+                copy.is_complete, copy.selection, copy.issues, copy.is_dismissed = (
+                    True,
+                    Selection(),
+                    {},
+                    False,
+                )
+            context.copies.reindex(live)
+            await asyncio.to_thread(save)
+        if previous_share_id != version.file_id:
+            await context.copies.release(copy.group, previous_share_id)
+        await context.offers.refresh(copy.group, version.file_id)
+
+    await finish_even_if_cancelled(record())
+
+
+async def manifest_of_version(context: SyncContext, version: t.FileView) -> Manifest:
+    """Return the manifest of a version from the home, or else from a peer. Raises `TrimaranError`."""
+    saved = await asyncio.to_thread(context.store.manifest, version.manifest_id)
+    return saved or await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
+
+
+def tree_of(manifest: Manifest, copy: WorkingCopy, selection: Selection = Selection()) -> dict[str, Wanted]:  # noqa: B008
+    """Return the entries of a manifest under the paths that they have in a working copy."""
+    return wanted_of(manifest, copy.top, Selector(selection))
+
+
+def build_manifest(copy: WorkingCopy, tree: merge.Tree, busy: Iterable[BusyPath] = ()) -> Manifest:
+    """Build the manifest of a tree. Raises `UsageError` if receivers would reject it."""
+    try:
+        manifest = merge.manifest_of("folder" if tree[copy.top].content == FOLDER else "file", tree, busy)
+        manifest.expanded_bytes(copy.name)
+    except ManifestError as error:
+        raise errors.not_shareable(copy, error) from error
+    return manifest
+
+
+async def _send(
+    context: SyncContext, copy: WorkingCopy, manifest: Manifest, pending: PendingPublish
+) -> t.FileView:
+    folder = context.copies.folder_of(copy)
+    is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
+    editors: Literal["owner", "all"] = "all" if is_two_way else "owner"
+    return await publish_manifest(
+        context,
+        copy.group,
+        copy.name,
+        manifest,
+        parent_id=pending.parent_id,
+        message=pending.message,
+        is_automatic=pending.is_automatic,
+        editors=editors,
+    )
+
+
+def _is_rejection(error: TrimaranError) -> bool:
+    is_transient = isinstance(error, UnavailableError) or error.code in errors.TRANSIENT_CODES
+    return error.outcome == "definite" and not is_transient
+
+
+async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: PendingPublish) -> bool:
+    """Read the share from the trackers. Return False only if its head is known to be the pending version's parent."""
+    with suppress(TrackerError):
+        head = await context.agent.views.refresh(live.copy.group, live.copy.name)
+        return (head.version_id if head is not None else 0) != pending.parent_id
+    return True
+
+
+async def _hash_changes(context: SyncContext, live: LiveCopy) -> dict[str, Row | None]:
+    """Return the new rows of the settled changes. Files that change while they are read are left out."""
+    copy, local = live.copy, live.local
+    settled = {path: local.observation.changes[path] for path in local.disk.changes}
+    files = {path: change for path, change in settled.items() if isinstance(change, ScannedFile)}
+    # A ctime of -1 means that the file was too young for its timestamps to prove that it is unchanged.
+    hashes = {
+        path: (seen, row)
+        for path, (seen, row) in local.hashes.items()
+        if files.get(path) == seen and row.ctime_ns > 0
+    }
+    hasher = Hasher(
+        Scan(Path(copy.path), "folder", files), files.keys() - hashes.keys(), copy.group, context.store.index
+    )
+    await hasher.run(context.file_threads, context.cores)
+
+    # A file that never settles is overwritten before any peer can fetch it, so it is published only from a snapshot.
+    unsettled = local.chronic & hasher.rows.keys()
+    preserved = await asyncio.to_thread(take_snapshots, context, copy, hasher.rows, unsettled)
+    local.restart_timeouts((unsettled - preserved).union(hasher.changed), time.monotonic())
+    hashes |= {
+        path: (files[path], row)
+        for path, row in hasher.rows.items()
+        if path in preserved or path not in unsettled
+    }
+    local.hashes = hashes
+
+    changes = {path: change for path, change in settled.items() if not isinstance(change, ScannedFile)}
+    if hasher.issues and not hashes and not changes:
+        path, issue = min(hasher.issues.items(), key=lambda item: item[0])
+        raise DeniedError(f"{path}: {issue.message}", code=issue.code)
+    return changes | {path: row for path, (_, row) in hashes.items()}
+
+
+def _busy_paths(live: LiveCopy, folder: FolderConfig, parent: Manifest | None) -> tuple[BusyPath, ...]:
+    now_ms = int(time.time() * 1000)
+    own = {
+        inner: now_ms - int(seconds * 1000)
+        for path, seconds in live.local.busy_seconds(time.monotonic()).items()
+        if (inner := path.partition("/")[2])
+    }
+    timeout_ms = int(folder.busy_timeout_seconds * 1000)
+    return merge.next_busy(parent.busy if parent is not None else (), own, device_name(), now_ms, timeout_ms)
+
+
+def _may_be_unsynced(row: Row) -> bool:
+    is_young = row.ctime_ns < 0 or time.time_ns() - row.ctime_ns < UNSYNCED_SECONDS * 1e9
+    return is_file(row.content) and is_young

@@ -1,0 +1,312 @@
+"""Carries out `share`: publishes everything in a working copy as it is on disk, or nothing.
+
+Unlike an automatic publish, it reads every file, because some change without a trace in their timestamps. It does not
+merge, so it refuses a working copy that lacks a part of the head.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cluster.api import types as t
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
+from cluster.client.errors import TrackerError
+from peer.errors import translated_errors
+from peer.home.records import PendingPublish, ShareRequest, WorkingCopy
+from peer.manifest import Manifest, ManifestError
+from peer.paths import original_of
+from peer.sharing.fetcher import Fetcher, FetchRequest
+from peer.sharing.file_rights import FileRights
+from peer.storage.hasher import Hasher
+from peer.storage.index import Row, link_target
+from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.scanner import Scan, raise_for_issues, scan
+from peer.sync import errors, merge
+from peer.sync.changes import scan_options
+from peer.sync.choices import Choices, SavedChoices, with_options
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Share, Situation
+from peer.sync.steps.publish import build_manifest, record_version, send_version, tree_of
+from peer.sync.steps.spooled import move_into_place
+from trimaran.errors import ErrorDocument, TrimaranError, UnavailableError
+from trimaran.reports import Progress, ShareResult, State
+
+PROGRESS_SECONDS: Final = 0.25
+IGNORED_NAMED_MAX: Final = 100
+COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest.
+
+
+async def share(context: SyncContext, live: LiveCopy, situation: Situation, step: Share) -> None:
+    """Run a `ShareRequest`, and hand its result or its error to the commands that wait for it."""
+    copy, request = live.copy, step.request
+    try:
+        result = await _share(context, live, request)
+    except TrimaranError as error:
+        if not request.is_queued:
+            raise
+        if isinstance(error, UnavailableError) or error.code in errors.TRANSIENT_CODES:
+            raise UnavailableError(error.message, code=error.code) from error
+        copy.request = replace(request, error=ErrorDocument.of(error))
+        await context.copies.save_if_possible(live)
+        raise
+    live.finish_request(result)
+
+
+async def scan_source(
+    context: SyncContext, copy: WorkingCopy, request: ShareRequest
+) -> tuple[Scan, Choices, ShareResult]:
+    """Scan what a request would publish. Raises `TrimaranError` if any of it cannot be shared.
+
+    Also returns the choices to save, and the part of the result that is known before the files are hashed.
+    """
+    folder = context.copies.folder_of(copy)
+    folder = folder if folder is not None and folder.publishes else None
+
+    def run() -> tuple[Scan, Choices, ShareResult]:
+        choices, inherited = with_options(SavedChoices(context.database, copy.group.name).of(copy), request)
+        found = scan(Path(copy.path), scan_options(context.store, choices, folder))
+        raise_for_issues(found)
+        if folder is not None and folder.selection.has_patterns and found.kind == "folder":
+            selector = Selector(folder.selection)
+            found.files = {path: seen for path, seen in found.files.items() if selector.takes(path)}
+            found.folders = [
+                path for path in found.folders if path == copy.top or selector.takes(path, is_folder=True)
+            ]
+        result = ShareResult(
+            group=copy.group.name,
+            name=copy.name,
+            manifest_id="",
+            size_bytes=sum(seen.signature.size_bytes for seen in found.files.values()),
+            pieces=0,
+            files=len(found.files),
+            left_out=len(found.ignored),
+            kept=tuple(inherited),
+            warnings=tuple(found.warnings),
+            ignored=tuple(sorted(path.partition("/")[2] for path in found.ignored)[:IGNORED_NAMED_MAX]),
+        )
+        return found, choices, result
+
+    return await asyncio.get_running_loop().run_in_executor(context.file_threads, run)
+
+
+async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) -> ShareResult:
+    copy = live.copy
+    with translated_errors():
+        await context.agent.ensure_token(copy.group.name)
+        if context.agent.credentials.is_former_group(*copy.group):
+            raise errors.group_replaced(copy)
+        head = await context.agent.views.refresh(copy.group, copy.name)
+    if request.is_queued and head is not None and head.version_id != request.seen_version_id:
+        request = replace(request, replace=False, force=False)  # The user has not seen this version.
+
+    found, choices, result = await scan_source(context, copy, request)
+    rows = await _hash(context, live, found)
+    tree, updates = await asyncio.to_thread(merge.apply_changes, {}, {}, rows)
+    manifest = await asyncio.to_thread(build_manifest, copy, tree)
+    if head is not None:
+        manifest = await _check_against_head(context, live, request, head, manifest, tree)
+    await _reject_conflict_copies(context, copy, rows)
+
+    pending = PendingPublish(
+        parent_id=head.version_id
+        if head is not None and (request.replace or head.manifest_id == manifest.id)
+        else 0,
+        manifest_id=manifest.id,
+        message=request.message,
+    )
+    was_source, copy.is_source = copy.is_source, True
+    try:
+        version = await send_version(context, live, manifest, pending)
+    except TrimaranError as error:
+        copy.is_source = was_source or copy.pending is not None
+        if error.code == "conflict" and not pending.parent_id:
+            await _reject_own_name(context, copy)
+        raise
+
+    async def record() -> ShareResult:
+        if not request.is_spooled:  # The path of a spooled file does not last.
+            await asyncio.to_thread(SavedChoices(context.database, copy.group.name).save, choices)
+        changed = await asyncio.to_thread(_changed_rows, context, copy, updates)
+        copy.request, copy.has_own_name = None, copy.top != version.name
+        await record_version(context, live, version, manifest, changed, is_whole=True)
+        saved_at, warnings = await move_into_place(context, live) if request.is_spooled else ("", [])
+        return replace(
+            result,
+            manifest_id=manifest.id,
+            size_bytes=manifest.size_bytes,
+            pieces=manifest.pieces,
+            files=len(manifest.files),
+            version=version.version,
+            warnings=(*result.warnings, *warnings, *_other_senders(context, live)),
+            saved_at=saved_at,
+        )
+
+    result = await finish_even_if_cancelled(record())
+    if context.copies.folder_of(copy) is not None or live.local.observation.modified:
+        await context.scanner.scan(live)
+    await _forget_moved_sources(context, live)
+    await context.offers.flush()
+    return result
+
+
+async def _hash(context: SyncContext, live: LiveCopy, found: Scan) -> dict[str, Row]:
+    """Hash every file of a scan while reporting the progress, and return the rows of all its entries."""
+    copy, loop = live.copy, asyncio.get_running_loop()
+    hasher, started_at = Hasher(found, found.files, copy.group, context.store.index), loop.time()
+    hashing = asyncio.create_task(hasher.run(context.file_threads, context.cores))
+    try:
+        while not hashing.done():
+            await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
+            done_bytes = min(hasher.done_bytes, hasher.size_bytes)
+            rate = done_bytes / max(loop.time() - started_at, 1e-6)
+            progress = Progress(
+                group=copy.group.name,
+                name=copy.name,
+                state=State.HASHING,
+                done_bytes=done_bytes,
+                size_bytes=hasher.size_bytes,
+                rate_bytes_per_second=rate,
+                seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
+            )
+            for listener in live.listeners:
+                listener(progress)
+        hashing.result()
+    finally:
+        await cancel_and_wait(hashing)
+    found.issues |= hasher.issues
+    raise_for_issues(found)
+    if hasher.changed:
+        raise errors.source_changed(copy.folder / hasher.changed[0])
+    found.files.clear()  # A large share needs this memory for its manifest.
+    return hasher.rows | dict.fromkeys(found.folders, FOLDER_ROW)
+
+
+async def _check_against_head(
+    context: SyncContext,
+    live: LiveCopy,
+    request: ShareRequest,
+    head: t.FileView,
+    manifest: Manifest,
+    tree: merge.Tree,
+) -> Manifest:
+    """Return the manifest to publish, or raise `TrimaranError` if replacing the head would lose something.
+
+    If the head differs only in modification times, its own manifest is returned, so that this device joins its swarm.
+    """
+    copy = live.copy
+    if head.manifest_id == manifest.id:
+        return manifest
+    is_same_size = head.size_bytes == manifest.size_bytes
+    checks_loss = request.replace and not request.allow_mass_deletion and head.kind == "folder"
+    theirs = None
+    if is_same_size or (checks_loss and 2 * manifest.size_bytes < head.size_bytes):
+        theirs = await _fetch_manifest(context, copy, head, is_required=not request.replace)
+    elif checks_loss:
+        theirs = await asyncio.to_thread(context.store.manifest, head.manifest_id)
+
+    if theirs is not None and is_same_size:
+        # Many disks cannot store the executable bit, so it alone does not make a single file a different one.
+        if not request.replace and theirs.kind == manifest.kind == "file":
+            return theirs if theirs.files[0].file_hash == manifest.files[0].file_hash else manifest
+        if await asyncio.to_thread(theirs.has_content_of, manifest):
+            return theirs
+    if request.replace and not request.force and _would_undo(context, live, head):
+        raise errors.stale_copy(copy, head)
+    if checks_loss and theirs is not None:
+        before = await asyncio.to_thread(tree_of, theirs, copy)
+        if loss := merge.mass_deletion(before, tree):
+            raise errors.mass_deletion(copy, loss)
+    return manifest
+
+
+async def _fetch_manifest(
+    context: SyncContext, copy: WorkingCopy, head: t.FileView, *, is_required: bool
+) -> Manifest | None:
+    """Fetch the head's manifest without retrying. Return None if it is invalid, or unavailable and not required."""
+    try:
+        async with asyncio.timeout(COMPARE_SECONDS_MAX):
+            return await Fetcher(
+                context, FetchRequest(copy.group, head.name, head.manifest_id, patience_seconds=0)
+            ).manifest()
+    except ManifestError:
+        return None
+    except (TrimaranError, TimeoutError) as error:
+        if not is_required:
+            return None
+        rights = await FileRights.ask(context.client, copy.group.name, context.signed_in_as)
+        raise errors.cannot_compare(copy, may_replace=rights.may_replace(head)) from error
+
+
+def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
+    """Whether a working copy lacks a part of the head that the user did not publish by hand from this device."""
+    copy, base = live.copy, live.copy.base
+    if base is None or copy.share_id != head.file_id:
+        return False
+    if not copy.is_whole:
+        return True
+    if base.manifest_id == head.manifest_id:
+        return False
+    siblings = (other.copy for other in context.copies.of_share(copy.group, head.file_id))
+    return not any(
+        other.is_source and other.base is not None and other.base.version_id == head.version_id
+        for other in siblings
+        if head.shared_by == context.signed_in_as and context.copies.folder_of(other) is None
+    )
+
+
+async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, rows: dict[str, Row]) -> None:
+    """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
+    if copy.base is None:
+        return
+    for path in [path for path in rows if path != copy.top and original_of(path) in rows]:
+        if await asyncio.to_thread(context.store.index.held_at, copy, path) is None:
+            raise errors.unresolved_conflict(copy.folder / path)
+
+
+async def _reject_own_name(context: SyncContext, copy: WorkingCopy) -> None:
+    """Raise a clearer error than that of the trackers if the user's own share has the name."""
+    with suppress(TrackerError):
+        head = (await context.client.show_file(copy.group.name, copy.name)).file
+        if head.shared_by == context.signed_in_as:
+            rights = await FileRights.ask(context.client, copy.group.name, context.signed_in_as)
+            if rights.may_replace(head):
+                raise errors.own_name_taken(copy)
+
+
+def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdates) -> merge.RowUpdates:
+    """Return the updates that turn the saved rows of a working copy into `rows`. Blocks."""
+    for path, old in context.store.index.iter_rows(copy):
+        row = rows.setdefault(path, None)
+        # A received link keeps its ctime of 0, so that `--dereference` never follows it.
+        if row and not old.ctime_ns and link_target(old.content) and old.signature == row.signature:
+            row = rows[path] = replace(row, ctime_ns=0)
+        if row == old:
+            del rows[path]
+    return rows
+
+
+def _other_senders(context: SyncContext, live: LiveCopy) -> list[str]:
+    return [
+        f"This device also watches {other.copy.path} as {live.copy.name}. Changes there are published only while it is up to date."
+        for other in context.copies.of_share(live.copy.group, live.copy.share_id)
+        if other is not live
+        and (folder := context.copies.folder_of(other.copy))
+        and folder.mode == "send-only"
+    ]
+
+
+async def _forget_moved_sources(context: SyncContext, live: LiveCopy) -> None:
+    """Forget the paths from which the share was published before the user moved it."""
+    for other in context.copies.named(live.copy.group.name, live.copy.name):
+        copy = other.copy
+        is_idle = not (other.task or copy.request or copy.pending or context.copies.folder_of(copy))
+        is_source = copy.group == live.copy.group and copy.is_source
+        if is_source and is_idle and not await asyncio.to_thread(os.path.lexists, copy.path):
+            await context.copies.forget(other)

@@ -1,0 +1,84 @@
+"""Gives a spooled file its share's name after it has been published.
+
+A *spooled* file holds the input of `share -`, or a file that was dropped on the web UI. It is saved under a free name
+(see `trimaran.spool`), so a share that is rejected or queued has not touched any other file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from itertools import count
+from pathlib import Path
+
+from peer.storage.index import Listing
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.steps.identity import move_to_trash, rename_on_disk
+from trimaran.errors import TrimaranError
+from trimaran.spool import is_saved_as, numbered
+
+
+async def move_into_place(context: SyncContext, live: LiveCopy) -> tuple[str, list[str]]:
+    """Let a published file replace the earlier working copies next to it. Return its path, and warnings.
+
+    After a crash, the version is at the old or the new path, and the next call cleans up.
+    """
+    copies, copy, warnings = context.copies, live.copy, []
+    try:
+        for other in copies.of_share(copy.group, copy.share_id):
+            if (
+                other is not live
+                and other.copy.folder == copy.folder
+                and is_saved_as(other.copy.top, copy.name)
+            ):
+                async with copies.suspended(other):
+                    warnings += await _retire(context, live, other)
+        target = await asyncio.to_thread(_first_free_path, context, live)
+        if str(target) != copy.path:
+            await rename_on_disk(context, live, target.name)
+        copy.has_own_name = copy.top != copy.name
+        await copies.save(live)
+    except (OSError, TrimaranError) as error:
+        why = error.message if isinstance(error, TrimaranError) else f"{error.strerror}."
+        warnings.append(f"It is shared, but {copy.folder} could not be cleaned up: {why}")
+    return copy.path, warnings
+
+
+async def _retire(context: SyncContext, live: LiveCopy, earlier: LiveCopy) -> list[str]:
+    """Move an earlier working copy to the trash, unless something else needs it. Return warnings."""
+    copies, copy = context.copies, earlier.copy
+    if not earlier.is_saved and copy.request is None:
+        await copies.forget(earlier)
+        return []
+    if copy.base is None or copy.base.kind != "file" or copy.request or copy.staging:
+        return []
+    if await asyncio.to_thread(Path(copy.path).is_dir):  # The user has put a folder there.
+        return []
+    if others := [other.copy for other in copies.others_within(earlier) if not other.copy.is_removed]:
+        copy.is_pinned = True  # Otherwise a synced folder would replace it.
+        await copies.save(earlier)
+        return [
+            f"{copy.path} stays at its version, because it is also shared as {others[0].group.name}/{others[0].name}."
+        ]
+    if (folder := copies.folder_of(copy)) is not None and folder.name and copy.top != live.copy.name:
+        return []
+    trashed = await move_to_trash(context, copy)
+    row = await asyncio.to_thread(context.store.index.held_at, live.copy, live.copy.top)
+    if (
+        trashed is not None
+        and row is not None
+        and (trashed.content, trashed.listing) == (row[0], Listing.LISTED)
+    ):
+        await asyncio.to_thread(context.trash.delete, [trashed])
+    await copies.forget(earlier)
+    return []
+
+
+def _first_free_path(context: SyncContext, live: LiveCopy) -> Path:
+    for number in count(1):
+        path = live.copy.folder / numbered(live.copy.name, number)
+        is_claimed = any(not other.copy.is_removed for other in context.copies.others_within(live, str(path)))
+        if str(path) == live.copy.path or not (is_claimed or os.path.lexists(path)):
+            return path
+    raise AssertionError("unreachable")

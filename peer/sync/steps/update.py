@@ -1,0 +1,533 @@
+"""Brings a working copy to a version: plans a three-way merge, downloads the new files, and moves them into place."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
+from functools import cache, partial
+from itertools import chain, islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cluster.api import types as t
+from cluster.api.device import device_name
+from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.download import Download, OnRead
+from peer.download.errors import bad_manifest
+from peer.download.space import require_quota
+from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
+from peer.manifest import Manifest, ManifestError
+from peer.paths import (
+    PathError,
+    canonical_name,
+    check_name,
+    conflict_label,
+    covering_path,
+    staging_name,
+    with_folders,
+)
+from peer.patterns import Patterns
+from peer.storage.atomic import Tree, remove_tree
+from peer.storage.index import FOLDER, Listing, Reason, Row, TrashRow, disk_bytes, is_file
+from peer.storage.plan import LocalChanges, Plan, Policy, Selector, Wanted, agrees, make_plan, wanted_of
+from peer.storage.staging import file_system_of
+from peer.storage.trash import is_evictable_version
+from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reject_homes
+from peer.storage.untracked import untracked
+from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
+from peer.sync import errors
+from peer.sync.changes import is_away
+from peer.sync.consent import NAMED_MAX, require_consent
+from peer.sync.context import SyncContext
+from peer.sync.copies import LiveCopy
+from peer.sync.situation import Discard, Get, Situation, Update
+from trimaran.errors import DeniedError, TrimaranError
+from trimaran.reports import State
+
+log = logging.getLogger("trimaran.peer.sync")
+
+# Automatic downloads of manifests that expand to at least this size run one at a time for each author.
+LARGE_MANIFEST_BYTES: Final = 3 << 20
+PLANS_MAX: Final = 4  # In one step, if the working copy keeps changing.
+_DISK_AWAY: Final = (errno.ENOENT, errno.ENOTDIR, errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ENODEV)
+_NAME_CLASH: Final = PathIssue("name-clash", "this disk cannot tell its name from another one")
+# These paths are skipped on purpose. Any other issue leaves the update incomplete, so that it is retried.
+_LASTING_ISSUES: Final = frozenset({"unsafe-path", "keeps-changing"})
+
+
+@dataclass
+class UpdateResult:
+    """What an update did, for the result of `get`."""
+
+    download: Download
+    trashed: list[TrashRow] = field(default_factory=list)
+    unsafe_paths: list[str] = field(default_factory=list)
+    outdated_files: int = 0  # Outside the selection.
+    is_own_copy: bool = False  # A file had the right content without having come from the group.
+
+
+class _Work(NamedTuple):
+    plan: Plan
+    rows: dict[str, Row]  # From which the plan was made.
+    needed: list[int]  # The indexes in the manifest of the files to stage.
+    trusted: set[bytes]  # Content that is in place already, and may be served.
+    takes_all: bool  # Whether the selection leaves nothing out.
+
+
+async def update(context: SyncContext, live: LiveCopy, situation: Situation, step: Update) -> None:
+    copy, folder, head = live.copy, situation.folder, situation.head
+    assert folder is not None and head is not None
+    if not folder.name:
+        require_safe_name(copy, folder)
+        if not live.is_saved:
+            await _claim_path(context, live)
+    await _Updating(context, live, head, step.policy, folder.selection, folder, None).run()
+
+
+async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: Get) -> None:
+    request, head = step.request, situation.head
+    version = head if head is not None and head.version_id == step.version_id else request.version
+    policy = Policy.REPLACE if request.replace else Policy.ADD
+    updating = _Updating(context, live, version, policy, request.selection, None, request)
+    try:
+        await updating.run()
+    except TrimaranError:
+        if live.copy.request is request and not updating.has_begun:  # There is nothing to resume.
+            live.copy.request = None
+            with suppress(OSError):
+                await discard_download(context, live)
+        raise
+
+
+async def discard(context: SyncContext, live: LiveCopy, situation: Situation, step: Discard) -> None:
+    await discard_download(context, live)
+
+
+async def discard_download(context: SyncContext, live: LiveCopy, *, keeps_copy: bool = False) -> None:
+    """Delete the staging folder, and then its record. On a full disk, the database has no room before that."""
+    copy, path = live.copy, staging_path(live.copy)
+
+    def delete() -> None:
+        if copy.folder.is_dir():
+            recover(copy, context.store)
+        remove_tree(path)
+
+    await context.downloads.close_staging(path, syncs=False)
+    async with live.lock:
+        await finish_even_if_cancelled(asyncio.to_thread(delete))
+    context.store.stagings.pop(str(path), None)
+    copy.staging, copy.done_bytes, copy.is_paused = "", 0, False
+    live.has_open_staging = False
+    await (context.copies.save(live) if keeps_copy else context.copies.save_or_forget(live))
+    context.run_in_background(context.offers.refresh(copy.group, copy.share_id))
+
+
+def staging_path(copy: WorkingCopy) -> Path:
+    return copy.folder / (copy.staging or staging_name(f"{copy.id:024x}"))
+
+
+def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
+    """Reject a share's name, which a member chose, as the name of an entry in a synced group folder."""
+    try:
+        check_name(copy.name)
+    except PathError as error:
+        raise errors.bad_name(copy.name, error) from error
+    if first_unsafe_path(copy.name) is not None and not Patterns(folder.allow_unsafe).match(
+        copy.name, is_folder=True
+    ):
+        raise DeniedError(f"{copy.name!r}: {errors.unsafe_path_message(copy)}", code="unsafe-path")
+
+
+async def _claim_path(context: SyncContext, live: LiveCopy) -> None:
+    """Make sure that an automatic download is alone at its path. Otherwise one share could change another."""
+    for other in context.copies.others_within(live):
+        if (
+            other.copy.is_source
+            or other.copy.staging
+            or await asyncio.to_thread(os.path.lexists, other.copy.path)
+        ):
+            raise errors.target_exists(live.copy, [])
+        await context.copies.forget(other)
+
+
+@dataclass
+class _Updating:
+    """One run of an update. It has a `folder` if it is automatic, and a `request` if it is a `get`."""
+
+    context: SyncContext
+    live: LiveCopy
+    version: t.FileView
+    policy: Policy
+    selection: Selection
+    folder: FolderConfig | None
+    request: GetRequest | None
+
+    def __post_init__(self) -> None:
+        self._copy = copy = self.live.copy
+        self._was_resumed = bool(copy.staging)
+        self._download: Download | None = None
+        base, head = copy.base, self.context.copies.head_of(self.live) or self.version
+        self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
+        # Files whose version has left the history may have been withdrawn. They are reused only for their own
+        # author, who has them anyway, or if the version was merely pruned.
+        self._trusts_unlisted = base is not None and (
+            (copy.is_complete and base.shared_by == self.version.shared_by)
+            or (
+                self.folder is not None
+                and self.folder.publishes
+                and head.withdrawn_revision <= base.version_id
+            )
+        )
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether pieces have been requested, now or earlier."""
+        return self._was_resumed or (self._download is not None and self._download.has_begun)
+
+    async def run(self) -> None:
+        context, live, copy = self.context, self.live, self._copy
+        try:
+            await self._require_folder()
+            async with context.downloads.open(
+                copy.group,
+                self.version,
+                staging_path(copy),
+                account="sync" if self.folder else "",
+                quota_bytes=self.folder.quota_bytes if self.folder else 0,
+                has_failed=Update in live.failures,
+                on_queued=self._on_queued,
+                keeps_staging_open=True,
+            ) as download:
+                await self._bring_up_to_date(download)
+        except OSError as error:
+            await self._require_folder()
+            needed_bytes = self._download.size_bytes - self._download.done_bytes if self._download else 0
+            raise errors.of_disk(copy, error, needed_bytes, has_begun=self.has_begun) from error
+        finally:
+            if self._download is not None and copy.staging:
+                copy.done_bytes = self._download.done_bytes
+            live.download, live.claimed_bytes = None, 0
+
+    def _on_queued(self, download: Download) -> None:
+        self._download = self.live.download = download
+        self._result = UpdateResult(download)
+        download.done_bytes, download.bytes_per_second_max = (
+            self._copy.done_bytes,
+            self.live.bytes_per_second_max,
+        )
+
+    async def _require_folder(self) -> None:
+        if self.context.is_in_replica(Path(self._copy.path)):
+            raise errors.in_replica(Path(self._copy.path))
+        if await asyncio.to_thread(self._is_folder_away):
+            raise errors.folder_missing(self._copy)
+
+    def _is_folder_away(self) -> bool:
+        copy = self._copy
+        if self.folder is not None:
+            return is_away(copy, self.folder)
+        try:
+            is_resumable = not self.has_begun or staging_path(copy).exists()
+            return not is_resumable and file_system_of(copy.folder) != copy.file_system
+        except OSError as error:
+            return error.errno in _DISK_AWAY
+
+    async def _bring_up_to_date(self, download: Download) -> None:
+        manifest = await download.fetch_manifest()
+        try:
+            expanded_bytes = await asyncio.to_thread(manifest.expanded_bytes, self._copy.top)
+        except ManifestError as error:
+            raise bad_manifest(self.version, error) from error
+        async with AsyncExitStack() as stack:
+            if self.folder is not None and expanded_bytes >= LARGE_MANIFEST_BYTES:
+                download.manifest = None
+                del manifest  # It must not take memory during the wait.
+                download.set_state(
+                    State.QUEUED, f"another large folder of {self.version.shared_by} comes first"
+                )
+                await stack.enter_async_context(self.context.lock(("many paths", self.version.shared_by)))
+                manifest = await download.fetch_manifest()
+            complete_plans = 0
+            while True:
+                async with self.live.lock:
+                    work = await download.check_files(partial(self._plan, manifest, complete_plans))
+                await self._claim_quota(work.plan)
+                has_all = await self._stage(download, work)
+                complete_plans += has_all
+                if await finish_even_if_cancelled(self._apply(manifest, work, has_all, complete_plans)):
+                    return
+
+    # --- planning, in a thread ------------------------------------------------------------------
+
+    def _plan(self, manifest: Manifest, earlier_plans: int, on_read: OnRead) -> _Work:
+        copy, store, selector = self._copy, self.context.store, Selector(self.selection)
+        wanted = wanted_of(manifest, copy.top, selector)
+        if not wanted:
+            raise errors.nothing_selected(copy.group.name, copy.name)
+        self._result.download.size_bytes = sum(item.size_bytes for item in wanted.values())
+        folders = [path.partition("/")[2] for path, item in wanted.items() if item.content == FOLDER]
+        reject_homes(self.context.home.folder, Path(copy.path), folders)
+        if self.request is not None:
+            copy.folder.mkdir(parents=True, exist_ok=True)
+        recover(copy, store)
+        rows = store.index.rows(copy)
+        if rows and self.policy is Policy.MERGE and not os.path.lexists(copy.path):
+            raise errors.folder_missing(copy)  # The next scan will find that the user has deleted it.
+        with Tree(copy.folder) as tree:
+            plan = make_plan(
+                wanted,
+                rows,
+                DiskInspector(
+                    tree, copy, rows, store, on_read, reads_all=bool(self.request) and not earlier_plans
+                ),
+                self.policy,
+                selector,
+                blocked=dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
+                | self._unsafe(wanted, rows),
+                local=self._local_changes(tree, wanted) if self.policy is Policy.MIRROR else LocalChanges(),
+                conflict_label=conflict_label(device_name(), time.time()),
+            )
+        self._check_permission(manifest, plan, wanted, rows)
+
+        outside = [path for path in rows.keys() - wanted.keys() if not selector.takes(path)]
+        if self.request is not None:
+            self._result.outdated_files = sum(_is_outdated(manifest, path, rows[path]) for path in outside)
+        takes_all = not outside and all(
+            f"{copy.top}/{path}".rstrip("/") in wanted for path in manifest.paths()
+        )
+        trusted = self._trusted_content(plan, rows)
+        needed = [step.new.number for step in plan.puts if step.new and step.new.entry]
+        # Any member can guess a hash, so a file that merely has the right one is served only after a download.
+        adopts_as_is = self.policy is Policy.ADD or (self.folder is not None and bool(self.folder.name))
+        if not adopts_as_is:
+            needed += [item.number for item in _kept_files(plan) if item.content not in trusted]
+        return _Work(plan, rows, needed, trusted, takes_all)
+
+    def _unsafe(self, wanted: Mapping[str, Wanted], rows: Mapping[str, Row]) -> dict[str, PathIssue]:
+        """Return the unsafe paths that an automatic update would change."""
+        if self.folder is None:
+            return {}
+        copy, allowed = self._copy, Patterns(self.folder.allow_unsafe)
+        unsafe = set()
+        for relative in iter_unsafe_paths("", (path.partition("/")[2] for path in chain(wanted, rows))):
+            if not allowed.match(relative, is_folder=True):
+                parent, _, name = f"{copy.top}/{relative}".rpartition("/")
+                # HEAD makes its whole parent a bare Git repository.
+                unsafe.add(parent if canonical_name(name) == "head" else f"{parent}/{name}")
+        if unsafe:
+            changed = (path for path in chain(wanted, rows) if not agrees(wanted.get(path), rows.get(path)))
+            unsafe.intersection_update(with_folders(changed))
+        issue = PathIssue("unsafe-path", errors.unsafe_path_message(copy))
+        if copy.top in unsafe:
+            raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
+        return dict.fromkeys(unsafe, issue)
+
+    def _local_changes(self, tree: Tree, wanted: Mapping[str, Wanted]) -> LocalChanges:
+        copy = self._copy
+        spared = _Subtrees(copy.hook_output)
+        added = [
+            path for path in untracked(tree, copy.top, wanted, Selector(self.selection)) if path not in spared
+        ]
+        parents = {path.rpartition("/")[0].partition("/")[2] for path in added}
+        reject_homes(self.context.home.folder, Path(copy.path), parents)
+        if copy.base is None or copy.base.manifest_id != self.version.manifest_id:
+            return LocalChanges(
+                added, spared=spared
+            )  # A new version arrives even at paths that keep changing.
+
+        @cache  # The trash may be large, so it is read only if something has changed.
+        def count_trashed() -> Counter[str]:
+            return Counter(
+                row.path for row in self.context.trash.rows(copy.folder) if row.reason is Reason.CHANGED
+            )
+
+        return LocalChanges(added, lambda path: count_trashed()[path], spared)
+
+    def _check_permission(
+        self, manifest: Manifest, plan: Plan, wanted: Mapping[str, Wanted], rows: Mapping[str, Row]
+    ) -> None:
+        """Raise `TrimaranError` if the plan would change files that the user has not handed over to the group."""
+        copy, request, folder = self._copy, self.request, self.folder
+        if request is not None and request.consent is not None:
+            paths = (path.partition("/")[2] for path in chain(wanted, rows))
+            is_foreign = self._is_foreign(manifest, plan, rows)
+            require_consent(copy, self.version, request.consent, plan, paths, is_foreign=is_foreign)
+        elif self.policy is Policy.ADD and plan.obstacles:
+            raise errors.target_exists(copy, plan.obstacles)
+        elif (
+            self.policy is Policy.ADD
+            or (folder is not None and folder.mode == "receive-only" and not folder.name)
+        ) and self._is_foreign(manifest, plan, rows):
+            raise errors.target_exists(copy, [])
+        if request is not None and rows and not self._result.unsafe_paths:
+            new_paths = (step.path.partition("/")[2] for step in plan.puts)
+            self._result.unsafe_paths = list(islice(iter_unsafe_paths("", new_paths), NAMED_MAX))
+
+    def _is_foreign(self, manifest: Manifest, plan: Plan, rows: Mapping[str, Row]) -> bool:
+        """Whether the target is the user's own, and only has the share's name.
+
+        `get` takes it for a working copy if it has any file of the version. Sync requires exactly those files.
+        """
+        target = Path(self._copy.path)
+        has_received = any(row.listing is not Listing.OWN and row.content != FOLDER for row in rows.values())
+        if has_received or (rows and self._copy.base) or not any(_files_below(target)):
+            return False
+        if self.folder is not None:
+            known = {target / path for path in manifest.paths()}
+            return bool(plan.puts or plan.issues) or not known.issuperset(_files_below(target))
+        has_file = any(step.new and step.new.content != FOLDER for step in plan.keeps)
+        return bool(plan.puts) and not has_file and not self.selection.only
+
+    def _trusted_content(self, plan: Plan, rows: Mapping[str, Row]) -> set[bytes]:
+        """Return the content that is in place already, and is known to belong to the group."""
+        kept = {item.content for item in _kept_files(plan)}
+        listings = (Listing.LISTED, Listing.UNLISTED) if self._trusts_unlisted else (Listing.LISTED,)
+        trusted = {row.content for row in rows.values() if row.listing in listings and row.content in kept}
+        if self.folder is not None and self.folder.publishes:
+            # The folder would publish a new file anyway, unless it is ignored or looks secret.
+            observation = self.live.local.observation
+            private = observation.issues.keys() | observation.ignored.keys()
+            new_steps = (step for step in plan.keeps if not agrees(rows.get(step.path), step.new))
+            trusted |= {
+                step.new.content for step in new_steps if step.new and not covering_path(step.path, private)
+            }
+        return trusted | self.context.store.index.statuses(self._copy.group, kept - trusted).keys()
+
+    # --- downloading and applying ---------------------------------------------------------------
+
+    async def _claim_quota(self, plan: Plan) -> None:
+        context, copy, folder = self.context, self._copy, self.folder
+        if folder is None or not folder.quota_bytes:
+            return
+        evictable_bytes = sum(
+            disk_bytes(step.old.signature.size_bytes)
+            for step in plan.puts
+            if step.old and step.new and step.reason is Reason.REPLACED and not copy.is_source
+            if is_evictable_version(step.old.signature.size_bytes, step.new.size_bytes)
+        )
+        added_bytes = plan.new_bytes - evictable_bytes
+        async with context.lock(("quota", copy.folder)):
+            self.live.claimed_bytes = 0
+            neighbours = (other for other in context.copies.running if other.copy.folder == copy.folder)
+            needed_bytes = added_bytes + sum(other.claimed_bytes for other in neighbours)
+            try:
+                await asyncio.to_thread(
+                    require_quota, context, copy.group, copy.folder, folder.quota_bytes, needed_bytes
+                )
+            except TrimaranError:
+                if plan.puts:
+                    raise
+            self.live.claimed_bytes = max(0, added_bytes)
+
+    async def _stage(self, download: Download, work: _Work) -> bool:
+        """Download the needed files. Return False if some are unavailable, and the others should not wait."""
+        context, copy = self.context, self._copy
+        if self.folder is not None and self.folder.publishes and copy.base != self.version and work.rows:
+            # From here on, local changes to other paths can be published even if this download stalls.
+            copy.base, copy.is_complete = self.version, False
+        needs_staging = bool(work.needed) or any(
+            step.new and step.new.content != FOLDER for step in work.plan.puts
+        )
+        if needs_staging and not copy.staging:
+            copy.file_system = await asyncio.to_thread(file_system_of, copy.folder)
+            copy.staging = staging_path(copy).name
+        await context.copies.save(self.live)  # A staging folder without a record would never be deleted.
+        if not needs_staging:
+            return True
+        if self._trusts_unlisted:
+            download.reusable = await asyncio.to_thread(context.store.index.unlisted_places, copy)
+        self.live.has_open_staging = True
+        return await download.fetch_files(work.needed)
+
+    async def _apply(self, manifest: Manifest, work: _Work, has_all: bool, complete_plans: int) -> bool:
+        """Apply the plan as far as its files are staged. Return whether the update has finished."""
+        context, live, copy, staging = self.context, self.live, self._copy, self._result.download.staging
+        now = max(time.time(), context.agent.clock.trackers_seconds() or 0)  # Either clock may be wrong.
+
+        def is_trusted(content: bytes) -> bool:
+            return content in work.trusted or (
+                bool(work.needed) and staging is not None and staging.has(content)
+            )
+
+        def apply_plan() -> Outcome:
+            umask = self.request.umask if self.request else None
+            updater = Updater(copy, work.rows, context.store, staging, now, self.policy, umask)
+            outcome = updater.apply_plan(work.plan, is_trusted)
+            copy.base, copy.issues = self.version, outcome.issues
+            context.store.index.change(copy, outcome.rows, saves_copy=True)
+            return outcome
+
+        async with live.lock:
+            copy.is_complete = False
+            context.trash.busy[str(copy.folder)] += 1
+            try:
+                outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)
+            finally:
+                context.trash.busy[str(copy.folder)] -= 1
+        self._result.trashed += outcome.trashed
+        self._result.is_own_copy = not all(is_trusted(item.content) for item in _kept_files(work.plan))
+        await context.offers.hold(copy.group, self.version, manifest)
+        is_finished = has_all and (not outcome.is_outdated or complete_plans == PLANS_MAX)
+        if is_finished:
+            await self._finish(
+                work, [*outcome.rows, *outcome.conflict_copies, *live.local.observation.modified]
+            )
+        return is_finished
+
+    async def _finish(self, work: _Work, changed_paths: list[str]) -> None:
+        context, live, copy, request = self.context, self.live, self._copy, self.request
+        has_failed = any(issue.code not in _LASTING_ISSUES for issue in copy.issues.values())
+        is_whole = work.takes_all or self._was_whole
+        # In a synced folder, a partial `get` leaves the rest to the next automatic update.
+        is_partial = request is not None and not is_whole and context.copies.folder_of(copy) is not None
+        await self._claim_quota(Plan())
+        if live.local.observation.modified or context.copies.folder_of(copy) is not None:
+            await context.scanner.scan(live, changed_paths, may_hash=False)
+        copy.selection = Selection() if is_whole else self.selection
+        copy.is_complete = not (has_failed or is_partial or self._result.outdated_files)
+        copy.is_pinned = request is not None and request.is_pinned
+        if copy.request is request:
+            copy.request = None
+        await discard_download(context, live)
+        if has_failed:
+            raise errors.not_all_written(copy)
+        if request is not None:
+            live.finish_request(self._result)
+        else:
+            log.info("%s@%d has arrived", errors.label(copy), self.version.version)
+
+
+@dataclass(frozen=True)
+class _Subtrees:
+    """Contains some paths and everything below them."""
+
+    roots: frozenset[str]
+
+    def __contains__(self, path: object) -> bool:
+        return bool(self.roots) and covering_path(str(path), self.roots) is not None
+
+
+def _kept_files(plan: Plan) -> Iterator[Wanted]:
+    """Yield the wanted files that are in place already, except empty ones."""
+    return (step.new for step in plan.keeps if step.new and step.new.size_bytes)
+
+
+def _is_outdated(manifest: Manifest, path: str, row: Row) -> bool:
+    entry = manifest.find(path.partition("/")[2])
+    return is_file(row.content) and (entry is None or entry.file_hash != row.content)
+
+
+def _files_below(path: Path) -> Iterator[Path]:
+    """Yield everything at or below a path, except folders."""
+    if path.is_dir() and not path.is_symlink():
+        for child in path.iterdir():
+            yield from _files_below(child)
+    elif os.path.lexists(path):
+        yield path

@@ -1,0 +1,124 @@
+"""Turns file system events in the folders that publish into scans of the changed paths.
+
+Events are only hints. The periodic scan finds what they miss, for example on a network disk. Folders that only
+receive are not watched, because a program that keeps writing there would keep the daemon scanning.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from watchfiles import awatch
+
+from cluster.api.tasks import cancel_and_wait
+from peer.home.records import FolderConfig
+from peer.paths import is_internal_name
+from peer.sync.context import SyncContext
+from peer.sync.folders import Folders
+
+log = logging.getLogger("trimaran.peer.sync")
+logging.getLogger("watchfiles").setLevel(logging.WARNING)
+
+CHECK_SECONDS: Final = 2.0  # Between checks of whether a watched directory was replaced by another one.
+STARTUP_SECONDS: Final = 0.5  # The time that the operating system is given to set up its watches.
+POLL_PAUSE_FACTOR: Final = 50  # Without events, scans pause this many times as long as they ran.
+
+
+class Watcher:
+    """For the event loop only."""
+
+    def __init__(self, context: SyncContext, folders: Folders) -> None:
+        self._context = context
+        self._folders = folders
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        roots: dict[FolderConfig, tuple[str, bool, int]] = {}
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            while True:
+                self._folders.changed.clear()
+                publishing = [folder for folder in self._folders.all() if folder.publishes]
+                found = await asyncio.to_thread(_find_roots, publishing) if publishing else {}
+                if found != roots:
+                    await cancel_and_wait(*tasks)
+                    tasks = [
+                        asyncio.create_task(self._watch(found, is_recursive=flag)) for flag in (True, False)
+                    ]
+                    await asyncio.sleep(STARTUP_SECONDS)
+                    roots = found
+                    self._context.run_in_background(self._scan(publishing))  # Nothing was watching meanwhile.
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(CHECK_SECONDS if publishing else None):
+                        await self._folders.changed.wait()
+        finally:
+            await cancel_and_wait(*tasks)
+
+    async def _watch(self, roots: dict[FolderConfig, tuple[str, bool, int]], *, is_recursive: bool) -> None:
+        paths = {folder: path for folder, (path, flag, _) in roots.items() if flag == is_recursive}
+        if not paths:
+            return
+        timings = self._context.timings
+        try:
+            async for events in awatch(
+                *set(paths.values()),
+                watch_filter=None,
+                recursive=is_recursive,
+                debounce=max(1, int(timings.debounce_seconds * 1000)),
+                ignore_permission_denied=True,
+            ):
+                await self._dispatch(paths, {path for _, path in events})
+        except (OSError, RuntimeError) as error:  # There are too many directories, or a name is not UTF-8.
+            log.warning("file system notifications are unavailable, so watched folders are polled: %s", error)
+        while True:
+            started_at = time.monotonic()
+            await self._scan(paths)
+            await asyncio.sleep(
+                max(timings.settle_seconds / 2, POLL_PAUSE_FACTOR * min(time.monotonic() - started_at, 1))
+            )
+
+    async def _dispatch(self, folders: Iterable[FolderConfig], paths: set[str]) -> None:
+        copies = self._context.copies
+        for folder in folders:
+            parent = (folder.path.rpartition("/")[0] if folder.name else folder.path.rstrip("/")) + "/"
+            by_top: dict[str, set[str]] = {}
+            for path in paths:
+                if path == folder.path or path.startswith(folder.path + "/"):
+                    relative = path.removeprefix(parent)
+                    by_top.setdefault(relative.partition("/")[0], set()).add(relative)
+            needs_top_level = False
+            for top, changed in by_top.items():
+                if not top or (is_internal_name(top) and not folder.name):
+                    continue
+                members = [
+                    live for live in copies.at(parent + top) if copies.folder_of(live.copy) is not None
+                ]
+                needs_top_level |= not members or (top in changed and not members[0].is_saved)
+                for live in members:
+                    self._context.scanner.request(live, changed)
+            if needs_top_level:
+                await self._folders.scan_top_level(folder)
+
+    async def _scan(self, folders: Iterable[FolderConfig]) -> None:
+        for folder in folders:
+            await self._folders.scan_top_level(folder)
+            if members := self._context.copies.in_folder(folder):
+                await self._context.scanner.scan_all(members)
+
+
+def _find_roots(folders: Iterable[FolderConfig]) -> dict[FolderConfig, tuple[str, bool, int]]:
+    """Return the directory to watch for each folder, whether to watch it recursively, and its inode. Blocks."""
+    roots = {}
+    for folder in folders:
+        path = Path(folder.path)
+        with suppress(OSError):
+            # Editors save a file by replacing it, which only its parent directory reports.
+            root = path if path.is_dir() else path.parent
+            roots[folder] = str(root), root == path, root.stat().st_ino
+    return roots

@@ -1,0 +1,134 @@
+"""A member cannot grow another member's home without limit with manifests or chunk lists."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import struct
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from peer.chunks import ChunkList, hash_of
+from peer.home.records import GroupKey
+from peer.manifest import GIB, MIB, FileEntry, Manifest
+from testkit.files import arrives, disk_space, write
+from testkit.peers.devices import Devices
+from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
+from testkit.waiting import eventually, until
+
+
+@pytest.fixture
+async def mal(devices: Devices) -> AsyncIterator[FakeSeeder]:
+    async with fake_seeder(devices, "mal") as seeder:
+        yield seeder
+
+
+def incompressible_manifest(directories: int) -> Manifest:
+    """Return the manifest of a share with one byte of content. It takes about 750 bytes per directory on disk."""
+    paths = ("/".join(secrets.token_urlsafe(186) for _ in range(4)) for _ in range(directories))
+    return Manifest.of("folder", [FileEntry("f", 1, hash_of(b"x"))], paths)
+
+
+@pytest.mark.parametrize("role", ["sync", "replica"])
+async def test_one_publishers_manifests_are_limited_and_do_not_block_others(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, role: str
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    for name in ("first", "second", "third"):
+        await mal.publish(name, incompressible_manifest(4500))
+    if role == "sync":
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only", quota_bytes=MIB)
+        await ben.until_sync(lambda report: "over-quota" in [skipped.code for skipped in report.skipped])
+    else:
+        await devices.promote("ben")
+        await ben.replicas.add("boats", tmp_path / "crew", quota_bytes=MIB)
+        await eventually(
+            ben.replicas.local, lambda found: "over-quota" in [skipped.code for skipped in found[0].skipped]
+        )
+    await until(lambda: len(mal.sent_manifests) == 3)
+    await ana.share(write(tmp_path, plan="honest") / "plan")
+    await arrives(tmp_path / "crew/plan", "honest")
+    await ben.stop()
+    assert sum(file.stat().st_size for file in (ben.home / "manifests").iterdir()) < 8 * MIB
+
+
+async def test_manifests_of_old_versions_are_evicted_for_a_new_version(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.download.manifest_quota.QUOTA_BYTES_DEFAULT", 2 * 4096)
+    monkeypatch.setattr("peer.download.manifest_quota.QUOTA_BYTES_MIN", 0)
+    monkeypatch.setattr("peer.download.manifest_quota.RECLAIM_SECONDS", 0)
+    monkeypatch.setattr("peer.home.home.UNUSED_SECONDS", 0)
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    for text in "12345":
+        await ana.share(write(tmp_path, plan=text) / "plan", replace=True)
+        await arrives(tmp_path / "crew/plan", text)
+    assert len(list((ben.home / "manifests").iterdir())) <= 2
+
+
+async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is_unfinished(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The publisher sends chunk lists but no content, and keeps replacing the version."""
+    monkeypatch.setattr("peer.sharing.source_watch.CLEAN_AFTER_LIST_BYTES", 1)
+    ben = await devices.add("ben")
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+
+    def staged_names() -> list[str]:
+        return [file.name for file in (tmp_path / "crew").glob(".trimaran-*/*")]
+
+    hashes = []
+    for _ in range(5):
+        chunks = ChunkList(struct.pack(">I32s", 100_000, os.urandom(32)))
+        hashes.append(chunks.file_hash)
+        await mal.publish(
+            "bait", Manifest.of("file", [FileEntry("", chunks.size_bytes, chunks.file_hash)]), [chunks]
+        )
+        await until(lambda: staged_names() == [hashes[-1].hex()])
+    engine = ben.internals.engine
+    stored = engine.store.index.listed(
+        GroupKey("boats", engine.agent.credentials.require_group_id("boats")), hashes
+    )
+    assert hashes[-1] in stored
+    assert stored <= set(hashes[-2:]), "the previous list stays until its staged chunks have been reused"
+
+
+async def test_chunk_lists_do_not_use_up_the_free_space_of_the_home(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path
+) -> None:
+    ben = await devices.add("ben")
+    await mal.publish("bait", Manifest.of("file", [FileEntry("", 100 * GIB, os.urandom(32))]))
+    with (
+        disk_space(total_bytes=1000 * GIB, free_bytes=1000 * GIB),
+        disk_space(total_bytes=1000 * GIB, free_bytes=GIB, below=ben.home),
+    ):
+        await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+        await ben.until_skipped("bait", "no-space")
+
+
+async def test_received_manifests_are_decoded_one_at_a_time(
+    devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Decoding takes many times the size of a manifest in memory."""
+    ben, decode, threads, all_sent = await devices.add("ben"), Manifest.decode, [], threading.Event()
+
+    def held_decode(*arguments: Any, is_checked: bool = False) -> Manifest:
+        if not is_checked:
+            threads.append(threading.current_thread())
+            all_sent.wait(60)
+        return decode(*arguments, is_checked=is_checked)
+
+    for name in ("first", "second", "third"):
+        await mal.publish(name, incompressible_manifest(1))
+    monkeypatch.setattr(Manifest, "decode", held_decode)
+    await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
+    await until(lambda: len(mal.sent_manifests) == 3)
+    await ben.sync.list()  # Meanwhile the daemon receives the responses.
+    all_sent.set()
+    await until(lambda: len(threads) >= 3)
+    assert len(set(threads)) == 1
