@@ -149,7 +149,9 @@ class ReplicaDownloads:
         return planned
 
     def failure_of(self, version: t.FileView) -> Failure | None:
-        return self.failures.get(version.file_id, {}).get(version.manifest_id)
+        """Return the last failure of a version, unless a rename may have caused it."""
+        failure = self.failures.get(version.file_id, {}).get(version.manifest_id)
+        return failure if failure is not None and failure.name == version.name else None
 
     def _is_due(self, version: t.FileView) -> bool:
         """Whether a version may be available, is not being downloaded, and has not failed recently."""
