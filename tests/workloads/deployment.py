@@ -86,8 +86,7 @@ class Device:
     ) -> None:
         """Receive the group's shares in the folder `synced`."""
         arguments = ["sync", "add", GROUP, str(self.synced)]
-        if mirror:
-            arguments += ["--mode", "mirror"]
+        arguments += ["--mode", "mirror" if mirror else "receive-only"]
         if hook:
             arguments += ["--exec", hook]
         if exclude:
@@ -95,6 +94,14 @@ class Device:
         if from_now:
             arguments += ["--from-now"]
         self.cli.answer(*arguments)
+
+    def sync_two_way(self, name: str, *options: str) -> Path:
+        """Sync one share in both directions, and return its folder. Existing files are published."""
+        self.cli.answer("sync", "add", f"{GROUP}/{name}", str(self.folder / name), *options)
+        return self.folder / name
+
+    def is_up_to_date(self) -> bool:
+        return all(folder["sync_state"] == "up-to-date" for folder in self.cli.answer("sync", "list"))
 
     def is_sync_idle(self) -> bool:
         return bool(self.cli.answer("sync", "list")[0]["coming"] == 0)

@@ -9,14 +9,12 @@ from pathlib import Path
 
 import pytest
 from deployment import Deployment, Device, read_text, wait_for_text, write_files
-from known_bugs import expect, expect_eventually, known_bug
+
+from testkit.processes import wait_until
 
 pytestmark = pytest.mark.long
 
-BACKUP_PATTERN_BUG = known_bug("the default pattern *~ matches directories, and ignored paths are not named")
 
-
-@known_bug("a replaced file can have both the size and the mtime of its predecessor")
 def test_python_loads_a_new_build_with_the_same_size_and_mtime(deployment: Deployment) -> None:
     ana, server = deployment.owner, deployment.add_member("server")
     limits = server.folder / "limits"
@@ -36,10 +34,9 @@ def test_python_loads_a_new_build_with_the_same_size_and_mtime(deployment: Deplo
     publish_build(99)
     assert ana.try_rollout("app") is None
 
-    expect(read_text(limits).split()[-1] == "99", "the hook has loaded the new build")
+    assert read_text(limits).split()[-1] == "99", "the hook has loaded the new build"
 
 
-@known_bug("the mirror moves the output of its own hook to the trash")
 def test_mirror_keeps_the_output_of_its_hook(deployment: Deployment) -> None:
     ana, server = deployment.owner, deployment.add_member("server")
     ana.share(write_files(ana.folder / "app", {"main.js": "1"}))
@@ -54,7 +51,7 @@ def test_mirror_keeps_the_output_of_its_hook(deployment: Deployment) -> None:
     server.start()
     deployment.wait_until_synced(server)
 
-    expect(output.exists(), "the output is still there")
+    assert output.exists(), "the output is still there"
 
 
 def mirror_an_app(deployment: Deployment) -> tuple[Path, Device]:
@@ -67,19 +64,15 @@ def mirror_an_app(deployment: Deployment) -> tuple[Path, Device]:
     return write_files(app, {"main.js": "2", "node_modules/dep/.vscode/settings.json": "{}"}), server
 
 
-@known_bug("the publisher is not warned about unsafe paths")
 def test_version_with_an_unsafe_path_arrives_or_its_publisher_is_warned(deployment: Deployment) -> None:
     app, server = mirror_an_app(deployment)
 
     is_warned = ".vscode" in str(deployment.owner.share(app))
     deployment.wait_until_synced(server)
 
-    expect(
-        is_warned or read_text(server.synced / "app/main.js") == "2", "it arrives, or share names the path"
-    )
+    assert is_warned or read_text(server.synced / "app/main.js") == "2", "it arrives, or share names the path"
 
 
-@known_bug("the paths of the previous version are checked too")
 def test_version_that_drops_an_unsafe_path_arrives(deployment: Deployment) -> None:
     app, server = mirror_an_app(deployment)
     deployment.owner.share(app)
@@ -90,12 +83,9 @@ def test_version_that_drops_an_unsafe_path_arrives(deployment: Deployment) -> No
     shutil.rmtree(app / "node_modules/dep/.vscode")
     deployment.owner.share(write_files(app, {"main.js": "3"}))
 
-    expect_eventually(
-        lambda: read_text(server.synced / "app/main.js") == "3", "version 3 arrives", seconds=20
-    )
+    wait_until(lambda: read_text(server.synced / "app/main.js") == "3", 20, "version 3 arrives")
 
 
-@BACKUP_PATTERN_BUG
 def test_directory_that_ends_in_a_tilde_is_shared_or_named(deployment: Deployment) -> None:
     """Unity packages must have such directories."""
     ana = deployment.owner
@@ -103,10 +93,9 @@ def test_directory_that_ends_in_a_tilde_is_shared_or_named(deployment: Deploymen
     result = ana.share(write_files(ana.folder / "pkg", {"package.json": "{}", "Samples~/Demo/1.cs": "1"}))
 
     assert ana.has_file("pkg/package.json")
-    expect(ana.has_file("pkg/Samples~/Demo/1.cs") or "Samples~" in str(result), "it is shared or named")
+    assert ana.has_file("pkg/Samples~/Demo/1.cs") or "Samples~" in str(result), "it is shared or named"
 
 
-@BACKUP_PATTERN_BUG
 def test_watcher_publishes_or_names_a_new_directory_that_ends_in_a_tilde(deployment: Deployment) -> None:
     ana, ben = deployment.owner, deployment.add_member("ben")
     package = write_files(ana.folder / "pkg", {"package.json": "first"})
@@ -117,4 +106,4 @@ def test_watcher_publishes_or_names_a_new_directory_that_ends_in_a_tilde(deploym
     wait_for_text(ben.synced / "pkg/package.json", "second")
 
     is_shared = ana.has_file("pkg/Documentation~/index.md")
-    expect(is_shared or "Documentation~" in str(ana.status()), "it is shared or named")
+    assert is_shared or "Documentation~" in str(ana.status()), "it is shared or named"

@@ -10,13 +10,10 @@ from pathlib import Path
 
 import pytest
 from deployment import TIMEOUT_SECONDS, Deployment, wait_for_text, write_files
-from known_bugs import expect, known_bug
 
 from testkit.processes import wait_until
 
 pytestmark = pytest.mark.long
-
-PERMISSIONS_BUG = known_bug("only the publisher's own working copy keeps its permissions")
 
 
 def stat_after_update(deployment: Deployment, mode: int, group_id: int = -1) -> os.stat_result:
@@ -34,14 +31,12 @@ def stat_after_update(deployment: Deployment, mode: int, group_id: int = -1) -> 
     return synced.stat()
 
 
-@PERMISSIONS_BUG
 def test_replaced_file_stays_private(deployment: Deployment) -> None:
     status = stat_after_update(deployment, 0o600)
 
-    expect(stat.S_IMODE(status.st_mode) == 0o600, "the mode is unchanged")
+    assert stat.S_IMODE(status.st_mode) == 0o600, "the mode is unchanged"
 
 
-@PERMISSIONS_BUG
 def test_replaced_file_keeps_its_group(deployment: Deployment) -> None:
     allowed_groups = {33, 34} if os.geteuid() == 0 else set(os.getgroups())
     other_groups = allowed_groups - {os.getegid()}
@@ -51,7 +46,7 @@ def test_replaced_file_keeps_its_group(deployment: Deployment) -> None:
 
     status = stat_after_update(deployment, 0o660, group_id)
 
-    expect((stat.S_IMODE(status.st_mode), status.st_gid) == (0o660, group_id), "mode and group are unchanged")
+    assert (stat.S_IMODE(status.st_mode), status.st_gid) == (0o660, group_id), "mode and group are unchanged"
 
 
 def test_conflict_copy_keeps_its_extension(deployment: Deployment) -> None:

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import pytest
 from deployment import Deployment, read_text, wait_for_text, write_files
-from known_bugs import expect, known_bug
 
 pytestmark = pytest.mark.long
 
-SAME_USER_BUG = known_bug("versions of the same user are exempt from the check for a stale working copy")
 
-
-@known_bug("any other manifest is taken for a newer one")
 def test_synced_folder_keeps_a_version_that_the_restored_tracker_has_lost(deployment: Deployment) -> None:
     ana, ben = deployment.owner, deployment.add_member("ben")
     doc = write_files(ana.folder / "doc", {"plan": "monday"})
@@ -27,10 +23,9 @@ def test_synced_folder_keeps_a_version_that_the_restored_tracker_has_lost(deploy
     deployment.wait_until_synced(ben)
 
     contents = [read_text(ben.synced / "doc" / name) for name in ("plan", "results")]
-    expect(contents == ["tuesday", "new"], "the newer version is still in the folder")
+    assert contents == ["tuesday", "new"], "the newer version is still in the folder"
 
 
-@SAME_USER_BUG
 def test_stale_original_does_not_undo_a_version_from_another_device(deployment: Deployment) -> None:
     desktop, laptop = deployment.owner, deployment.add_owner_device("laptop")
     thesis = write_files(desktop.folder / "thesis", {"1.tex": "intro"})
@@ -44,10 +39,10 @@ def test_stale_original_does_not_undo_a_version_from_another_device(deployment: 
     assert error in (None, "stale-copy")
     deployment.wait_until_synced(laptop)
     is_kept = desktop.has_file("thesis/2.tex") and (laptop.synced / "thesis/2.tex").exists()
-    expect(is_kept, "the group and the laptop still have the new chapter")
+    assert is_kept, "the group and the laptop still have the new chapter"
 
 
-@pytest.mark.parametrize("editor", ["another member", pytest.param("the same user", marks=SAME_USER_BUG)])
+@pytest.mark.parametrize("editor", ["another member", "the same user"])
 def test_stale_download_cannot_replace_a_newer_version(deployment: Deployment, editor: str) -> None:
     desktop = deployment.owner
     laptop = (
@@ -61,10 +56,9 @@ def test_stale_download_cannot_replace_a_newer_version(deployment: Deployment, e
     error = laptop.try_share(write_files(laptop.folder / "thesis", {"two": "a comma"}))
 
     assert error in (None, "stale-copy")
-    expect(error == "stale-copy", "the stale working copy is rejected")
+    assert error == "stale-copy", "the stale working copy is rejected"
 
 
-@known_bug("only the file watcher has a mass-deletion guard")
 @pytest.mark.parametrize("force", [False, True], ids=["plain", "forced"])
 def test_empty_build_does_not_replace_a_site(deployment: Deployment, force: bool) -> None:
     """CI jobs pass `--force` routinely, so that option must not count as consent to a mass deletion."""
@@ -76,4 +70,4 @@ def test_empty_build_does_not_replace_a_site(deployment: Deployment, force: bool
 
     error = ana.try_share(site, force=force)
 
-    expect(error and ana.count_versions("site") == 1, "the empty folder is rejected")
+    assert error and ana.count_versions("site") == 1, "the empty folder is rejected"

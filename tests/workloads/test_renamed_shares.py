@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 from deployment import Deployment, Device, read_text, wait_for_text, write_files
-from known_bugs import expect, expect_eventually, known_bug
+
+from testkit.processes import wait_until
 
 pytestmark = pytest.mark.long
 
@@ -22,17 +23,15 @@ def server(deployment: Deployment) -> Device:
     return server
 
 
-@known_bug("the working copy of the removed share blocks the name")
 def test_mirror_replaces_a_removed_share_with_the_one_that_takes_its_name(
     deployment: Deployment, server: Device
 ) -> None:
     deployment.owner.remove("live")
     deployment.owner.rename("next", "live")
 
-    expect_eventually(lambda: read_text(server.synced / "live/origin") == "next", "live has the new content")
+    wait_until(lambda: read_text(server.synced / "live/origin") == "next", 40, "live has the new content")
 
 
-@known_bug("the device reports a working copy as current although it could not rename it")
 def test_rollout_succeeds_only_if_the_content_is_under_its_name(
     deployment: Deployment, server: Device
 ) -> None:
@@ -43,10 +42,9 @@ def test_rollout_succeeds_only_if_the_content_is_under_its_name(
     error = deployment.owner.try_rollout("live", timeout_seconds=10)
 
     assert error in (None, "rollout-failed", "timeout")
-    expect(error or read_text(server.synced / "live/origin") == "next", "a successful rollout has delivered")
+    assert error or read_text(server.synced / "live/origin") == "next", "a successful rollout has delivered"
 
 
-@known_bug("each working copy blocks the rename of the other")
 def test_mirror_applies_a_swap_of_names_that_happened_while_it_was_offline(
     deployment: Deployment, server: Device
 ) -> None:
@@ -59,14 +57,14 @@ def test_mirror_applies_a_swap_of_names_that_happened_while_it_was_offline(
     def origins() -> list[str]:
         return [read_text(server.synced / name / "origin") for name in ("live", "next")]
 
-    expect_eventually(lambda: origins() == ["next", "live"], "the contents are swapped", seconds=20)
+    wait_until(lambda: origins() == ["next", "live"], 20, "the contents are swapped")
 
 
 @pytest.mark.parametrize(
     "is_offline",
     [
         pytest.param(False, id="online"),
-        pytest.param(True, id="offline", marks=known_bug("skipped shares are remembered by name")),
+        pytest.param(True, id="offline"),
     ],
 )
 def test_sync_from_now_skips_an_older_share_after_its_rename(
@@ -84,4 +82,4 @@ def test_sync_from_now_skips_an_older_share_after_its_rename(
         ben.start()
     deployment.wait_until_synced(ben)
 
-    expect(not (ben.synced / "archive-2025").exists(), "the older share is still skipped")
+    assert not (ben.synced / "archive-2025").exists(), "the older share is still skipped"

@@ -13,14 +13,10 @@ from pathlib import Path
 
 import pytest
 from deployment import TIMEOUT_SECONDS, Deployment, read_text, wait_for_text, write_files
-from known_bugs import expect, expect_eventually, known_bug
 
 from testkit.processes import wait_until
 
 pytestmark = pytest.mark.long
-
-BUSY_FILE_BUG = known_bug("the version names the old content of the busy file, which no device has")
-ODD_FILE_BUG = known_bug("one path that cannot be shared blocks the whole share")
 
 
 @contextmanager
@@ -53,7 +49,6 @@ def contains_content(folder: Path, content: bytes) -> bool:
     return False
 
 
-@known_bug("a version that was published while files were busy is not marked")
 def test_hook_never_runs_on_a_half_saved_model(deployment: Deployment) -> None:
     ana, server = deployment.owner, deployment.add_member("server")
     model = write_files(ana.folder / "model", {"shard-1": "step 100\n", "shard-2": "step 100\n"})
@@ -71,10 +66,9 @@ def test_hook_never_runs_on_a_half_saved_model(deployment: Deployment) -> None:
     (model / "shard-2.tmp").replace(model / "shard-2")
     wait_for_text(loaded, "step 200 step 200")
 
-    expect("step 200 step 100" not in read_text(loaded), "the hook never saw shards of two steps")
+    assert "step 200 step 100" not in read_text(loaded), "the hook never saw shards of two steps"
 
 
-@BUSY_FILE_BUG
 def test_replica_stores_a_checkpoint_next_to_a_busy_file(deployment: Deployment) -> None:
     ana, checkpoint = deployment.owner, os.urandom(2 << 20)
     run = write_files(ana.folder / "run", {"progress.json": "step 0", "config.json": "{}"})
@@ -85,12 +79,9 @@ def test_replica_stores_a_checkpoint_next_to_a_busy_file(deployment: Deployment)
         ben = deployment.add_replica("ben")
         wait_until(lambda: ana.count_versions("run") > 1, TIMEOUT_SECONDS, "the second version")
 
-        expect_eventually(
-            lambda: contains_content(ben.replica, checkpoint), "the replica has the checkpoint", 70
-        )
+        wait_until(lambda: contains_content(ben.replica, checkpoint), 70, "the replica has the checkpoint")
 
 
-@BUSY_FILE_BUG
 def test_hook_runs_for_a_checkpoint_next_to_a_file_that_stays_busy(deployment: Deployment) -> None:
     ana, ben = deployment.owner, deployment.add_member("ben")
     run = write_files(ana.folder / "run", {"progress.json": "step 0", "config.json": "{}"})
@@ -103,10 +94,9 @@ def test_hook_runs_for_a_checkpoint_next_to_a_file_that_stays_busy(deployment: D
         wait_until((ben.synced / "run/checkpoint.bin").exists, TIMEOUT_SECONDS, "the checkpoint")
 
         # This wait must be longer than the time for which a busy path may block hooks.
-        expect_eventually(lambda: "checkpoint.bin" in read_text(listing), "the hook has run", 70)
+        wait_until(lambda: "checkpoint.bin" in read_text(listing), 70, "the hook has run")
 
 
-@known_bug("the mass-deletion guard counts the files that were deleted, but not those that were added")
 def test_watcher_publishes_rotated_checkpoints(deployment: Deployment) -> None:
     ana, ben = deployment.owner, deployment.add_replica("ben")
     run = write_files(ana.folder / "run", {"config.json": "{}"})
@@ -123,8 +113,9 @@ def test_watcher_publishes_rotated_checkpoints(deployment: Deployment) -> None:
     for step in (200, 300):
         weights = save_checkpoint(step)
         shutil.rmtree(run / f"checkpoint-{step - 100}")
-        expect_eventually(
+        wait_until(
             lambda weights=weights: contains_content(ben.replica, weights),
+            40,
             f"the replica has checkpoint {step}",
         )
 
@@ -133,8 +124,8 @@ def test_watcher_publishes_rotated_checkpoints(deployment: Deployment) -> None:
     "odd_file",
     [
         "private weights",
-        pytest.param("absolute link", marks=ODD_FILE_BUG),
-        pytest.param("socket", marks=ODD_FILE_BUG),
+        "absolute link",
+        "socket",
     ],
 )
 def test_one_odd_file_does_not_block_the_other_files(deployment: Deployment, odd_file: str) -> None:
@@ -153,4 +144,4 @@ def test_one_odd_file_does_not_block_the_other_files(deployment: Deployment, odd
         os.mknod(run / "app.sock", stat.S_IFSOCK | 0o644)
     write_files(run, {"results.csv": "second"})
 
-    expect_eventually(lambda: read_text(ben.synced / "run/results.csv") == "second", "the other file arrives")
+    wait_until(lambda: read_text(ben.synced / "run/results.csv") == "second", 40, "the other file arrives")
