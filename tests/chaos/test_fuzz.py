@@ -89,4 +89,4 @@ def test_it_finds_swarm_counts_that_outlive_the_bans_of_a_deleted_group(
 def test_it_finds_a_rule_that_depends_on_the_order_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (permissions, swarms, users):
         monkeypatch.setattr(module, "sorted", lambda items, key=None: list(items), raising=False)
-    assert "replica" in str(first_failure())
+    assert "secondary" in str(first_failure())
