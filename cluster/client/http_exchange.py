@@ -136,7 +136,7 @@ class Exchange:
                 timeout=exact_timeout(total_seconds, connect_seconds),
                 allow_redirects=False,
             ) as response:
-                body = await _read(response)
+                body = await read_body(response)
                 # `compare_clock` sets the offset by which new idempotency keys are dated, so the date must
                 # come from a node with a correct clock. A node with a wrong clock rejects all sessions, but
                 # may still serve open routes. A 400 counts too, because it may reject a key for being dated
@@ -160,7 +160,7 @@ class Exchange:
             ) as response:
                 if response.status != 200:
                     return _classify_response(
-                        request, response.status, response.content_type, await _read(response)
+                        request, response.status, response.content_type, await read_body(response)
                     )
                 file.seek(0)
                 file.truncate()
@@ -171,7 +171,8 @@ class Exchange:
             return failure_of(error)
 
 
-async def _read(response: aiohttp.ClientResponse) -> bytes:
+async def read_body(response: aiohttp.ClientResponse) -> bytes:
+    """Read a whole response body. Raises `aiohttp.ClientError` if it is too large or is cut off."""
     parts: list[bytes] = []
     size = 0
     async for part in response.content.iter_any():

@@ -34,6 +34,7 @@ from cluster.client.http_exchange import (
     failure_of,
     is_node_local_rejection,
     parse_problem,
+    read_body,
 )
 from cluster.client.trusted_ca import TrustedCa
 from cluster.client.watch_stream import Heartbeat, WatchStream
@@ -208,7 +209,7 @@ class TrackerPool:
                 allow_redirects=False,
             ) as response:
                 if response.status != 200:
-                    body = await response.content.read(1 << 16)
+                    body = await read_body(response)
                     problem = parse_problem(response.status, response.content_type, body)
                     if problem is not None:
                         raise ApiProblem(problem)

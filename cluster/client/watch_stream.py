@@ -38,6 +38,7 @@ from cluster.client.http_exchange import (
     failure_of,
     is_node_local_rejection,
     parse_problem,
+    read_body,
 )
 
 _log = logging.getLogger("trimaran.trackers")
@@ -274,7 +275,7 @@ def _message(data: str) -> WatchMessage:
 
 
 async def _raise_for_status(response: aiohttp.ClientResponse) -> None:
-    body = await response.content.read(1 << 20)
+    body = await read_body(response)
     problem = parse_problem(response.status, response.content_type, body)
     if problem is None:
         raise _StreamEndedError(f"unexpected HTTP {response.status} response, not from a tracker")
