@@ -31,6 +31,7 @@ TRANSFERS_SECONDS: Final = 1.0
 FOLLOWED_SECONDS: Final = 2.0
 OBSTACLES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
+PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minutes.
 
 
 async def poll_transfers(store: DocumentStore, host: Host) -> None:
@@ -71,4 +72,4 @@ async def _ticks(seconds_min: float) -> AsyncIterator[None]:
         started_at = time.monotonic()
         yield
         seconds = time.monotonic() - started_at
-        await asyncio.sleep(max(seconds_min - seconds, seconds / TIME_FRACTION_MAX))
+        await asyncio.sleep(max(seconds_min - seconds, min(seconds / TIME_FRACTION_MAX, PAUSE_SECONDS_MAX)))
