@@ -8,14 +8,14 @@
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Folder, Shares } from "/browser.js";
-import { Dialog, ErrorNote, Icon, Menu, SafeName, highlightCommands, useAction } from "/components.js";
+import { Dialog, ErrorNote, Icon, Menu, SafeName, highlightCommands, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
-import { pluralize, shellQuote } from "/format.js";
+import { formatList, pluralize, shellQuote } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
 import { People } from "/people.js";
 import { RedundancyLine } from "/replicas.js";
-import { isAccessKey } from "/roles.js";
+import { canWrite, isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
 import { DropZone, FilePicker, sharePath, uploadAndShare } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
@@ -31,6 +31,8 @@ const SKIPPED_SHOWN = 100;
  * folder, if it has one.
  */
 export function Group({ group, files, rows, problems, localOf, followed, route, me }) {
+  const [chosenMode, setSyncMode] = useState("two-way");
+  const syncMode = canWrite(group) ? chosenMode : "receive-only";
   const [tab = "files", ...path] = route.parts.slice(2);
   const { search } = route;
   const [dialog, setDialog] = useState("");
@@ -119,13 +121,14 @@ export function Group({ group, files, rows, problems, localOf, followed, route, 
     }
     ${
       dialog === "sync" &&
-      html`<${SyncDialog} group=${group.name} followed=${followed} onChoose=${() => setDialog("sync-folder")}
+      html`<${SyncDialog} group=${group.name} followed=${followed} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
+      onChoose=${() => setDialog("sync-folder")}
       onClose=${close}/>`
     }
     ${
       dialog === "sync-folder" &&
       html`<${FilePicker} title=${`Choose a folder to sync ${group.name} to`} confirmLabel="Sync to" onClose=${close}
-      onChosen=${(chosen) => runSingleJob("Syncing to", chosen, () => callAction("sync.add", { shared: group.name, path: chosen.path }))}/>`
+      onChosen=${(chosen) => syncTo(group.name, chosen, syncMode)}/>`
     }`;
 }
 
@@ -208,7 +211,8 @@ function Notes({ group, rows, problems }) {
 function SyncButton({ followed, onClick }) {
   const skippedCount = followed?.skipped.filter((entry) => !entry.is_intentional).length;
   const warning = followed?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
-  return html`<button class="plain" onClick=${onClick}><${Icon} name=${followed ? "done" : "down"}/>${followed ? "Syncing" : "Sync"}
+  const isUpToDate = followed?.sync_state === "up-to-date";
+  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${followed ? "Syncing" : "Sync"}
     ${
       warning &&
       html`<span class="state waiting wide-only">· ${warning}</span>
@@ -216,11 +220,34 @@ function SyncButton({ followed, onClick }) {
     }</button>`;
 }
 
-/** The dialog that starts or stops syncing the group, and lists the skipped files. */
-function SyncDialog({ group, followed, onChoose, onClose }) {
+/** Sync a group to a folder that the user has picked. Two-way sync publishes its content, so ask first. */
+async function syncTo(group, chosen, mode) {
+  const prompt = {
+    title: `Share everything in ${chosen.name} with ${group}?`,
+    text: "The files that are already in this folder are published, and every member who may write can edit them.",
+    yes: "Sync both ways",
+  };
+  if (mode === "two-way" && !(await showPrompt(prompt))) {
+    return;
+  }
+  await runSingleJob("Syncing to", chosen, () => callAction("sync.add", { shared: group, path: chosen.path, mode }));
+}
+
+const SYNC_EFFECTS = {
+  "two-way": "Your changes and new files there are published to the group.",
+  "receive-only": "Your changes there stay on this device.",
+  mirror: "Your changes there are moved to the trash.",
+};
+
+/**
+ * The dialog that starts or stops syncing the group, and lists the skipped files. `mode` is the mode for a new
+ * synced folder. `onMode` changes it, and is falsy if the user may not publish.
+ */
+function SyncDialog({ group, followed, mode, onMode, onChoose, onClose }) {
   const [busy, error, run] = useAction();
   const skippedFiles = followed?.skipped ?? [];
-  const send = (action) => async () => (await run(() => callAction(action, { shared: group }))) && onClose();
+  const send = (action, options) => async () =>
+    (await run(() => callAction(action, { shared: group, ...options }))) && onClose();
   const needsCommandLine = followed && (followed.command || followed.mode === "mirror");
   const controls = () => {
     if (needsCommandLine) {
@@ -232,14 +259,21 @@ function SyncDialog({ group, followed, onChoose, onClose }) {
         <button disabled=${busy} onClick=${send("sync.remove")}>Stop syncing</button></div>`;
     }
     return html`<div class="buttons"><button onClick=${onChoose}>Another folder…</button>
-      <button class="main" disabled=${busy} onClick=${send("sync.add")}>Start syncing</button></div>`;
+      <button class="main" disabled=${busy} onClick=${send("sync.add", { mode })}>Start syncing</button></div>`;
   };
   return html`<${Dialog} title=${followed ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
     <p>${
       followed
         ? html`New files and versions are downloaded automatically to <code>${followed.folder}</code>`
-        : html`Current and future files are downloaded automatically to <code>Trimaran/${group}</code> in your home folder. Your edits are kept.`
-    }</p>
+        : html`Current and future files are downloaded automatically to <code>Trimaran/${group}</code> in your home folder`
+    }. ${SYNC_EFFECTS[followed?.mode ?? mode]}</p>
+    ${
+      !followed &&
+      onMode &&
+      html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
+      onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
+    }
+    ${followed?.unpublished.length > 0 && html`<p class="quiet">Not published: ${formatList(followed.unpublished)}</p>`}
     ${followed?.reason && html`<p class="note waiting">Sync is stalled: ${followed.reason}.</p>`}
     ${
       skippedFiles.length > 0 &&

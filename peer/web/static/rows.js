@@ -64,11 +64,18 @@ export function shareStatus(file, { row, copy, start, problem, failure }) {
     if (problem && !problem.is_notice) {
       return { tone: "bad", text: "Failed", get: "Download" };
     }
-    if (isOld && row.is_watched && row.has_new_version) {
-      return attention("File watcher paused: update to resume", {
+    if (row?.reason_code === "stale-copy") {
+      return attention("Publishing paused: update to resume", {
         why: "The group has another version.",
         get: "Update",
       });
+    }
+    // A synced folder downloads and publishes by itself, so there is nothing to click.
+    if (row?.sync_state === "syncing") {
+      return { tone: "moving", text: "Syncing…", isHere: true };
+    }
+    if (row?.is_watched && row.reason && row.state !== "missing") {
+      return attention(row.reason, HERE);
     }
   }
   if (!row) {
@@ -142,7 +149,8 @@ export function confirmRemoval(group, files) {
   const isOne = files.length === 1;
   const unreplicated = files.filter((file) => !file.copies?.kept).map((file) => file.name);
   const undo = unreplicated.length
-    ? html`<strong>No replica has ${isOne ? "it" : formatList(unreplicated)}, so there is no undo.</strong>`
+    ? html`<strong>No replica has ${isOne ? "it" : formatList(unreplicated)}, so there may be no undo.</strong>
+      ${" "}An admin can restore it for 30 days, but only while a member's device has it.`
     : "A replica retains it for 30 days, during which an admin can restore it.";
   return showPrompt({
     title: `Remove ${isOne ? files[0].name : pluralize(files.length, "item")} from ${group.name}?`,
@@ -151,6 +159,9 @@ export function confirmRemoval(group, files) {
     text: html`It is removed for everyone. Downloaded copies remain on members' devices. ${undo}`,
   });
 }
+
+const toggleEditors = (file) =>
+  callAction("client.editors", { shared: shareRef(file), editors: file.editors === "all" ? "owner" : "all" });
 
 const rename = (file) =>
   showPrompt({
@@ -234,6 +245,10 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
       status.isHere &&
       row?.state !== "changed" && { text: "Create a public link", onClick: () => createPublicLink(file) },
     isManaged && { text: "Rename", onClick: () => rename(file) },
+    isManaged && {
+      text: file.editors === "all" ? "Stop letting all members edit" : "Let all members edit",
+      onClick: () => runSingleJob("Changing", file, toggleEditors),
+    },
     isShare &&
       row &&
       !status.isActive && { text: "Stop sharing from this device", onClick: () => unshare(row) },
@@ -309,9 +324,10 @@ export function Cells({ item, local, group, onOpen }) {
 }
 
 /** The number of copies. Entries in a folder show the share's count, but only the share's row warns. */
-function Copies({ all, online, kept, wanted, at_risk, isMarked }) {
+function Copies({ all, online, kept, wanted, at_risk, uncounted, isMarked }) {
   const warning = at_risk ? "Too few copies" : kept < wanted && "Under-replicated";
-  const title = `${pluralize(all, "device has", "devices have")} it, ${online} online`;
+  const others = uncounted ? `, and ${uncounted} of readers or access keys` : "";
+  const title = `${pluralize(all, "device has", "devices have")} it, ${online} online${others}`;
   if (!warning || !isMarked) {
     return html`<span title=${title}>${all}</span>`;
   }

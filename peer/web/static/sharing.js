@@ -42,7 +42,7 @@ function cannotReplaceError({ group, files }, name) {
   const { owner } = files.find((file) => file.name === name.normalize());
   return new ApiError({
     message: `${name} is in the group already, and only ${owner || "the member who shared it first"} or an admin may replace it.`,
-    hint: `Ask ${group.owner} to let all members replace files, under People. Or share yours under another name.`,
+    hint: `Ask ${owner || group.owner} to let all members edit it. Or share yours under another name.`,
   });
 }
 
@@ -112,7 +112,7 @@ export async function sharePath(target, { path, name, watch }) {
     return;
   }
   const share = (options) =>
-    callAction("client.share", { path, group, replace, watch, creates_group: false, ...options }).catch(
+    callAction("client.share", { path, group, replace, creates_group: false, ...options }).catch(
       async (failure) => {
         // Any member may seed identical content, so only the daemon knows whether this is a replacement.
         if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
@@ -139,6 +139,9 @@ export async function sharePath(target, { path, name, watch }) {
     if (!report) {
       return;
     }
+    if (watch) {
+      await callAction("sync.add", { shared: `${group}/${name}`, path, mode: "send-only" });
+    }
     const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";
     showToast([`${name} ${status}.`, ...report.warnings].join(" "));
   });
@@ -146,7 +149,7 @@ export async function sharePath(target, { path, name, watch }) {
 
 /** Whether the user has local modifications that they could publish as a new version. */
 export const hasChanges = (group, file, row) =>
-  Boolean(group && file) && group.role !== "reader" && row?.state === "changed";
+  Boolean(group && file) && group.role !== "reader" && row?.state === "changed" && !row.is_watched;
 export const shareChanges = (group, file, row) =>
   sharePath({ group, files: [file] }, { path: row.path, name: file.name });
 
@@ -222,7 +225,7 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
   const isDisallowed = !file && (!listing || listing.has_home);
   const choose = () => {
     onClose();
-    onChosen({ ...chosen, watch: (!file && watch) || null });
+    onChosen({ ...chosen, watch: !file && watch });
   };
   const breadcrumbButton = (entry) =>
     html`<button class="plain" key=${entry.path} onClick=${() => openFolder(entry.path)}><${SafeName}>${entry.name}<//></button>`;

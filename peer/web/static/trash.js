@@ -31,7 +31,7 @@ const REASONS = {
   shared: "Shared from this device",
 };
 const reasonOf = ({ reason, path }) =>
-  reason === "changed" && /\.conflict(\.[^./]*)?$/.test(path) ? "Conflict" : REASONS[reason];
+  reason === "changed" && /\.conflict-[^/]*$/.test(path) ? "Conflict" : REASONS[reason];
 const baseName = (path) => path.split("/").pop();
 
 const showMessage = (title, content) => {
@@ -119,7 +119,7 @@ const Head = ({ why }) => {
   <th class="size number">Size</th><th class="restore"><span class="unseen">Actions</span></th></tr></thead>`;
 };
 
-/** The shares that were removed from the group. An admin can restore those that a replica still has. */
+/** The shares that were removed from the group. An admin can restore those that a device still has. */
 function RemovedShares({ group }) {
   const [isAll, setAll] = useState(false);
   const [busy, error, run, clearError] = useAction();
@@ -137,9 +137,6 @@ function RemovedShares({ group }) {
     });
   const shown = [...files].reverse().slice(0, isAll ? files.length : REMOVED_MAX);
   const restoreControl = (file) => {
-    if (!file.replicas.length) {
-      return html`<span class="quiet">No replica</span>`;
-    }
     if (!isAdmin(group)) {
       return html`<span class="quiet">Until ${formatDate(file.retained_until)}</span>`;
     }
@@ -148,7 +145,7 @@ function RemovedShares({ group }) {
   };
   return html`<section class="trash" aria-label="Removed from the group">
     <div><h2>Removed from ${group.name}</h2>
-      <p class="quiet">An admin can restore a file and its versions as long as a replica has it.</p></div>
+      <p class="quiet">An admin can restore a file and its versions as long as a replica or an online device has it.</p></div>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}
     <table class="list"><${Head} why="By"/><tbody>${shown.map(
       (file) => html`<tr key=${file.file_id}>
@@ -204,14 +201,14 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
   };
   return html`<li class="row"><span class="grow"><strong><bdi>${path}</bdi></strong>: ${
     remedy === "choose"
-      ? "modified both locally and in the group. The version that you discard goes to the trash."
+      ? "a conflict copy. The file was modified on two devices at once, and the one that you discard goes to the trash."
       : highlightCommands(why)
   }</span>
     <span class="buttons">${
       remedy === "choose" &&
       html`
-      ${button("Keep mine", () => settle("mine", `Kept your ${baseName(path)}. The group's version is in the trash.`))}
-      ${button("Use the group's", () => settle("group", `Your ${baseName(path)} is in the trash.`))}`
+      ${button("Keep this copy", () => settle("mine", `${baseName(path)} has replaced the original, which is in the trash.`))}
+      ${button("Keep the original", () => settle("group", `${baseName(path)} is in the trash.`))}`
     }
     ${remedy === "replace" && button("Use the group's", replace)}
     ${remedy === "resume" && button("Resume", () => resolve("transfers.resume", { shared }, `Downloading ${name}…`))}

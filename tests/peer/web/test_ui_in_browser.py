@@ -182,7 +182,7 @@ async def test_file_table_supports_download_rename_and_removal(
 
     await page.locator("input[type=file]").set_input_files(tmp_path / "logo.svg")
     await page.get_by_text("only ana or an admin may replace it").wait_for()  # No prompt appears.
-    await page.get_by_text("Ask ana to let all members replace files").wait_for()
+    await page.get_by_text("Ask ana to let all members edit it").wait_for()
     await button(page, "OK").click()
     await button(page, "Size").click()
     await page.locator('[aria-rowindex="5"]', has_text="regatta.mkv").wait_for()  # Folders sort first.
@@ -207,7 +207,7 @@ async def test_file_table_supports_download_rename_and_removal(
     await page.locator(".name:focus", has_text="wind.csv").press("Space")
     await page.get_by_text("2 selected").wait_for()
     await button(page, "Remove").click()
-    await page.get_by_text("for 30 days" if WANTS_SCREENSHOTS else "there is no undo").wait_for()
+    await page.get_by_text("for 30 days" if WANTS_SCREENSHOTS else "there may be no undo").wait_for()
     await assert_accessible(page)
     await button(page.get_by_role("dialog"), "Remove").click()
     await page.get_by_text("18 items").wait_for()
@@ -470,7 +470,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
 
     await ben.share(work, "boats", replace=True, watch=True)
     await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", replace=True)
-    await page.get_by_text("File watcher paused").wait_for()
+    await page.get_by_text("Publishing paused").wait_for()
     await button(page, "Update N2").click()
     await wait_until_local(page, "N2")
     assert (work / "f").stat().st_size == 3
