@@ -12,7 +12,7 @@ import random
 import re
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextvars import ContextVar
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,7 +24,6 @@ from aiohttp.client_proto import ResponseHandler
 from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.download.download import DownloadContext
 from peer.download.driver import DownloadDriver
 from peer.download.peer_discovery import PeerDiscovery
 from peer.errors import is_rejection
@@ -32,12 +31,14 @@ from peer.home.home import Home
 from peer.home.records import ShareKey
 from peer.session.accounts import AccountSession
 from peer.settings import DEFAULT_TIMINGS, PeerSettings, Timings
+from peer.sharing.context import SharingContext
 from peer.sharing.listener import LimitedServer
 from peer.swarm.authorization import Authorizer
 from peer.swarm.cluster_clock import ClusterClock
 from peer.sync.reporter import Findings, Reporter, ShareStatus
 from peer.tracker.agent import TrackerAgent
 from peer.tracker.events import TrackerEvents
+from peer.tracker.group_view import GroupView
 from state_machine.schema.names import ANY_KEY
 from trimaran.errors import UnavailableError
 
@@ -151,6 +152,7 @@ class SimulatedPeer:
             # These local checks would otherwise take a quarter of the CPU time of thousands of idle peers.
             timings=Timings(tracker_check_seconds=10.0),
         )
+        agent.views.subscribe(self._view_changed)
         self._discovery = PeerDiscovery(identity.peer_id, self._client, agent, self._run_in_background)
         agent.announcer.own_addresses = [self._address]
         agent.announcer.on_announced = lambda response: self.counts.update(
@@ -174,7 +176,7 @@ class SimulatedPeer:
                 peer_id=account.identity.peer_id,
                 records_owner=ANY_KEY,
             )
-            self._reporter = Reporter(cast(DownloadContext, context))
+            self._reporter = Reporter(cast(SharingContext, context))
             self._run_in_background(self._reporter.keep_reporting([GROUP]))
             self._report()
 
@@ -211,7 +213,7 @@ class SimulatedPeer:
             await retry_until_available(self._agent.announcer.flush)
         await asyncio.sleep(random.uniform(0, self._download_seconds_max))
         async with self._turn:
-            self._files[file.name] = ShareStatus(file.shared_at, file.version, "done")
+            self._files[file.name] = ShareStatus.of(file, "done", "")
             self._report()
             await self.offer([key])
 
@@ -226,22 +228,18 @@ class SimulatedPeer:
         task.add_done_callback(on_done)
         return task
 
-    # --- the `TrackerEvents` interface ------------------------------------------------------------
-
-    def file_published(self, file: t.FileView) -> None:
-        self._download_new_versions([file], self._agent.cache.file_revisions[GROUP])
-
-    def files_listed(self, group: str, listed: t.FilesResponse) -> None:
-        self._download_new_versions(listed.files, listed.revision)
-
-    def _download_new_versions(self, files: list[t.FileView], revision: int) -> None:
-        self._revision = revision
+    def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
+        if not view.is_listed:
+            return
+        self._revision = view.revision
         if self._reporter is not None:
-            for file in files:
-                if file.name not in self._files or self._files[file.name].version != file.version:
-                    self._files[file.name] = ShareStatus(file.shared_at, file.version, "fetching")
-                    self._run_in_background(self._download(file))
+            for head in filter(None, map(view.shares.get, view.shares if share_ids is None else share_ids)):
+                if head.name not in self._files or self._files[head.name].version != head.version:
+                    self._files[head.name] = ShareStatus.of(head, "fetching", "")
+                    self._run_in_background(self._download(head))
         self._report()
+
+    # --- the `TrackerEvents` interface ------------------------------------------------------------
 
     def trackers_reachable(self) -> None:
         if self._reporter is not None:
