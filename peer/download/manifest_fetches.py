@@ -25,7 +25,7 @@ FAILURE_KEPT_SECONDS: Final = (
 _Key = tuple[int, str]  # The group id and the manifest id.
 
 
-class Glances:
+class ManifestFetches:
     """The running manifest fetches. Use only from the event loop."""
 
     def __init__(self, context: DownloadContext) -> None:

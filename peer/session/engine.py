@@ -33,7 +33,7 @@ from peer.bitfield import PieceSet
 from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
 from peer.download.drivers import Drivers
-from peer.download.glances import Glances
+from peer.download.manifest_fetches import ManifestFetches
 from peer.download.peer_discovery import PeerDiscovery
 from peer.download.readings import Readings
 from peer.errors import not_signed_in, sentence
@@ -155,7 +155,7 @@ class Engine:
         self.cleaner = Cleaner(self, self._content_in_use)
         self.drivers = Drivers(self)
         self.downloads = Downloads(self)
-        self.glances = Glances(self)
+        self.manifest_fetches = ManifestFetches(self)
         self.server = PieceServer(
             peer_id=self.peer_id,
             swarms=self.swarms,

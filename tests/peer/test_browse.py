@@ -156,7 +156,7 @@ async def test_the_web_ui_waits_neither_for_a_slow_peer_nor_for_another_share(
 
     monkeypatch.setattr(client, "request", trickle)
     monkeypatch.setattr(browsing, "WAIT_SECONDS_MAX", 0.01)
-    monkeypatch.setattr("peer.download.glances.PATIENCE_SECONDS", 0)
+    monkeypatch.setattr("peer.download.manifest_fetches.PATIENCE_SECONDS", 0)
     monkeypatch.setattr(fetcher, "TURN_SECONDS", 0.02)
     while len(asked) < 2:  # The first round was too short.
         assert await on_page("slow") == "still-fetching"

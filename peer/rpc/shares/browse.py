@@ -186,7 +186,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     if seconds_max is None:
         manifest = await engine.downloads.fetch_manifest(file, engine.timings.give_up_seconds)
     else:
-        manifest = await engine.glances.manifest(file, seconds_max)
+        manifest = await engine.manifest_fetches.manifest(file, seconds_max)
     return Version(file, group_id, manifest, f"{group}/{typed}", path)
 
 

@@ -93,7 +93,7 @@ async def compare(
         name, version = split_version(typed)
         file = await downloads.find_version(group, name, None if is_current else version)
         if seconds_max is not None:
-            return await engine.glances.manifest(file, seconds_max)
+            return await engine.manifest_fetches.manifest(file, seconds_max)
         return await downloads.fetch_manifest(file, engine.timings.give_up_seconds / 6)
 
     name, version = split_version(parse_shared_name(shared)[1])
