@@ -186,7 +186,7 @@ async def test_an_entry_keeps_its_version_until_that_is_removed(devices: Devices
     assert await read(cleo, await stat(cleo)) == new
     assert await settled(cleo) < MIB, "the other chunks are in her copy of the old version"
     await ada.mv("boats/hull.bin", "keel.bin")
-    await until(lambda: ben.internals.engine.agent.cache.file("boats", "keel.bin"))
+    await ben.until_cached("keel.bin")
     assert await read(ben, entry, 0, MIB) == old[:MIB]
     await ben.restart()
     assert await read(ben, entry) == old
@@ -212,15 +212,14 @@ async def test_content_can_be_read_while_any_share_has_it(devices: Devices, tmp_
     for name in ("b", "c"):
         await ada.share(tmp_path / "a", name=name)
     first, second, engine = await stat(ben, "a"), await stat(ben, "c"), ben.internals.engine
+    view = engine.agent.views.get(GroupKey("boats", first.group_id))
     assert first.manifest_id == second.manifest_id
     assert await read(ben, first, 0, 1) == data[:1]
     async with aclosing(read_range(ben.internals.host, second, 0, len(data))) as blocks:
         begin = bytes(await anext(blocks))
         await ada.mv("boats/c", "d")
         await ada.rm("boats/a")
-        await until(
-            lambda: engine.agent.cache.file("boats", "d") and not engine.agent.cache.file("boats", "a")
-        )
+        await until(lambda: view.by_name("d") and not view.by_name("a"))
         assert begin + b"".join([block async for block in blocks]) == data
     await fails("withdrawn", read(ben, first))
 
@@ -228,7 +227,7 @@ async def test_content_can_be_read_while_any_share_has_it(devices: Devices, tmp_
     await ada.restore("boats/d@1")
     await ada.rm("boats/d@1")
     await ada.rm("boats/b")
-    await until(lambda: not engine.agent.cache.file("boats", "b"))
+    await until(lambda: not view.by_name("b"))
     assert await read(ben, second) == data
     assert await settled(ben) == len(data), "the cache has stayed, because version 3 has that content too"
     await ada.rm("boats/d")
@@ -255,7 +254,7 @@ async def test_cached_reads_are_evicted_and_are_reused_by_a_download(
 
     await ada.rm("boats/old")
     await until(lambda: len(list(engine.swarms)) == 2)
-    await engine.source_watch.clean()
+    await engine.cleaner.clean()
     assert saved(engine) == (2, 2)
 
     engine.home.manifest_file(seen.manifest_id).unlink()  # This is the state an hour after the last access.

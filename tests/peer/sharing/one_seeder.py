@@ -20,16 +20,17 @@ from cluster.api.tokens import Claims, VerifyingKey, sign_token
 from peer.bitfield import to_wire
 from peer.chunks import SMALL_BYTES_MAX
 from peer.home.home import Home
-from peer.home.records import Copy, GroupKey
+from peer.home.records import GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.sharing.server import PieceServer
-from peer.storage.hasher import Hasher, manifest_of
+from peer.storage.hasher import Hasher
 from peer.storage.index import Index
 from peer.storage.scanner import ScanOptions, scan
 from peer.storage.store import Store
 from peer.swarm.authorization import Authorizer
 from peer.swarm.messages import NextBody
 from peer.swarm.swarm import Swarm, Swarms
+from peer.sync.merge import apply_changes, manifest_of
 from testkit.peers.piece_requester import WHOLE_PIECE
 
 PIECE = 256 << 10
@@ -120,13 +121,13 @@ async def piece_server(
     (source := tmp_path / "hull").mkdir()
     for number, start in enumerate(range(0, len(data), SMALL_BYTES_MAX)):
         (source / f"{number:04}").write_bytes(data[start : start + SMALL_BYTES_MAX])
-    copy = Copy(id=1, user="ada", group=GroupKey("boats", 0), name="hull", path=str(source))
+    copy = WorkingCopy(id=1, user="ada", group=GroupKey("boats", 0), name="hull", path=str(source))
     with ThreadPoolExecutor(2) as executor, closing(StateDatabase(tmp_path / "state.db")) as database:
         store = Store(Home(tmp_path / "home"), Index(database), {1: copy}, lambda _, path: on_suspect(path))
         found = scan(source, ScanOptions())
         hasher = Hasher(found, found.files, copy.group, store.index)
         await hasher.run(executor, 1)
-        manifest = manifest_of("folder", hasher.rows)
+        manifest = manifest_of("folder", apply_changes({}, {}, hasher.rows)[0])
         store.index.change(copy, hasher.rows, saves_copy=True)
         store.save_manifest(manifest)
         (tmp_path / manifest.id).write_bytes(manifest.encode())

@@ -20,7 +20,7 @@ async def publish_two_versions(ana: Device, ben: Device, tmp_path: Path, role: s
     """Return the first version. Ben's peer has both."""
     folder = tmp_path / "bens"
     if role == "synced folder":
-        await ben.sync.add("boats", folder)
+        await ben.sync.add("boats", folder, mode="receive-only")
     elif role == "replica":
         await ben.replicas.add("boats", folder)
     for content in (SECRET, CLEAN):
