@@ -173,12 +173,12 @@ class Actions:
                     directory = _parse(arguments["path"], str)
                 else:
                     group = _parse(arguments.get("shared"), str)
-                    followed = await conflicts.followed(self._host, group)
-                    directory = followed.folder if followed else f"~/{DOWNLOADS_FOLDER}/{group}"
+                    synced = await conflicts.group_folder(self._host, group)
+                    directory = synced.folder if synced else f"~/{DOWNLOADS_FOLDER}/{group}"
                 return arguments | {"path": str(await check_directory(directory))}
             case "replicas.add" if arguments.get("folder") is not None:
                 return arguments | {"folder": str(await check_directory(_parse(arguments["folder"], str)))}
-            case "client.restore":  # A revert also updates the watched working copies.
+            case "client.restore":  # Two-way folders apply the restored version.
                 group, typed = parse_shared_name(_parse(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
                 copies = (await self._host.engine()).copies
@@ -188,17 +188,22 @@ class Actions:
         return arguments
 
     async def _reject_command_and_mirror(self, arguments: dict[str, Any]) -> None:
-        """Reject a change to a synced folder that has or would get a command or a mode.
+        """Reject a change to a synced folder that has or would get a command, mirror mode or `allow_unsafe`.
 
         The web UI cannot set these options. It may not remove them either, because it could not restore
         them.
         """
-        groups = [
-            folder.group
+        group, _, name = _parse(arguments.get("shared"), str).partition("/")
+        # A share can be addressed by several names after a rename, so one such folder protects all single shares.
+        is_protected = any(
+            (folder.group, bool(folder.name)) == (group, bool(name))
             for folder in await sync.list_folders(self._host)
             if folder.command or folder.mode == "mirror"
-        ]
-        if "command" in arguments or "mode" in arguments or arguments.get("shared") in groups:
+        )
+        sets_option = (
+            "command" in arguments or "allow_unsafe" in arguments or arguments.get("mode") == "mirror"
+        )
+        if sets_option or is_protected:
             raise usage_error(
                 "The web UI cannot manage a synced folder that runs a command or is a mirror. Nothing was changed.",
                 "Use the command line.",

@@ -64,7 +64,7 @@ class Agree(Struct, frozen=True, forbid_unknown_fields=True):
 
 class _Job(Struct, frozen=True):
     only: tuple[str, ...]
-    followed: Path | None  # The synced folder to download into, if any.
+    synced_folder: Path | None  # The synced folder to download into, if any.
     consent: str = ""
 
 
@@ -82,14 +82,14 @@ class Downloads:
     async def stop(self) -> None:
         await cancel_and_wait(*self._tasks.values())
 
-    async def start(self, get: Get, followed: Path | None = None) -> None:
+    async def start(self, get: Get, synced_folder: Path | None = None) -> None:
         """Queue a download, and return without waiting for it. Raises TrimaranError.
 
-        The destination is the synced folder `followed` if given, else an existing working copy, else the
+        The destination is the synced folder `synced_folder` if given, else an existing working copy, else the
         group's default folder. The job asks for confirmation before it replaces a user's file or writes an
         unsafe path.
         """
-        await self._enqueue(*parse_shared_name(get.shared), _Job(get.only, followed))
+        await self._enqueue(*parse_shared_name(get.shared), _Job(get.only, synced_folder))
 
     async def agree(self, reply: Agree) -> None:
         """Queue the job that asked for confirmation again, with the user's consent. Raises TrimaranError."""
@@ -154,14 +154,14 @@ class Downloads:
         # A paused download can last for days, and no event signals its end.
         while await working_copies.selects_other_files(self._host, group, name, job.only):  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
-        to = job.followed or await working_copies.earlier_copy(self._host, group, name)
+        to = job.synced_folder or await working_copies.earlier_copy(self._host, group, name)
         if to is None:
             to = await asyncio.to_thread(group_folder, group)
         await check_share_path((await self._host.engine()).gets.target(group, name, to))
         report = await files.get_with_consent(
             self._host, group, name, to, job.only, job.consent, publish_progress
         )
-        if job.followed:
+        if job.synced_folder:
             await conflicts.look_again(self._host, group, name)
         return report
 

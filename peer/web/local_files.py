@@ -50,7 +50,7 @@ class PathArguments(Struct, frozen=True, forbid_unknown_fields=True):
 class SettleArguments(Struct, frozen=True, forbid_unknown_fields=True):
     group: str
     name: str
-    path: str  # Relative to the synced folder, as in the `followed/GROUP` document.
+    path: str  # Relative to the synced folder, as in the `synced/GROUP` document.
     keep: Literal["mine", "group"]
 
 
@@ -71,8 +71,8 @@ class LocalFiles:
         }
 
     async def _resolve_conflict(self, arguments: SettleArguments) -> None:
-        if (followed := await conflicts.followed(self._host, arguments.group)) is not None:
-            await check_share_path(Path(followed.folder, arguments.path.partition("/")[0]))
+        if (synced := await conflicts.group_folder(self._host, arguments.group)) is not None:
+            await check_share_path(Path(synced.folder, arguments.path.partition("/")[0]))
         await conflicts.settle(self._host, arguments.group, arguments.name, arguments.path, arguments.keep)
 
     async def folder_to_replace_in(self, shared: str) -> Path:
@@ -81,7 +81,7 @@ class LocalFiles:
         Raises NotFoundError if the share is not blocked in that way.
         """
         group, name = parse_shared_name(shared)
-        if (report := await conflicts.followed(self._host, group)) is not None:
+        if (report := await conflicts.group_folder(self._host, group)) is not None:
             found = await conflicts.obstacles(self._host, report)
             if any(obstacle.name == name and obstacle.remedy == "replace" for obstacle in found):
                 return Path(report.folder)

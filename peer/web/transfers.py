@@ -4,7 +4,7 @@
     copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
-    followed/GROUP                    A synced folder's status, with its first `obstacles` (conflicts and
+    synced/GROUP                      A synced folder's status, with its first `obstacles` (conflicts and
                                       blocked files) and their total `obstacle_count`.
 
 `WebUiServer` runs both polling loops while a tab is open.
@@ -28,7 +28,7 @@ from peer.rpc.shares.range_reads import read_bytes_per_second
 from peer.web.documents import DocumentStore
 
 TRANSFERS_SECONDS: Final = 1.0
-FOLLOWED_SECONDS: Final = 2.0
+SYNCED_SECONDS: Final = 2.0
 OBSTACLES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minutes.
@@ -57,13 +57,15 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
-    async for _ in _ticks(FOLLOWED_SECONDS):
+    async for _ in _ticks(SYNCED_SECONDS):
         documents = {}
         for report in await (await host.session()).synced_folders():
+            if report.name:  # A folder with a single share shows up in that share's transfer row.
+                continue
             found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
             extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
-            documents[f"followed/{report.group}"] = msgspec.to_builtins(report) | extra
-        store.replace_all("followed/", documents)
+            documents[f"synced/{report.group}"] = msgspec.to_builtins(report) | extra
+        store.replace_all("synced/", documents)
 
 
 async def _ticks(seconds_min: float) -> AsyncIterator[None]:

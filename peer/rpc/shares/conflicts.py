@@ -34,7 +34,7 @@ class Obstacle(Struct, frozen=True, kw_only=True):
     is_here: bool = False  # True for a conflict, whose path exists in a working copy.
 
 
-async def followed(host: Host, group: str) -> SyncFolder | None:
+async def group_folder(host: Host, group: str) -> SyncFolder | None:
     """Return the status of the folder that syncs a whole group, or None if there is none."""
     reports = await (await host.session()).synced_folders()
     return next((report for report in reports if report.group == group and not report.name), None)
@@ -42,8 +42,6 @@ async def followed(host: Host, group: str) -> SyncFolder | None:
 
 async def obstacles(host: Host, report: SyncFolder) -> list[Obstacle]:
     """Return the conflicts, followed by the shares that were skipped although the user wants them."""
-    if report.name:
-        return []
     may_change = not (report.mode == "mirror" or report.command)
     found = [_conflict_obstacle(report, conflict, may_change=may_change) for conflict in report.conflicts]
     listed = {obstacle.name for obstacle in found}
@@ -76,10 +74,10 @@ def _skipped_obstacle(share: SkippedShare, *, may_change: bool) -> Obstacle:
 
 async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mine", "group"]) -> None:
     """Resolve the conflict copy at `path`, and move the losing file to the trash. Raises `TrimaranError`, `OSError`."""
-    engine, report = await host.engine(), await followed(host, group)
+    engine, report = await host.engine(), await group_folder(host, group)
     choices = await obstacles(host, report) if report is not None else []
     if report is not None and any(
-        (each.name, each.path, each.remedy) == (name, path, "choose") for each in choices
+        (choice.name, choice.path, choice.remedy) == (name, path, "choose") for choice in choices
     ):
         for live in engine.copies.at(str(Path(report.folder, name))):
             folder = str(live.copy.folder)

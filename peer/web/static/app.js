@@ -4,7 +4,7 @@
 // The daemon streams its state as JSON documents with keys such as "file/GROUP/NAME". This module caches
 // them, re-renders on every change, and passes the relevant documents to the views as props.
 //
-// Some kinds of document have short names: "followed" is a synced folder, and "elsewhere" lists the user's
+// Some kinds of document have short names: "synced" is a synced folder, and "elsewhere" lists the user's
 // groups in another cluster. Each cluster has its own daemon and web UI, identified by its `home` directory.
 
 import { html, render, useEffect, useMemo, useRef, useState } from "/preact.js";
@@ -93,7 +93,7 @@ function localOf({ group, name }, row) {
     documents.get(`${kind}/${group}/${name}`),
   );
   const failure = documents
-    .get(`followed/${group}`)
+    .get(`synced/${group}`)
     ?.command_failures.find((failed) => failed.name === name)?.why;
   return { row, copy, start, problem, gets, failure };
 }
@@ -103,7 +103,7 @@ function ConnectedGroup({ group, route, me }) {
   const files = useMemo(() => [...documentsUnder(`file/${group.name}/`).values()], [revisions.file]);
   const rows = useMemo(() => transfersByShare(group.name), [revisions.file, revisions.transfer]);
   return html`<${Group} group=${group} files=${files} rows=${rows} localOf=${(file) => localOf(file, rows.get(file.name))}
-    problems=${documentsUnder(`problem/${group.name}/`)} followed=${documents.get(`followed/${group.name}`)} route=${route} me=${me}/>`;
+    problems=${documentsUnder(`problem/${group.name}/`)} synced=${documents.get(`synced/${group.name}`)} route=${route} me=${me}/>`;
 }
 
 const FullPageMessage = ({ title, children }) => {

@@ -8,7 +8,16 @@
 import { html, useEffect, useRef, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Folder, Shares } from "/browser.js";
-import { Dialog, ErrorNote, Icon, Menu, SafeName, highlightCommands, showPrompt, useAction } from "/components.js";
+import {
+  Dialog,
+  ErrorNote,
+  Icon,
+  Menu,
+  SafeName,
+  highlightCommands,
+  showPrompt,
+  useAction,
+} from "/components.js";
 import { Details } from "/details.js";
 import { formatList, pluralize, shellQuote } from "/format.js";
 import { runSingleJob } from "/jobs.js";
@@ -27,10 +36,10 @@ const SKIPPED_SHOWN = 100;
 
 /**
  * `files` lists the group's shares. `rows` (transfers) and `problems` are Maps by share name.
- * `localOf(file)` returns a share's local state, and `followed` is the document of the group's synced
+ * `localOf(file)` returns a share's local state, and `synced` is the document of the group's synced
  * folder, if it has one.
  */
-export function Group({ group, files, rows, problems, localOf, followed, route, me }) {
+export function Group({ group, files, rows, problems, localOf, synced, route, me }) {
   const [chosenMode, setSyncMode] = useState("two-way");
   const syncMode = canWrite(group) ? chosenMode : "receive-only";
   const [tab = "files", ...path] = route.parts.slice(2);
@@ -98,8 +107,8 @@ export function Group({ group, files, rows, problems, localOf, followed, route, 
     <${RedundancyLine} group=${group}/>
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
-      <${SyncButton} followed=${followed} onClick=${() => setDialog("sync")}/></div>
-    <${Conflicts} group=${group} followed=${followed}/>
+      <${SyncButton} synced=${synced} onClick=${() => setDialog("sync")}/></div>
+    <${Conflicts} group=${group} synced=${synced}/>
     <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
     ${tabContent()}
     ${
@@ -121,7 +130,7 @@ export function Group({ group, files, rows, problems, localOf, followed, route, 
     }
     ${
       dialog === "sync" &&
-      html`<${SyncDialog} group=${group.name} followed=${followed} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
+      html`<${SyncDialog} group=${group.name} synced=${synced} mode=${syncMode} onMode=${canWrite(group) && setSyncMode}
       onChoose=${() => setDialog("sync-folder")}
       onClose=${close}/>`
     }
@@ -208,11 +217,11 @@ function Notes({ group, rows, problems }) {
     }`;
 }
 
-function SyncButton({ followed, onClick }) {
-  const skippedCount = followed?.skipped.filter((entry) => !entry.is_intentional).length;
-  const warning = followed?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
-  const isUpToDate = followed?.sync_state === "up-to-date";
-  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${followed ? "Syncing" : "Sync"}
+function SyncButton({ synced, onClick }) {
+  const skippedCount = synced?.skipped.filter((entry) => !entry.is_intentional).length;
+  const warning = synced?.reason ? "stalled" : skippedCount > 0 && `${skippedCount} skipped`;
+  const isUpToDate = synced?.sync_state === "up-to-date";
+  return html`<button class="plain" onClick=${onClick}><${Icon} name=${isUpToDate ? "done" : "down"}/>${synced ? "Syncing" : "Sync"}
     ${
       warning &&
       html`<span class="state waiting wide-only">· ${warning}</span>
@@ -230,7 +239,9 @@ async function syncTo(group, chosen, mode) {
   if (mode === "two-way" && !(await showPrompt(prompt))) {
     return;
   }
-  await runSingleJob("Syncing to", chosen, () => callAction("sync.add", { shared: group, path: chosen.path, mode }));
+  await runSingleJob("Syncing to", chosen, () =>
+    callAction("sync.add", { shared: group, path: chosen.path, mode }),
+  );
 }
 
 const SYNC_EFFECTS = {
@@ -243,38 +254,38 @@ const SYNC_EFFECTS = {
  * The dialog that starts or stops syncing the group, and lists the skipped files. `mode` is the mode for a new
  * synced folder. `onMode` changes it, and is falsy if the user may not publish.
  */
-function SyncDialog({ group, followed, mode, onMode, onChoose, onClose }) {
+function SyncDialog({ group, synced, mode, onMode, onChoose, onClose }) {
   const [busy, error, run] = useAction();
-  const skippedFiles = followed?.skipped ?? [];
+  const skippedFiles = synced?.skipped ?? [];
   const send = (action, options) => async () =>
     (await run(() => callAction(action, { shared: group, ...options }))) && onClose();
-  const needsCommandLine = followed && (followed.command || followed.mode === "mirror");
+  const needsCommandLine = synced && (synced.command || synced.mode === "mirror");
   const controls = () => {
     if (needsCommandLine) {
-      return html`<p class="quiet">This folder ${followed.command ? "runs a command" : "is a mirror"}.
+      return html`<p class="quiet">This folder ${synced.command ? "runs a command" : "is a mirror"}.
         ${" "}To stop syncing it, run: <code>trimaran sync remove ${shellQuote(group)}</code></p>`;
     }
-    if (followed) {
+    if (synced) {
       return html`<div class="buttons">
         <button disabled=${busy} onClick=${send("sync.remove")}>Stop syncing</button></div>`;
     }
     return html`<div class="buttons"><button onClick=${onChoose}>Another folder…</button>
       <button class="main" disabled=${busy} onClick=${send("sync.add", { mode })}>Start syncing</button></div>`;
   };
-  return html`<${Dialog} title=${followed ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
+  return html`<${Dialog} title=${synced ? `Syncing ${group}` : `Sync ${group}`} onClose=${onClose}>
     <p>${
-      followed
-        ? html`New files and versions are downloaded automatically to <code>${followed.folder}</code>`
+      synced
+        ? html`New files and versions are downloaded automatically to <code>${synced.folder}</code>`
         : html`Current and future files are downloaded automatically to <code>Trimaran/${group}</code> in your home folder`
-    }. ${SYNC_EFFECTS[followed?.mode ?? mode]}</p>
+    }. ${SYNC_EFFECTS[synced?.mode ?? mode]}</p>
     ${
-      !followed &&
+      !synced &&
       onMode &&
       html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
       onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
     }
-    ${followed?.unpublished.length > 0 && html`<p class="quiet">Not published: ${formatList(followed.unpublished)}</p>`}
-    ${followed?.reason && html`<p class="note waiting">Sync is stalled: ${followed.reason}.</p>`}
+    ${synced?.unpublished.length > 0 && html`<p class="quiet">Not published: ${formatList(synced.unpublished)}</p>`}
+    ${synced?.reason && html`<p class="note waiting">Sync is stalled: ${synced.reason}.</p>`}
     ${
       skippedFiles.length > 0 &&
       html`<h3>${pluralize(skippedFiles.length, "file")} skipped</h3><ul class="held" tabindex="0" aria-label="Skipped files">

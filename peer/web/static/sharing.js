@@ -118,6 +118,15 @@ export async function sharePath(target, { path, name, watch }) {
         if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
           throw cannotReplaceError(target, name);
         }
+        if (failure.code === "mass-deletion") {
+          const prompt = {
+            title: `Share ${name} anyway?`,
+            text: failure.message,
+            yes: "Share",
+            danger: true,
+          };
+          return (await showPrompt(prompt)) && share({ ...options, allow_mass_deletion: true });
+        }
         if (failure.code !== "secrets") {
           throw failure;
         }

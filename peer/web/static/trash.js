@@ -156,14 +156,14 @@ function RemovedShares({ group }) {
     ${shown.length < files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${files.length}</button></div>`}</section>`;
 }
 
-/** The conflicts and blocked files of a synced folder, from its document `followed`. */
-export function Conflicts({ group, followed }) {
+/** The conflicts and blocked files of a synced folder, from its document `synced`. */
+export function Conflicts({ group, synced }) {
   const [isAll, setAll] = useState(false);
-  const count = followed?.obstacle_count;
+  const count = synced?.obstacle_count;
   if (!count) {
     return null;
   }
-  const shown = followed.obstacles.slice(0, isAll ? count : CONFLICTS_SHOWN);
+  const shown = synced.obstacles.slice(0, isAll ? count : CONFLICTS_SHOWN);
   return html`<section class="conflicts" aria-label="Conflicts">
     <div class="row"><h2 class="grow">${pluralize(count, "file")} on this device ${count === 1 ? "is" : "are"} out of sync</h2>
       ${

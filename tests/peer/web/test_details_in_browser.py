@@ -174,7 +174,7 @@ async def test_restore_versions_and_resolve_conflicts(
         await devices.add("ana"),
         await devices.add("ben"),
         tmp_path / "own",
-        tmp_path / "followed",
+        tmp_path / "synced",
     )
     (own / "plans").mkdir(parents=True)
     synced.mkdir()
@@ -197,7 +197,7 @@ async def test_restore_versions_and_resolve_conflicts(
     await publish("plans", {"plans/a.txt": "a1", "plans/b.txt": "b1"})
     await publish("route.txt", {"route.txt": "the group's route"})
     (synced / "route.txt").write_text("my route")
-    await ben.sync.add("boats", synced)
+    await ben.sync.add("boats", synced, mode="receive-only")
     await until(
         lambda: has("notes.txt", "the good text") and has("plans/a.txt", "a1") and has("plans/b.txt", "b1"),
         60,
@@ -260,9 +260,8 @@ async def test_restore_versions_and_resolve_conflicts(
     await shown.get_by_text("a2", exact=True).wait_for()
     await close(page)
 
-    await page.get_by_role("button", name="Keep mine: plans/a.txt").wait_for()
-    await page.get_by_role("button", name="Keep mine: plans/a.txt").click()
-    await page.get_by_role("button", name="Use the group's: plans/b.txt").click()
+    await page.get_by_role("button", name="Keep this copy: plans/a.conflict-").click()
+    await page.get_by_role("button", name="Keep the original: plans/b.conflict-").click()
     await page.get_by_role("button", name="Use the group's: route.txt").click()
     await page.get_by_text("Yours: 'route.txt'").wait_for()
     await page.get_by_role("button", name="Accept this version").click()
@@ -280,9 +279,9 @@ async def test_restore_versions_and_resolve_conflicts(
     assert {"a2", "my b", "my route"} <= {file.read_text("latin-1") for file in (synced / TRASH).iterdir()}
 
     await page.get_by_role("link", name="Trash").click()
-    await page.get_by_role("button", name="Restore plans/b.txt").wait_for()
+    await page.get_by_role("button", name="Restore plans/b.conflict-").wait_for()
     await assert_accessible(page)
-    await page.get_by_role("button", name="Restore plans/b.txt").click()
+    await page.get_by_role("button", name="Restore plans/b.conflict-").click()
     await page.get_by_role("button", name="Restore into a new folder").click()
     assert Path(await page.get_by_role("textbox", name="Path").input_value()).read_text() == "my b"
     assert has("plans/b.txt", "b2")

@@ -222,12 +222,15 @@ async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
     assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
     elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
     assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"command": "id"}))[0] == 400
-    protected: list[dict[str, Any]] = [{"command": "true"}, {"mode": "mirror"}]
+    assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"allow_unsafe": ["*"]}))[0] == 400
+    await ana.sync.add("boats/note", tmp_path / "deployed", mode="mirror")
+    assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats/note"}))[0] == 400
+    protected: list[dict[str, Any]] = [{"command": "true", "mode": "receive-only"}, {"mode": "mirror"}]
     for options in protected:
-        await ana.sync.add("boats", tmp_path / "followed", **options)
+        await ana.sync.add("boats", tmp_path / "synced", **options)
         assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere))[0] == 400
         assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 400
-    await ana.sync.add("boats", tmp_path / "followed")
+    await ana.sync.add("boats", tmp_path / "synced")
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats"}))[0] == 200
 
 
@@ -334,7 +337,7 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     if action == "ui.get_instead":
         await ana.sync.add("boats", own.parent)
         await page.document(
-            "followed/boats",
+            "synced/boats",
             lambda folder: [obstacle.get("remedy") for obstacle in folder["obstacles"]] == ["replace"],
         )
     assert await run_download(1, action) == mine

@@ -201,7 +201,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await button(anas, "Enable public links").click()
     await confirm(anas, "Enable")
     await bens.get_by_text("Members can create public links").wait_for()
-    await ben.sync.add("boats", tmp_path / "followed")
+    await ben.sync.add("boats", tmp_path / "synced", mode="receive-only")
     await button(anas, "Let all members replace files").click()
     await confirm(anas, "Allow")
     await bens.get_by_text("Every member may replace every file").wait_for()

@@ -16,12 +16,13 @@ import pytest
 from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.rpc.admin.groups import list_groups
+from peer.sharing.publish import publish_manifest
 from peer.storage.trash import TRASH
 from peer.web import browsing
 from testkit.browser import WANTS_SCREENSHOTS, Browser, assert_accessible, take_screenshot
 from testkit.peers.devices import Device, Devices, fails
 from testkit.trackers.in_memory import stop_node
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.errors import UnavailableError
 from trimaran.reports import Limits
 
@@ -383,8 +384,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     engine = ana.internals.engine
     key = GroupKey("boats", engine.agent.credentials.require_group_id("boats"))
     manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(100_000)))
-    copy = engine.catalog.copy_at(key, "many", tmp_path / "many")
-    await engine.publisher.publish(copy, manifest, replaces=None)
+    await publish_manifest(engine, key, "many", manifest, parent_id=0)
     engine.store.fetched.append((key, manifest.id))  # The manifest is local, but no peer has the files.
     page = await browser.open(await ana.ui())
     await page.evaluate(RECORD_LONGEST_TASK)
@@ -468,7 +468,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
         await button(page.get_by_role("dialog"), name).click()
     await page.get_by_text("N2 is shared.").wait_for()
 
-    await ben.share(work, "boats", replace=True, watch=True)
+    await ben.sync.add("boats/N2", work, mode="send-only")
     await ana.share(make_file(tmp_path, "N2/f", 3).parent, "boats", replace=True)
     await page.get_by_text("Publishing paused").wait_for()
     await button(page, "Update N2").click()
@@ -533,6 +533,7 @@ async def test_start_and_stop_syncing_a_group(
     (folder / "notes.txt").write_text("mine")
     page = await browser.open(await ben.ui())
     await button(page, "Sync").click()
+    await page.get_by_label("Publish my changes").uncheck()
     await button(page, "Another folder…").click()
     for name in ("Trimaran", "boats", "Sync to boats"):
         await button(page.get_by_role("dialog"), name).click()
@@ -545,12 +546,42 @@ async def test_start_and_stop_syncing_a_group(
     await page.get_by_role("button", name="Stop syncing").click()
     await button(page, "Sync").wait_for()
     assert (folder / "notes.txt").read_text() == "mine"
-    await ben.sync.add("boats", folder, command="exit 3")
+    await ben.sync.add("boats", folder, mode="receive-only", command="exit 3")
     for _ in ("the group", "the transfers"):
         await page.get_by_text("Downloaded, but the command failed with exit code 3").wait_for()
         assert await page.locator(".name bdi").evaluate_all(FIND_TRUNCATED_NAMES) == []
         await page.set_viewport_size({"width": 800, "height": 800})
         await page.get_by_role("link", name="Transfers").click()
+
+
+async def test_two_way_sync_and_watched_folders(
+    devices: Devices, browser: Browser, home_folder: Path
+) -> None:
+    ana = await devices.add("ana")
+    make_file(home_folder, "work/plan.txt", 10)
+    make_file(home_folder, "site/index.html", 10)
+
+    async def editors_and_sizes() -> dict[str, tuple[str, int]]:
+        return {file.name: (file.editors, file.size_bytes) for file in await ana.ls("boats")}
+
+    page = await browser.open(await ana.ui())
+    await button(page, "Sync").click()
+    await button(page, "Another folder…").click()
+    for name in ("work", "Sync to work", "Sync both ways"):
+        await button(page.get_by_role("dialog"), name).click()
+    await wait_until_local(page, "plan.txt")
+    assert await editors_and_sizes() == {"plan.txt": ("all", 10)}
+    await choose(page, "plan.txt", "Stop letting all members edit")
+
+    await button(page, "Share").click()
+    await page.get_by_role("menuitem", name="A folder").click()
+    await button(page.get_by_role("dialog"), "site").click()
+    await page.get_by_label("Watch the folder").check()
+    await button(page.get_by_role("dialog"), "Share site").click()
+    await page.get_by_text("site is shared.").wait_for()
+    make_file(home_folder, "site/index.html", 20)
+    expected = {"plan.txt": ("owner", 10), "site": ("owner", 20)}
+    await eventually(editors_and_sizes, lambda found: found == expected)
 
 
 async def test_set_bandwidth_limits(devices: Devices, browser: Browser) -> None:

@@ -110,13 +110,14 @@ async def test_a_shared_file_is_updated_only_in_a_safe_location(
     assert source.read_text() == ("payload" if is_allowed else "harmless")
 
 
-async def test_a_revert_does_not_write_to_a_watched_file_in_an_unsafe_location(
+async def test_a_revert_does_not_write_to_a_synced_file_in_an_unsafe_location(
     ana: Device, web_ui: WebUiClient, home_folder: Path
 ) -> None:
     source = home_folder / ".bashrc"
     for text in ("first", "second"):
         source.write_text(text)
-        await ana.share(source, "boats", name="file", replace=True, watch=True)
+        await ana.share(source, "boats", name="file", replace=True)
+    await ana.sync.add("boats/file", source, mode="two-way")
     assert await error_code(web_ui, "client.restore", shared="boats/file@1") == REJECTED
 
 
