@@ -12,8 +12,6 @@ from collections.abc import Iterator, Mapping
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from peer.sync.changes import Change, LocalState, Observation
-
 from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PendingPublish, Selection, WorkingCopy
 from peer.manifest import Manifest
@@ -34,6 +32,7 @@ from peer.storage.plan import (
 )
 from peer.sync import merge, planner
 from peer.sync import situation as s
+from peer.sync.changes import Change, LocalState, Observation
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncMode, SyncState
 

@@ -163,7 +163,7 @@ def _unrecorded_listing(situation: Situation) -> Record | None:
     copy, head, era = situation.copy, situation.head, situation.view.era
     if head is not None:
         base = copy.base
-        is_renumbered = base is not None and _has_version(copy, head) and base.version != head.version
+        is_renumbered = base is not None and has_version(copy, head) and base.version != head.version
         if is_renumbered or (copy.name, copy.era, copy.is_removed) != (head.name, era, False):
             return Record(head.name, era, is_removed=False)
     elif copy.share_id and not copy.is_removed and copy.era == era:

@@ -32,13 +32,22 @@ LASTING_REPORTS: Final = (
 _PRECEDENCE: Final[tuple[t.SYNC_STATUS, ...]] = ("failed", "fetching", "done", "unwanted")
 
 
-class _Wait(Struct):
+class LastingReason(Struct):
     """Why a version has not arrived. Each report is a write to the trackers' log, so only lasting reasons are sent."""
 
     needed_seconds: float  # It doubles with each reason that is reported.
     reason: str = ""
     since: float = 0.0
     reported: str = ""
+
+    def observe(self, reason: str, now: float) -> str:
+        """Take the current reason, or "" if the version is arriving. Return the reason to report."""
+        if reason != self.reason:
+            self.reason, self.since = reason, now
+        if reason != self.reported and (not reason or now - self.since >= self.needed_seconds):
+            self.reported = reason
+            self.needed_seconds *= 2 if reason else 1
+        return self.reported
 
 
 class Rollout:
@@ -48,7 +57,7 @@ class Rollout:
         self._context = context
         self._reconciler = reconciler
         self.reporter = Reporter(context)
-        self._waits: dict[str, dict[int, _Wait]] = {}  # By group name and version id.
+        self._waits: dict[str, dict[int, LastingReason]] = {}  # By group name and version id.
         self._dirty: set[str] = set()
         self._has_dirty = asyncio.Event()
         reconciler.on_reconciled = self.touch
@@ -147,16 +156,16 @@ class Rollout:
             return "done", ""
         return "fetching", why
 
-    def _lasting_reason(self, group: str, head: t.FileView, reason: str, earlier: dict[int, _Wait]) -> str:
-        now, wait = time.monotonic(), earlier.get(head.version_id)
-        wait = wait or _Wait(LASTING_REPORTS * self._context.timings.status_report_seconds)
+    def _lasting_reason(
+        self, group: str, head: t.FileView, reason: str, earlier: dict[int, LastingReason]
+    ) -> str:
+        wait = earlier.get(head.version_id) or LastingReason(
+            LASTING_REPORTS * self._context.timings.status_report_seconds
+        )
         self._waits.setdefault(group, {})[head.version_id] = wait
-        if (reason and reason != wait.reason) or (not reason and self._is_moving(head)):
-            wait.reason, wait.since = reason, now
-        if wait.reason != wait.reported and (not wait.reason or now - wait.since >= wait.needed_seconds):
-            wait.reported = wait.reason
-            wait.needed_seconds *= 2 if wait.reason else 1
-        return wait.reported
+        if not reason and not self._is_moving(head):
+            reason = wait.reason
+        return wait.observe(reason, time.monotonic())
 
     def _is_moving(self, head: t.FileView) -> bool:
         """Whether a version is arriving, as opposed to being between two attempts."""

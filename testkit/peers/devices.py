@@ -338,6 +338,10 @@ class Device(_AsyncView[Client]):
         """Wait until the list of transfers satisfies a condition, and return it."""
         return await eventually(self.transfers.list, condition)
 
+    async def send_only(self, path: Path, name: str = "", **options: Any) -> SyncFolder:
+        """Publish a path to `GROUP`, by default under its own name, and keep publishing its changes."""
+        return await self.sync.add(f"{GROUP}/{name or path.name}", path, mode="send-only", **options)
+
     async def until_sync(self, condition: Callable[[SyncFolder], object]) -> SyncFolder:
         """Wait until the status of the only synced group satisfies a condition, and return it."""
 

@@ -31,10 +31,13 @@ from peer.storage.atomic import remove_tree
 from peer.storage.index import Listing, Reason, Signature, Status, TrashRow
 from peer.storage.staging import Staging
 from peer.storage.trash import location, make_trash, stored_path
+from peer.sync.gets import GetOptions
+from peer.sync.situation import Presence
 from state_machine import commands as c
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnfinishedError, usage_error
+from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.values import parse_path_in_group, split_version
 
@@ -61,7 +64,9 @@ async def restore(
     await announce_all_versions(host, group, name)
     if path:
         with translated_errors():
-            return await _restore_path(host, group, name, number, path, message)
+            return await _update_send_only_folders(
+                host, await _restore_path(host, group, name, number, path, message)
+            )
     history = (await host.read(t.ListVersions(group, name))).versions
     version = next((listed for listed in history[:-1] if listed.version == number), None)
     if version is not None and version.leechers and not version.seeders:
@@ -70,7 +75,34 @@ async def restore(
         with suppress(UnfinishedError), translated_errors():
             await _collect(engine, version)
             await engine.offers.flush()
-    return (await host.write(c.RevertFile(group, name, number, message=message))).file
+    response = await host.write(c.RevertFile(group, name, number, message=message))
+    return await _update_send_only_folders(host, response.file)
+
+
+async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredFile:
+    """Apply a restore to this device's send-only folders, which would otherwise stop publishing.
+
+    A folder with unpublished changes is left as it is, with a warning.
+    """
+    engine, warnings = host.running_engine, []
+    for live in engine.copies.named(head.group, head.name) if engine else ():
+        copy, folder = live.copy, engine and engine.copies.folder_of(live.copy)
+        if engine is None or folder is None or folder.receives or copy.share_id != head.file_id:
+            continue
+        await engine.scanner.scan(live)
+        changes = sorted(repr(path.partition("/")[2] or path) for path in live.local.observation.changes)
+        if not changes and live.local.disk.presence is Presence.PRESENT:
+            with suppress(TrimaranError, TimeoutError):
+                async with asyncio.timeout(engine.timings.restore_wait_seconds):
+                    options = GetOptions(replace=True, consent="")
+                    await engine.gets.get(head.group, head.name, copy.output, options, lambda _: None)
+                continue
+        why = f", because it has unpublished changes ({format_names(changes)})" if changes else ""
+        update = command_line("get", f"{head.group}/{head.name}", output=copy.output, replace=True)
+        warnings.append(
+            f"{copy.path} was not updated{why}. It is not published again until you run: {update}"
+        )
+    return replace(msgspec.convert(head, r.RestoredFile, from_attributes=True), warnings=warnings)
 
 
 async def _restore_deleted(

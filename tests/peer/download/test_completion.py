@@ -17,7 +17,6 @@ from peer.storage.index import Index
 from peer.storage.trash import TRASH
 from testkit.files import corrupt, names, read
 from testkit.peers.devices import Device, Devices, fails
-from testkit.waiting import until
 from trimaran.errors import Exit, TrimaranError
 from trimaran.reports import Progress, State
 
@@ -37,10 +36,10 @@ async def test_a_folder_is_served_while_its_files_are_moved_into_place(
     engine, reads = ben.internals.engine, []
 
     def read_and_rename(source: At, target: At) -> None:
-        (download,) = engine.downloads.unfinished.values()
+        (download,) = engine.downloads.active
         assert download.manifest is not None
         for entry in download.manifest.files:
-            got = engine.store.read_range(download.copy.group, entry, 0, entry.size_bytes)
+            got = engine.store.read_range(download.group, entry, 0, entry.size_bytes)
             reads.append(got is not None and bytes(got) == versions[1][entry.path])
         rename_new(source, target)
 
@@ -153,7 +152,7 @@ async def test_local_changes_are_preserved(devices: Devices, tmp_path: Path, tou
 async def test_a_download_may_start_while_the_previous_one_is_cleaned_up(
     devices: Devices, tmp_path: Path
 ) -> None:
-    """A rejected download withdraws its offer in the background. The next download needs that offer to find peers."""
+    """A rejected download updates the offers in the background, which must not disturb the next download."""
     source, there = tmp_path / "source/hull", tmp_path / "there"
     source.parent.mkdir()
     source.write_bytes(os.urandom(1000))
@@ -162,19 +161,9 @@ async def test_a_download_may_start_while_the_previous_one_is_cleaned_up(
     await ben.get("boats/hull", there)
     source.write_bytes(os.urandom(1000))
     shared = await ada.share(source, replace=True)
-    catalog = ben.internals.engine.catalog
-    (copy,) = catalog.find("boats", "hull")
-    manifest = ada.internals.engine.store.manifest(shared.manifest_id)
-    assert manifest is not None
-    await catalog.offer(copy.group, "hull", manifest, "")  # This is the state after a rejected download.
-    offer = catalog.offers(copy.group, "hull")[-1]
-    async with catalog.lock(offer.key):
-        clearing = asyncio.create_task(catalog.refresh(copy.group, "hull"))
-        getting = asyncio.create_task(ben.get("boats/hull", there, replace=True))
-        await until(lambda: copy.update is not None)
-    await clearing
-    assert catalog.offers(copy.group, "hull")[-1] is offer
-    await getting
+    await fails("target-exists", ben.get("boats/hull", there))
+    await ben.get("boats/hull", there, replace=True)
+    assert await devices.request_manifest(ben, shared.manifest_id)
     assert (there / "hull").read_bytes() == source.read_bytes()
 
 

@@ -115,11 +115,11 @@ async def test_a_get_continues_while_an_interrupted_get_is_still_stopping(
     second = asyncio.create_task(
         ben.get(f"boats/{source.name}", source.parent / "there", down_bytes_per_second=1 << 20)
     )
-    await until(lambda: any(download.waiting_commands for download in engine.downloads.unfinished.values()))
+    await until(lambda: any(len(live.listeners) == 2 for live in engine.copies))
     gate.open()
     await asyncio.wait({first})
     # The download would therefore also resume after a kill.
-    await until(lambda: (saved := engine.database.copies()[0].update) and saved.state is State.DOWNLOADING)
+    await until(lambda: (saved := engine.database.copies()[0]).request and not saved.is_paused)
     await second
     assert (source.parent / "there/hull.bin").read_bytes() == source.read_bytes()
 

@@ -54,9 +54,6 @@ async def test_only_corrupt_pieces_of_a_complete_file_are_fetched_again(
     with pytest.raises(TrimaranError) as rejected:
         await ben.get("boats/boat", there)
     assert "--replace" in rejected.value.hint
-    ben.internals.engine.catalog.show_group(
-        "boats", tries_again=True
-    )  # This simulates a user who has rejoined the group.
     assert [row.state for row in await ben.transfers.list()] == [State.CHANGED]
     assert (await ben.get("boats/boat", there, replace=True)).received_bytes <= 256 << 10
     assert (there / "boat").read_bytes() == source.read_bytes()

@@ -88,12 +88,16 @@ async def test_a_slow_file_that_is_renamed_leaves_its_name_to_another(crew: Crew
     await kept_as(crew, report)
 
 
-async def test_a_share_of_the_replica_s_own_device_is_replicated_after_an_immediate_rename(crew: Crew) -> None:
+async def test_a_share_of_the_replica_s_own_device_is_replicated_after_an_immediate_rename(
+    crew: Crew,
+) -> None:
     await crew["ben"].restart(timings=fast(rescan_seconds=3600))  # No periodic round may hide a lost event.
     await crew.add_replica("ben")
     for number in range(5):
         await crew.share(write(crew.directory / f"draft{number}", notes=b"%d" % number), "ben", wait=False)
-        await asyncio.sleep(0.04 * number)  # This varies the step of the replication that the rename interrupts.
+        await asyncio.sleep(
+            0.04 * number
+        )  # This varies the step of the replication that the rename interrupts.
         await crew["ben"].mv(f"boats/draft{number}", f"final{number}")
         await crew.until_replicated(f"final{number}", 1)
 

@@ -12,10 +12,10 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from peer.sharing.inspection import Inspection, inspect
 
 from peer.home.home import Home
 from peer.home.identity import Identity, SignIn, load_sign_in
+from peer.sync.changes import Comparison, Observation
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices, fails, fast, running_devices
 from testkit.waiting import eventually, until
@@ -141,12 +141,14 @@ async def test_a_slow_scan_is_followed_by_a_longer_pause(
 ) -> None:
     sleep = Mock(wraps=asyncio.sleep)
 
-    def slowly(*given: Any) -> Inspection:
-        time.sleep(0.1)  # This simulates a disk that wakes from standby.
-        return inspect(*given)
+    compare = Comparison.run
 
-    monkeypatch.setattr("peer.sharing.source_watch.inspect", slowly)
-    monkeypatch.setattr("peer.sharing.source_watch.asyncio", Mock(wraps=asyncio, sleep=sleep))
+    def slowly(comparison: Comparison) -> Observation:
+        time.sleep(0.1)  # This simulates a disk that wakes from standby.
+        return compare(comparison)
+
+    monkeypatch.setattr(Comparison, "run", slowly)
+    monkeypatch.setattr("peer.sync.scanner.asyncio", Mock(wraps=asyncio, sleep=sleep))
     ada = await devices.add("ada", timings=fast(rescan_seconds=0.02))
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
@@ -193,7 +195,7 @@ async def test_the_lock_of_a_started_download_is_freed(devices: Devices, tmp_pat
     await ada.share(tmp_path / "hull.bin", "boats")
     await ben.get("boats/hull.bin", tmp_path / "got")
     gc.collect()
-    assert not ben.internals.engine.catalog._locks
+    assert not ben.internals.engine._locks
 
 
 async def test_seeders_close_unneeded_connections_to_each_other(

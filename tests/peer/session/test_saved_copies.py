@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.home.records import Mode, Update
+from peer.home.records import GetRequest
 from testkit.files import random_file
 from testkit.peers.devices import Device, Devices
 from testkit.trackers.in_memory import reachable, unreachable
@@ -81,9 +81,9 @@ async def test_the_file_of_another_share_stays(devices: Devices, folder: Path) -
 async def test_the_target_of_a_download_is_not_overwritten(devices: Devices, folder: Path) -> None:
     ada = await devices.add("ada")
     await dump(ada, "old")
-    (copy,) = ada.internals.engine.catalog.find("boats", "db.sql")
-    assert copy.version is not None
-    copy.update = Update(version=copy.version, mode=Mode.ADD)
+    (live,) = ada.internals.engine.copies
+    assert live.copy.base is not None
+    live.copy.request, live.copy.is_paused = GetRequest(version=live.copy.base), True
     await asyncio.to_thread((folder / "db.sql").unlink)
     assert (await dump(ada, "new")).version == 2
     assert texts(folder) == {"db (2).sql": "new"}

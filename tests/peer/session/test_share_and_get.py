@@ -9,13 +9,12 @@ import resource
 import sys
 import threading
 from pathlib import Path
-from typing import Any
 
 import pytest
 from aiohttp import web
-from peer.sharing.inspection import inspect
 
 from peer.sharing.listener import DESCRIPTORS
+from peer.sync.changes import Comparison
 from testkit.files import random_file
 from testkit.peers.devices import Devices, fails, fast
 from testkit.waiting import eventually, until
@@ -289,12 +288,14 @@ async def test_a_file_that_is_unshared_during_verify_is_not_seeded_again(
     await ada.share(random_file(tmp_path / "hull.bin", 1000), "boats")
     reached, go = threading.Event(), threading.Event()
 
-    def held_up(*given: Any) -> object:
+    compare = Comparison.run
+
+    def held_up(comparison: Comparison) -> object:
         reached.set()
         go.wait(10)
-        return inspect(*given)
+        return compare(comparison)
 
-    monkeypatch.setattr("peer.sharing.catalog.inspect", held_up)
+    monkeypatch.setattr(Comparison, "run", held_up)
     verifying = asyncio.create_task(ada.verify("boats/hull.bin"))
     await until(reached.is_set)
     unsharing = asyncio.create_task(ada.unshare("boats/hull.bin", force=True))

@@ -42,7 +42,7 @@ async def test_the_watcher_does_not_publish_a_new_secret(devices: Devices, tmp_p
     model = write_content(
         tmp_path / "model", {".env": b"harmless", "sub/a": b"a", "server.pem": b"public", "id_rsa": ".env"}
     )
-    await ana.share(model, "boats", watch=True, allow_secrets=("/.env",))
+    await ana.send_only(model, allow_secrets=("/.env",))
     write_content(tmp_path, {"key": PRIVATE_KEY})
     (tmp_path / "key").replace(model / name)
 

@@ -28,9 +28,7 @@ async def publish(device: Device, path: Path, name: str | None = None, **options
 async def test_all_options_are_kept(devices: Devices, course: Path, tmp_path: Path, between: str) -> None:
     await devices.register("ben")
     ana, name = await devices.add("ana"), "course" if "member" in between else "maths"
-    await publish(
-        ana, course, name, exclude=("solutions",), allow_secrets=("/.env",), watch=True, dereference=True
-    )
+    await ana.send_only(course, name, exclude=("solutions",), allow_secrets=("/.env",), dereference=True)
     if between == "restart":
         await ana.stop()
         await ana.start()
@@ -49,8 +47,8 @@ async def test_all_options_are_kept(devices: Devices, course: Path, tmp_path: Pa
 
 async def test_options_change_only_when_the_user_overrides_them(devices: Devices, course: Path) -> None:
     ana = await devices.add("ana")
-    await publish(ana, course, exclude=("solutions",), watch=True)
-    assert (await publish(ana, course, exclude=("*.tmp",), watch=False)).files == 1
+    await publish(ana, course, exclude=("solutions",))
+    assert (await publish(ana, course, exclude=("*.tmp",))).files == 1
     assert (await publish(ana, course)).kept == ("--exclude=solutions", "--exclude=*.tmp")
     assert (await publish(ana, course, exclude=("!solutions",))).files == 2
 

@@ -65,7 +65,7 @@ async def test_a_stale_copy_replaces_the_share_only_by_force(
 
 
 async def test_a_watch_does_not_publish_a_partial_version(ana: Device, ben: Device, tmp_path: Path) -> None:
-    await ana.share(plan := write(tmp_path / "anas/plan", one="1"), watch=True)
+    await ana.send_only(plan := write(tmp_path / "anas/plan", one="1"))
     await ben.get("boats/plan", tmp_path)
     await ben.share(write(tmp_path / "plan", two="2", three="3"), replace=True)
     await ana.get("boats/plan", plan.parent, include=["two"])
@@ -75,7 +75,7 @@ async def test_a_watch_does_not_publish_a_partial_version(ana: Device, ben: Devi
 
 
 async def test_a_watch_does_not_undo_a_revert(ana: Device, ben: Device, tmp_path: Path) -> None:
-    await ana.share(plan := write(tmp_path / "anas/plan", one="1"), watch=True)
+    await ana.send_only(plan := write(tmp_path / "anas/plan", one="1"))
     await ben.get("boats/plan", tmp_path)
     await ben.share(write(tmp_path / "plan", two="2"), replace=True)
     await ana.get("boats/plan", plan.parent, replace=True)
@@ -93,7 +93,7 @@ async def test_a_revert_updates_the_watched_directory_unless_it_has_unpublished_
     ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
     await ben.sync.add("boats", crew, mode="receive-only")
-    await ana.share(work := write(tmp_path / "work", one="1", two="1", three="1"), name="plan", watch=True)
+    await ana.send_only(work := write(tmp_path / "work", one="1", two="1", three="1"), "plan")
     await arrives(crew / "plan/one", "1")
     write(work, one="2")
     await arrives(crew / "plan/one", "2")
@@ -121,7 +121,7 @@ async def test_a_revert_does_not_fill_a_watched_directory_whose_files_are_gone(
     """That is what the mount point of a disconnected disk looks like."""
     ana = await devices.add("ana", timings=fast(settle_seconds=600))
     await ana.share(write(tmp_path / "first", one="1"), name="plan")
-    await ana.share(work := write(tmp_path / "work", one="2"), name="plan", replace=True, watch=True)
+    await ana.send_only(work := write(tmp_path / "work", one="2"), "plan")
     (work / "one").unlink()
     (warning,) = (await ana.restore("boats/plan@1")).warnings
     assert f"--output {work}" in warning and not names(work)
@@ -136,9 +136,9 @@ async def test_an_incomplete_copy_does_not_remove_files_from_the_group(
     write(crew / "plan", docs="Ben's file is in the place of a directory")
     await ana.share(write(plan, {"docs/a": "a"}), replace=True)
     await ben.until_sync(lambda report: report.conflicts and not report.coming)
-    with pytest.raises(TrimaranError) as rejected:
-        await ben.share(write(crew / "plan", one="ben's"), replace=True)
-    assert rejected.value.code in ("stale-copy", "downloading")  # A conflict is rechecked regularly.
+    # Ben's file has become a conflict copy, so the directory of the group has arrived.
+    assert (crew / "plan/docs/a").read_text() == "a"
+    await fails("conflict", ben.share(write(crew / "plan", one="ben's"), replace=True))
 
     await ana.get("boats/plan", part := write(tmp_path / "part"), include=["one"])
     await fails("stale-copy", ana.share(write(part / "plan", one="ana's"), replace=True))
@@ -160,7 +160,7 @@ async def test_a_synced_copy_can_be_published_unless_it_is_partial(
         await fails("stale-copy", ben.share(crew / "run", replace=True))
 
 
-async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_deleted(
+async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_gone(
     ana: Device, ben: Device, crew: Path, tmp_path: Path
 ) -> None:
     await ben.sync.add("boats", crew, mode="receive-only")
@@ -170,10 +170,9 @@ async def test_a_conflict_is_not_published_and_ends_when_the_conflict_copy_is_de
     await ana.share(write(plan, one="ana's"), replace=True)
     await ben.until_sync(lambda report: report.conflicts and not report.coming)
     await until_idle(ben)
-    with pytest.raises(TrimaranError) as rejected:
-        await ben.share(copy, replace=True)
-    assert rejected.value.code in ("conflict", "downloading")  # A conflict is rechecked regularly.
-    (copy / "one.conflict").unlink()
+    await fails("conflict", ben.share(copy, replace=True))
+    (conflict_copy,) = copy.glob("one.conflict-*")
+    conflict_copy.replace(copy / "one")  # Ben keeps his own version.
     await ben.until_sync(lambda report: not report.conflicts)
     await ana.share(write(plan, two="2"), replace=True)
     await arrives(copy / "two", "2")
@@ -255,7 +254,7 @@ async def test_the_trash_follows_a_rename_and_reports_what_it_does_not_restore(
     await ben.sync.add("boats", crew, mode="receive-only")
     await ana.share(plan := write(tmp_path / "plan", one="1", two="dropped", three="3"))
     await arrives(crew / "plan/one", "1")
-    await ana.share(write(plan, one="2", two=None, three=None), replace=True)
+    await ana.share(write(plan, one="2", two=None, three=None), replace=True, allow_mass_deletion=True)
     await arrives(crew / "plan/one", "2")
     await ana.mv("boats/plan", "final")
     await ben.until_sync(lambda report: report.here and (crew / "final").exists())

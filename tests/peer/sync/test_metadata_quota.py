@@ -75,7 +75,7 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
     devices: Devices, mal: FakeSeeder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The publisher sends chunk lists but no content, and keeps replacing the version."""
-    monkeypatch.setattr("peer.sharing.source_watch.CLEAN_AFTER_LIST_BYTES", 1)
+    monkeypatch.setattr("peer.sharing.cleanup.CLEAN_AFTER_LIST_BYTES", 1)
     ben = await devices.add("ben")
     await ben.sync.add("boats", tmp_path / "crew", mode="receive-only")
 

@@ -6,17 +6,18 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from peer.follow import command_process, follower
-from peer.follow.reporter import FileStanding, Findings
-from peer.follow.standings import Standings
 
 from cluster.client.errors import TrackerError
 from cluster.client.failover import Failover
+from peer.sync import hook_process
+from peer.sync.reporter import Findings, ShareStatus
+from peer.sync.rollout import LastingReason
 from state_machine import limits
 from testkit.files import arrives, write
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -51,8 +52,6 @@ async def publish(ana: Device, path: Path, text: str) -> None:
 async def test_the_hook_runs_for_each_version_and_the_next_version_waits(
     devices: Devices, plan: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # As in a large group, no replanning of all shares helps.
-    monkeypatch.setattr(follower, "SMALL_GROUP_FILES_MAX", 0)
     monkeypatch.setenv("TRIMARAN_KEY", "secret")
     crew, log, go = tmp_path / "crew", tmp_path / "log", tmp_path / "go"
     monkeypatch.setenv("PATH", f"{crew}:.:{os.environ['PATH']}")
@@ -142,9 +141,9 @@ async def test_a_failed_hook_is_reported_and_retried_and_does_not_block_the_next
     await ben.until_sync(lambda report: not report.command_failures)
 
     (crew / "plan.odt").write_text("mine")
-    await publish(ana, plan, "third")
+    await fails("integrity", ben.verify("boats/plan.odt"))
+    await until_rollout(ana, lambda report: report.failed)
     assert (await fails("rollout-failed", wait(ana))).details[0].endswith(": plan.odt")
-    assert "@3" not in log.read_text()
     await ben.sync.add("boats", crew, mode="receive-only", exclude=["*.odt"])
     await publish(ana, plan, "fourth")
     await fails("no-followers", wait(ana))
@@ -235,16 +234,16 @@ async def test_a_device_beyond_the_trackers_list_limit_still_syncs_and_seeds(
 # --- the hook's process and the status reports, without a daemon --------------------------------
 
 
-async def run(tmp_path: Path, command: str) -> command_process.Run:
+async def run(tmp_path: Path, command: str) -> hook_process.Run:
     file = tmp_path / "commands/group"
-    await asyncio.to_thread(command_process.start(file, "mark", command, {}, tmp_path / "crew").wait)
-    ended, goes_on = command_process.look(file)
-    assert not goes_on
+    await asyncio.to_thread(hook_process.start(file, "mark", command, {}, tmp_path / "crew").wait)
+    ended, is_running = hook_process.read_state(file)
+    assert not is_running
     return ended
 
 
 async def test_a_command_that_never_ends_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command_process, "COMMAND_SECONDS_MAX", 1)
+    monkeypatch.setattr(hook_process, "COMMAND_SECONDS_MAX", 1)
     assert "timed out after 1 second" in (await run(tmp_path, "sleep 600 & sleep 600")).failure
 
 
@@ -256,11 +255,11 @@ async def test_a_child_of_the_command_blocks_nothing_and_can_keep_writing(tmp_pa
 
 
 def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
-    files = {f"f{number}": FileStanding(f"{number:05}", 1, "done", "", number) for number in range(10_000)}
+    files = {f"f{number}": ShareStatus(f"{number:05}", 1, "done", "", number) for number in range(10_000)}
     sent = Findings(1, files)
     assert not sent.report().notes
-    assert not Findings(2, files | {"f1": FileStanding("10000", 2, "fetching")}).adds_to(sent)
-    assert Findings(2, files | {"f1": FileStanding("10000", 2, "done")}).adds_to(sent)
+    assert not Findings(2, files | {"f1": ShareStatus("10000", 2, "fetching")}).adds_to(sent)
+    assert Findings(2, files | {"f1": ShareStatus("10000", 2, "done")}).adds_to(sent)
     failed = {name: file._replace(sync_status="failed", why="x" * 999) for name, file in files.items()}
     for failures in (failed, {name.ljust(255, "n"): failed[name] for name in list(failed)[:20]}):
         report = Findings(2, failures).report()
@@ -269,11 +268,11 @@ def test_a_rollout_costs_one_report_of_a_bounded_size() -> None:
 
 
 def test_a_download_that_keeps_stalling_costs_few_reports() -> None:
-    standings = Standings()
-    standings.by_name["f"] = FileStanding("", 1, "fetching")
-    assert not any(standings.note_stuck({"f": "no peer"} if look % 3 else {}) for look in range(100))
-    assert sum(standings.note_stuck({"f": "no peer"} if look % 20 else {}) for look in range(1000)) == 6
-    assert standings.told()["f"].why == ""
+    wait = LastingReason(needed_seconds=2)
+    assert not any(wait.observe("no peer" if second % 3 else "", second) for second in range(100))
+    reports = [wait.observe("no peer" if second % 20 else "", second) for second in range(100, 1100)]
+    assert sum(before != after for before, after in pairwise(reports)) == 8
+    assert reports[-1] == ""
 
 
 @pytest.mark.parametrize("other", ["fetching", "failed", "unwanted"])
@@ -283,7 +282,7 @@ def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
 ) -> None:
     """Eve's files lie on both sides of ana's, which is among the oldest."""
     files = {
-        f"f{n}": FileStanding(f"{n:05}", 1, other if n % done_every else "done", "x" * 999, n, "eve")
+        f"f{n}": ShareStatus(f"{n:05}", 1, other if n % done_every else "done", "x" * 999, n, "eve")
         for n in range(10_000)
     }
     files["f3"] = files["f3"]._replace(sync_status="done", shared_by="ana")

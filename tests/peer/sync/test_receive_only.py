@@ -11,12 +11,13 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from peer.follow import follower
-from peer.follow.rules import Rules
 
 from cluster.client.client import TrackerClient
-from peer.download import activity, runner
+from peer.download import activity
 from peer.storage import trash
+from peer.sync import planner, reconciler
+from peer.sync.situation import Situation
+from peer.sync.steps import update
 from testkit.files import arrives, disk_space, names, random_file, write
 from testkit.network.ports import free_ports
 from testkit.peers.devices import Device, Devices, fails, fast
@@ -78,15 +79,14 @@ async def test_local_edits_and_deletions_are_preserved(
     for path in (plan, other):
         path.write_text("second")
         await ana.share(path, replace=True)
-    await ben.until_sync(
-        lambda report: [conflict.path for conflict in report.conflicts] == [str(crew / "plan.odt")]
-    )
+    (conflict,) = (await ben.until_sync(lambda report: report.conflicts)).conflicts
     await ben.until_skipped("other.odt", "deleted-locally")
-    assert (crew / "plan.odt").read_text() == "mine!"
-    assert (crew / "plan.conflict.odt").read_text() == "second"
+    await arrives(crew / "plan.odt", "second")
+    assert [Path(conflict.path)] == list(crew.glob("plan.conflict-*.odt"))
+    assert Path(conflict.path).read_text() == "mine!"
     assert not (crew / "other.odt").exists()
 
-    (crew / "plan.conflict.odt").replace(crew / "plan.odt")  # Ben accepts the group's version.
+    Path(conflict.path).unlink()  # Ben accepts the group's version.
     await ben.until_sync(lambda report: (report.here, report.conflicts) == (1, []))
 
 
@@ -271,7 +271,7 @@ async def test_the_trash_expires_only_by_both_clocks(
     left: list[str],
 ) -> None:
     ana, ben, days = await devices.add("ana"), await devices.add("ben"), days_when_trashed
-    for module in (trash, runner):
+    for module in (trash, update):
         monkeypatch.setattr(module, "time", mock.Mock(wraps=time, time=lambda: time.time() + days * 86_400))
     await ben.sync.add("boats", crew, mode="receive-only")
     for text in ("first", "second"):
@@ -302,10 +302,13 @@ async def test_unsafe_paths_arrive_only_on_request(devices: Devices, crew: Path,
     )
     assert all("trimaran get" in skipped.why for skipped in report.skipped)
     await arrives(crew / "code/main.py", "main.py")
-    await ben.until_sync(lambda report: report.here == 1)
-    assert names(crew) == {".trimaran", "code"}
+    await ben.until_sync(lambda report: report.coming == 0)
+    arrived = {str(path.relative_to(crew)) for path in crew.rglob("*") if path.is_file()}
+    assert arrived == {f"code/{path}" for path in shares["code"]}
     await ben.get("boats/deep", crew)
-    await ben.until_sync(lambda report: report.here == 2)
+    await ben.until_sync(lambda report: len(report.skipped) == 4)
+    await ben.sync.add("boats", crew, mode="receive-only", allow_unsafe=["HEAD"])
+    await arrives(crew / "HEAD/x", "x")
 
 
 async def test_a_group_cannot_give_its_directory_an_unsafe_name(devices: Devices, tmp_path: Path) -> None:
@@ -365,7 +368,7 @@ async def test_a_waiting_share_is_polled_without_listing_the_group(
             TrackerClient, route, autospec=True, side_effect=getattr(TrackerClient, route)
         )
 
-    with spy("list_files") as listed, spy("show_file") as shown:
+    with spy("list_files") as listed, spy("show_swarm") as shown:
         await until(lambda: shown.call_count + listed.call_count >= 4)
     assert listed.call_count <= 1  # The watch lists the group when it begins.
 
@@ -444,24 +447,21 @@ async def test_a_new_group_with_the_same_name_is_not_synced(devices: Devices, pl
 async def test_in_a_large_group_a_change_replans_only_its_own_share(
     devices: Devices, plan: Path, crew: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(follower, "SMALL_GROUP_FILES_MAX", 0)
     ana, ben = await devices.add("ana"), await devices.add("ben", timings=fast(rescan_seconds=600))
     for number in range(6):
         await ana.share(random_file(tmp_path / f"f{number}", 1))
-    await ben.sync.add(
-        "boats", crew, mode="receive-only", exclude=["f?"]
-    )  # The end of their downloads would replan them.
+    # The other shares are excluded, because the end of their downloads would replan them.
+    await ben.sync.add("boats", crew, mode="receive-only", exclude=["f?"])
     await ana.share(plan)
     await arrives(crew / plan.name, "first")
     planned: set[str] = set()
-    make_plan = Rules.plan
+    next_step = planner.next_step
 
-    def counted(rules: Rules, files: Any) -> Any:
-        files = list(files)
-        planned.update(file.name for file in files)
-        return make_plan(rules, files)
+    def counted(situation: Situation) -> Any:
+        planned.add(situation.copy.name)
+        return next_step(situation)
 
-    monkeypatch.setattr(Rules, "plan", counted)
+    monkeypatch.setattr(reconciler, "next_step", counted)
     plan.write_text("second")
     await ana.share(plan, replace=True)
     await arrives(crew / plan.name, "second")

@@ -1,4 +1,4 @@
-"""Watched folders are shared again when they change."""
+"""Send-only folders are published again when they change."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ import pytest
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable, UnknownOutcome
 from peer.storage import hasher
+from peer.sync.scanner import Scanner
 from testkit.files import names, paused_hashing
-from testkit.peers.devices import Device, Devices
+from testkit.peers.devices import Device, Devices, fails
 from testkit.waiting import eventually, until
-from trimaran.reports import ShareResult, State, Transfer
+from trimaran.reports import State, Transfer
 
 
 def make_folder(root: Path) -> Path:
@@ -27,8 +28,10 @@ def make_folder(root: Path) -> Path:
     return root
 
 
-async def watch(device: Device, folder: Path) -> ShareResult:
-    return await device.share(folder, "boats", watch=True)
+async def watch(device: Device, folder: Path) -> Transfer:
+    await device.send_only(folder)
+    (row,) = await device.transfers.list()
+    return row
 
 
 async def until_row(device: Device, condition: Callable[[Transfer], object]) -> Transfer:
@@ -41,7 +44,7 @@ async def until_blocked(device: Device, code: str) -> Transfer:
     return await until_row(device, lambda row: row.reason_code == code)
 
 
-async def until_replaced(device: Device, old: ShareResult) -> Transfer:
+async def until_replaced(device: Device, old: Transfer) -> Transfer:
     return await until_row(
         device, lambda row: row.manifest_id != old.manifest_id and row.state is State.COMPLETE
     )
@@ -96,12 +99,8 @@ async def test_unshare_holds_while_a_watched_folder_is_being_shared_again(
 
         return call
 
-    for name in began:
-        monkeypatch.setattr(
-            ada.internals.engine.publisher,
-            name,
-            observed(name, getattr(ada.internals.engine.publisher, name)),
-        )
+    monkeypatch.setattr(Scanner, "scan", observed("scan", Scanner.scan))
+    monkeypatch.setattr(TrackerClient, "publish_file", observed("publish", TrackerClient.publish_file))
     (photos / "b.jpg").write_bytes(b"b")
     async with asyncio.timeout(20):
         await began[step].wait()
@@ -204,20 +203,18 @@ async def test_a_busy_file_is_reported_and_blocks_no_other(
 ) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
     await watch(ada, photos)
-    publisher = ada.internals.engine.publisher
-    scan = publisher.scan
+    scan = Scanner.scan
 
-    async def write_and_scan(*arguments: Any) -> Any:
-        found = await scan(*arguments)
+    async def write_and_scan(*arguments: Any, **options: Any) -> None:
         with (photos / "train.log").open("a") as log:
             log.write("one more step")
-        return found
+        await scan(*arguments, **options)
 
-    monkeypatch.setattr(publisher, "scan", write_and_scan)
+    monkeypatch.setattr(Scanner, "scan", write_and_scan)
     (photos / "b.jpg").write_bytes(b"b")
     await has_files(ada, "a.jpg", "b.jpg")
     await until_row(ada, lambda row: row.reason_code == "unpublished" and "train.log" in row.reason)
-    monkeypatch.setattr(publisher, "scan", scan)
+    monkeypatch.setattr(Scanner, "scan", scan)
     await has_files(ada, "a.jpg", "b.jpg", "train.log")
     await until_row(ada, lambda row: not row.reason)
 
@@ -242,9 +239,10 @@ async def test_a_mass_deletion_needs_confirmation(devices: Devices, tmp_path: Pa
     (photos / "a.jpg").unlink() if loss == "deleted" else (photos / "a.jpg").write_bytes(b"")
     (photos / "note").write_text("saved later")
     row = await until_blocked(ada, "mass-deletion")
-    assert "1 of 2 files (a.jpg)" in row.reason
+    assert "most of its content is gone" in row.reason
     assert (row.manifest_id, f"share {photos}" in row.reason) == (first.manifest_id, True)
-    await ada.share(photos, "boats", replace=True)
+    await fails("mass-deletion", ada.share(photos, "boats", replace=True, force=True))
+    await ada.share(photos, "boats", replace=True, allow_mass_deletion=True)
     assert [row.is_watched for row in await ada.transfers.list()] == [True]
 
 
@@ -252,6 +250,6 @@ async def test_an_open_database_causes_a_warning(devices: Devices, tmp_path: Pat
     database = sqlite3.connect(tmp_path / "lab.db")
     database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE results (value)")
     ada = await devices.add("ada")
-    assert "lab.db-wal" in (await watch(ada, tmp_path / "lab.db")).warnings[0]
+    assert "lab.db-wal" in (await ada.send_only(tmp_path / "lab.db")).warnings[0]
     await until_row(ada, lambda row: "lab.db-wal" in row.reason)
     database.close()
