@@ -294,7 +294,8 @@ class Device:
             updates: dict[str, Row | None] = dict.fromkeys(plan.forgotten)
             blocked: list[str] = []
             yield from self._apply(plan, plan.drops if has_all else [], puts, updates, blocked)
-            self._commit(updates, base=version)
+            copy.base = version
+            self._commit(updates)
             if has_all and not blocked:
                 yield
                 self.scan()
@@ -399,6 +400,7 @@ class Device:
 
     def _publish(self, head: t.FileView | None) -> Running:
         copy, local = self.copy, self.local
+        self._recover()
         self.scan()
         settled = {path: local.observation.changes[path] for path in sorted(local.disk.changes)}
         yield
@@ -456,7 +458,7 @@ class Device:
         if not self.is_online or self.view.era != world.trackers.era:
             raise StepError("cluster-unavailable")
         head = self.situation().head
-        if head is not None and not planner.is_parent(head, pending):
+        if head is not None and head.version_id == pending.parent_id and not planner.is_parent(head, pending):
             return None
         if world.is_unlucky():
             world.delayed.append(request)
@@ -511,6 +513,7 @@ class Device:
         self._has_tried_adoption = True
 
     def _rebase(self, situation: s.Situation) -> Running:
+        self._recover()
         copy, ancestor = self.copy, None
         tree: merge.Tree = {}
         if situation.head is not None and copy.base is not None and copy.is_complete:

@@ -26,7 +26,7 @@ class Trackers:
         self.history: tuple[t.FileView, ...] = ()
         self.pruned: list[t.FileView] = []  # In this era.
         self._number = 0  # Version numbers are never reused, so they give the true order of all versions.
-        self._snapshot = (self.revision, self.history)
+        self._snapshot: tuple[int, tuple[t.FileView, ...]] = (0, ())
 
     @property
     def head(self) -> t.FileView | None:

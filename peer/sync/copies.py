@@ -9,10 +9,10 @@ import secrets
 import time
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -26,6 +26,19 @@ from peer.sync.situation import Failure, Step
 from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
+
+# The fields of a working copy that say what its rows mean. Only its running step writes them.
+_BASE_FIELDS: Final = (
+    "share_id",
+    "name",
+    "era",
+    "is_removed",
+    "base",
+    "is_complete",
+    "selection",
+    "issues",
+    "pending",
+)
 
 
 @dataclass(eq=False)
@@ -207,6 +220,22 @@ class WorkingCopies:
             for key in keys:
                 self._by_key.setdefault(key, []).append(live)
             self.touch(live)
+
+    @contextmanager
+    def changing_base(self, live: LiveCopy) -> Iterator[None]:
+        """Undo the block's changes to the base of a working copy if it fails to save them with the rows.
+
+        Otherwise the next merge would use the new base with the old rows, and could delete local files.
+        """
+        before = {name: getattr(live.copy, name) for name in _BASE_FIELDS}
+        try:
+            yield
+        except OSError:
+            for name, value in before.items():
+                setattr(live.copy, name, value)
+            raise
+        finally:
+            self.reindex(live)
 
     def touch(self, live: LiveCopy) -> None:
         """Have the planner look at a working copy."""

@@ -34,9 +34,9 @@ from peer.sync.changes import scan_options
 from peer.sync.choices import SavedChoices
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import common_ancestor
+from peer.sync.planner import common_ancestor, has_version
 from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
-from peer.sync.steps.publish import build_manifest, manifest_of_version, tree_of
+from peer.sync.steps.publish import build_manifest, manifest_of_version, recover_rows, tree_of
 from peer.sync.steps.update import discard_download, require_safe_name, staging_path
 from trimaran.errors import TrimaranError
 
@@ -50,7 +50,7 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
         await asyncio.to_thread(SavedChoices(context.database, copy.group.name).rename, copy.name, step.name)
     if step.is_removed and copy.staging:
         context.store.stagings.pop(str(staging_path(copy)), None)  # Withdrawn content must not be reused.
-    if head is not None and copy.base is not None and copy.base.version_id == head.version_id:
+    if head is not None and has_version(copy, head):
         copy.base = head
     copy.name, copy.era, copy.is_removed = step.name, step.era, step.is_removed
     copy.is_renamed_locally &= copy.top != copy.name
@@ -99,7 +99,7 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
         manifest = await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
         if await asyncio.to_thread(manifest.has_content_of, own):
             await context.offers.hold(copy.group, version, manifest)
-            await _set_base(context, live, version, updates)
+            await _set_base(context, live, copy.share_id, version, updates)
             return
 
 
@@ -113,6 +113,7 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
             copy.is_removed = True
             await context.copies.save_or_forget(live)
             return
+    await recover_rows(context, live)
     rows = await asyncio.to_thread(context.store.index.rows, copy)
     if any(row.listing is Listing.UNLISTED for row in rows.values()):
         raise errors.withdrawn_before_restore(copy)
@@ -127,22 +128,21 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
         manifest = await manifest_of_version(context, ancestor)
         selected = await asyncio.to_thread(tree_of, manifest, copy, copy.selection)
         tree = {path: item for path, item in selected.items() if not covering_path(path, copy.issues)}
-    if not step.version_id:
-        copy.share_id = 0
     live.has_tried_adoption = True
-    await _set_base(context, live, ancestor, await asyncio.to_thread(merge.rebase, rows, None, tree))
+    updates = await asyncio.to_thread(merge.rebase, rows, None, tree)
+    await _set_base(context, live, share_id if step.version_id else 0, ancestor, updates)
 
 
 async def _set_base(
-    context: SyncContext, live: LiveCopy, base: t.FileView | None, rows: merge.RowUpdates
+    context: SyncContext, live: LiveCopy, share_id: int, base: t.FileView | None, rows: merge.RowUpdates
 ) -> None:
     copy = live.copy
     async with live.lock:
-        copy.base, copy.is_complete, live.is_saved = base, base is not None, True
-        context.copies.reindex(live)
-        await finish_even_if_cancelled(
-            asyncio.to_thread(context.store.index.change, copy, rows, saves_copy=True)
-        )
+        with context.copies.changing_base(live):
+            copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, base is not None, True
+            await finish_even_if_cancelled(
+                asyncio.to_thread(context.store.index.change, copy, rows, saves_copy=True)
+            )
     await context.scanner.scan(live)
     await context.offers.refresh(copy.group, copy.share_id)
 
@@ -162,16 +162,16 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
     if manifest is not None:
         await context.offers.hold(copy.group, head, manifest)
     async with live.lock:
-        copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
-        copy.era = context.agent.views.get(copy.group).era
-        copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
-        copy.base = head if manifest is not None else None
-        if manifest is None:
-            copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
-        context.copies.reindex(live)
-        if live.is_saved:
-            listing = Listing.LISTED if manifest is not None else Listing.OWN
-            await finish_even_if_cancelled(asyncio.to_thread(context.store.index.reassign, copy, listing))
+        with context.copies.changing_base(live):
+            copy.share_id, copy.name, copy.is_removed = head.file_id, head.name, False
+            copy.era = context.agent.views.get(copy.group).era
+            copy.is_pinned = copy.is_dismissed = live.has_tried_adoption = False
+            copy.base = head if manifest is not None else None
+            if manifest is None:
+                copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
+            if live.is_saved:
+                listing = Listing.LISTED if manifest is not None else Listing.OWN
+                await finish_even_if_cancelled(asyncio.to_thread(context.store.index.reassign, copy, listing))
     await context.copies.release(copy.group, previous_share_id)
     await context.offers.refresh(copy.group, head.file_id)
 

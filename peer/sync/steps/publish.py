@@ -26,12 +26,14 @@ from peer.storage.index import FOLDER, Row, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
 from peer.storage.scanner import Scan, ScannedFile
 from peer.storage.staging import sync_new_files
+from peer.storage.update import recover
 from peer.sync import errors, merge
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
+from peer.sync.planner import is_parent
 from peer.sync.situation import Confirm, Publish, Resend, Situation
 from peer.sync.snapshots import take_snapshots
-from trimaran.errors import DeniedError, TrimaranError, UnavailableError
+from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnavailableError
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -46,6 +48,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     if head is None and not folder.name and context.copies.others_within(live):
         await context.copies.forget(live)  # The user has shared the same path by hand.
         return
+    await recover_rows(context, live)
     await context.scanner.scan(live, ())  # The files may have changed again since the last scan.
     changes = await _hash_changes(context, live)
     parent = await manifest_of_version(context, head) if head is not None else None
@@ -54,6 +57,8 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
         before = tree_of(parent, copy) if parent is not None else {}
         after, updates = merge.apply_changes(before, context.store.index.rows(copy), changes)
+        if merge.leaves_gaps(after, updates):
+            copy.is_complete = False
         has_settled = parent is not None and bool(parent.busy) and not busy
         if after == before and not has_settled:
             return None, updates
@@ -65,7 +70,7 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
     if manifest is None:
         if updates:
             async with live.lock:
-                await asyncio.to_thread(context.store.index.change, copy, updates)
+                await asyncio.to_thread(context.store.index.change, copy, updates, saves_copy=True)
     else:
         pending = PendingPublish(
             parent_id=step.parent_id,
@@ -170,22 +175,33 @@ async def record_version(
     async def record() -> None:
         await context.offers.hold(copy.group, version, manifest)
         async with live.lock:
-            copy.base, copy.pending, copy.share_id, copy.name = version, None, version.file_id, version.name
-            copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
-            if is_whole:
-                copy.is_complete, copy.selection, copy.issues, copy.is_dismissed = (
-                    True,
-                    Selection(),
-                    {},
-                    False,
+            with context.copies.changing_base(live):
+                copy.base, copy.pending, copy.share_id, copy.name = (
+                    version,
+                    None,
+                    version.file_id,
+                    version.name,
                 )
-            context.copies.reindex(live)
-            await asyncio.to_thread(save)
+                copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
+                if is_whole:
+                    copy.is_complete, copy.selection, copy.issues, copy.is_dismissed = (
+                        True,
+                        Selection(),
+                        {},
+                        False,
+                    )
+                await asyncio.to_thread(save)
         if previous_share_id != version.file_id:
             await context.copies.release(copy.group, previous_share_id)
         await context.offers.refresh(copy.group, version.file_id)
 
     await finish_even_if_cancelled(record())
+
+
+async def recover_rows(context: SyncContext, live: LiveCopy) -> None:
+    """Finish the bookkeeping of an interrupted update. Saving rows would discard its journal. Raises `OSError`."""
+    async with live.lock:
+        await finish_even_if_cancelled(asyncio.to_thread(recover, live.copy, context.store))
 
 
 async def manifest_of_version(context: SyncContext, version: t.FileView) -> Manifest:
@@ -212,6 +228,10 @@ def build_manifest(copy: WorkingCopy, tree: merge.Tree, busy: Iterable[BusyPath]
 async def _send(
     context: SyncContext, copy: WorkingCopy, manifest: Manifest, pending: PendingPublish
 ) -> t.FileView:
+    # The trackers compare only the parent's id, which a restore may have given to another version.
+    head = context.agent.views.get(copy.group).shares.get(copy.share_id)
+    if head is not None and head.version_id == pending.parent_id and not is_parent(head, pending):
+        raise ConflictError(f"{errors.label(copy)} has changed. Nothing was shared.", code="conflict")
     folder = context.copies.folder_of(copy)
     is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
     editors: Literal["owner", "all"] = "all" if is_two_way else "owner"
