@@ -18,7 +18,7 @@ from cyclopts import Parameter
 
 from peer.settings import peer_settings
 from trimaran.errors import Exit, TrimaranError, usage_error
-from trimaran.formatting import format_count, format_size
+from trimaran.formatting import format_count, format_names, format_size
 from trimaran.hints import shell_line
 from trimaran.reports import ShareResult
 from trimaran.values import parse_time
@@ -204,7 +204,7 @@ def _print_share(out: Output, report: ShareResult) -> None:
     if report.kept:
         out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
     if report.left_out:
-        out.note(f"Ignored by patterns: {format_count(report.left_out, 'name')}.")
+        out.note(f"Ignored {format_count(report.left_out, 'path')} by pattern: {format_names(report.ignored)}")
 
 
 def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
