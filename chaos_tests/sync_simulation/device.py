@@ -291,7 +291,7 @@ class Device:
             if not has_all and not any(step.new and step.new.entry for step in puts):
                 raise StepError("no-peers")
             copy.is_complete = False
-            updates: dict[str, Row | None] = dict.fromkeys(plan.forgotten)
+            updates: dict[str, Row | None] = dict.fromkeys(plan.deleted_rows)
             blocked: list[str] = []
             yield from self._apply(plan, plan.drops if has_all else [], puts, updates, blocked)
             copy.base = version

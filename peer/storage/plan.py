@@ -49,7 +49,7 @@ _KEEPS_CHANGING: Final = PathIssue(
 class Policy(StrEnum):
     """How an update treats local changes."""
 
-    ADD = "add"  # `get`: like `REPLACE`, but the caller rejects a plan that has obstacles.
+    ADD = "add"  # `get`: like `REPLACE`, but the caller rejects a plan that overwrites anything.
     REPLACE = "replace"  # `get --replace`: the version wins, and local changes go to the trash.
     MERGE = "merge"  # Two-way and receive-only sync: local changes stay, if necessary as conflict copies.
     MIRROR = "mirror"  # Like `REPLACE`, but files that are not in the version also go to the trash.
@@ -119,12 +119,12 @@ class Plan(Struct):
     drops: list[Step] = []  # Removals, children before parents.
     puts: list[Step] = []  # Creations and replacements, parents before children.
     keeps: list[Step] = []  # The content is already on disk, so only the row and mode may change.
-    forgotten: list[str] = []  # Paths whose rows are deleted without touching the disk.
+    deleted_rows: list[str] = []  # Paths whose rows are deleted without touching the disk.
     issues: dict[str, PathIssue] = {}  # The paths that the update skips, together with everything below them.
     conflict_label: str = ""  # Names the conflict copies; see `peer.paths.conflict_label`.
 
     @property
-    def obstacles(self) -> list[str]:
+    def overwritten_paths(self) -> list[str]:
         """The paths at which something would be replaced or removed."""
         return [step.path for step in (*self.drops, *self.puts) if step.old and step.old.content != FOLDER]
 
@@ -308,7 +308,7 @@ class _Planner:
         if found is not None and found.content == self._rows[path].content:
             self._plan.drops.append(Step(path, None, found, Reason.DROPPED))
         elif self._policy is not Policy.MIRROR or not self.evict(path, found):
-            self._plan.forgotten.append(path)
+            self._plan.deleted_rows.append(path)
 
     def evict(self, path: str, found: Found | None) -> bool:
         """Plan to remove a locally added or modified entry from a mirror. Return whether it will be removed."""

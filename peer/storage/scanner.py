@@ -27,9 +27,9 @@ from peer.storage.secret_files import (
     KEY_SUFFIXES,
     secret_file,
     secret_folder,
+    secret_reason,
     secrets_found,
-    why_secret,
-    why_target_secret,
+    target_secret_reason,
 )
 from trimaran.errors import Exit, TrimaranError, UsageError
 from trimaran.hints import shell_line
@@ -188,7 +188,7 @@ class _Walk:
         is_link = stat.S_ISLNK(status.st_mode)
         target = _inner_target(entry.path, relative) if is_link else None
         if is_link and target is None:
-            if reason := self._why_not_followed(Path(entry.path), status, ancestors):
+            if reason := self._dereference_problem(Path(entry.path), status, ancestors):
                 raise PathError(relative, reason)
             status = entry.stat()
         is_folder = stat.S_ISDIR(status.st_mode)
@@ -197,7 +197,7 @@ class _Walk:
         # A certificate file that was shared before may have gained its private key since, and a link may point to
         # another file now.
         needs_check = target is None and (is_new or is_link or relative.endswith(KEY_SUFFIXES))
-        if needs_check and (reason := self._why_secret(entry, relative, status)):
+        if needs_check and (reason := self._secret_reason(entry, relative, status)):
             self._skip(path, PathIssue("secrets", reason))
         elif is_folder:
             self.add_folder(entry.path, path, *ancestors, (status.st_dev, status.st_ino))
@@ -207,16 +207,16 @@ class _Walk:
     def _skip(self, path: str, issue: PathIssue) -> None:
         self.scan.issues[_encodable(path)] = PathIssue(issue.code, _encodable(issue.message))
 
-    def _why_secret(self, entry: os.DirEntry[str], relative: str, status: os.stat_result) -> str:
+    def _secret_reason(self, entry: os.DirEntry[str], relative: str, status: os.stat_result) -> str:
         """Return why an entry looks secret, or "" if it does not or the user has allowed it."""
         if self._allowed_secrets.match(relative, is_folder=stat.S_ISDIR(status.st_mode)):
             return ""
-        reason = why_secret(Path(entry.path), status, relative)
+        reason = secret_reason(Path(entry.path), status, relative)
         if not reason and entry.is_symlink():
-            return why_target_secret(Path(entry.path), status)
+            return target_secret_reason(Path(entry.path), status)
         return reason
 
-    def _why_not_followed(
+    def _dereference_problem(
         self, link: Path, status: os.stat_result, ancestors: tuple[tuple[int, int], ...]
     ) -> str:
         """Return why a symlink that leaves the share must not be dereferenced, or "" if it may be."""

@@ -82,7 +82,7 @@ _DETAILS_MAX: Final = 50
 _secrets = Patterns(SECRETS)
 
 
-def why_secret(path: Path, status: os.stat_result, relative: str = "") -> str:
+def secret_reason(path: Path, status: os.stat_result, relative: str = "") -> str:
     """Return why a file or folder looks secret, or "" if it does not. `status` is that of the file. Raises OSError.
 
     With `relative`, the path inside the share, an entry of a directory such as `.ssh` looks secret too.
@@ -102,10 +102,10 @@ def why_secret(path: Path, status: os.stat_result, relative: str = "") -> str:
     return ""
 
 
-def why_target_secret(link: Path, status: os.stat_result) -> str:
+def target_secret_reason(link: Path, status: os.stat_result) -> str:
     """Return why the target of a symbolic link looks secret, or "". `status` is that of the target. Raises OSError."""
     target = link.resolve()
-    if reason := why_secret(target, status):
+    if reason := secret_reason(target, status):
         return f"it links to {target}, and {reason}"
     for folder in target.parents:
         if not link.is_relative_to(folder) and _secrets.match(folder.name, is_folder=True):

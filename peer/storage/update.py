@@ -212,14 +212,14 @@ class Updater:
         self._unstorable_links = 0
         self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
-    def apply_plan(self, plan: Plan, held: Callable[[bytes], bool]) -> Outcome:
-        """Execute the plan. `held(file_hash)` says whether content is known to belong to the group.
+    def apply_plan(self, plan: Plan, is_trusted: Callable[[bytes], bool]) -> Outcome:
+        """Execute the plan. `is_trusted(file_hash)` says whether content is known to belong to the group.
 
         Raises OSError, after which the caller must call `recover`.
         """
         outcome = self._outcome
         outcome.issues |= plan.issues
-        outcome.rows |= dict.fromkeys(plan.forgotten)
+        outcome.rows |= dict.fromkeys(plan.deleted_rows)
         puts = [step for step in plan.puts if self._stage(step)]
         # Postpone all removals while files are missing, because a removed file may be the old name of a
         # missing file.
@@ -247,7 +247,7 @@ class Updater:
                 # This creates the entry's parent folders.
                 tree.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             for step in plan.keeps:
-                self._run_step(step, self._keep, tree, held)
+                self._run_step(step, self._keep, tree, is_trusted)
             for step in drops:
                 self._run_step(step, self._drop, tree, trash)
             if self._is_new_folder(puts) and self._staging is not None:
@@ -385,13 +385,13 @@ class Updater:
 
     # --- Plan steps ---
 
-    def _keep(self, step: Step, tree: Tree, held: Callable[[bytes], bool]) -> None:
+    def _keep(self, step: Step, tree: Tree, is_trusted: Callable[[bytes], bool]) -> None:
         assert step.new is not None and step.old is not None
         new, before = step.new, self._rows.get(step.path)
         if new.entry is not None and self._sets_executable_bit(step.path, executable=new.executable):
             _set_executable(tree.at(step.path), executable=new.executable)
         # A local file that merely has the right hash stays private, because a member could guess a hash.
-        listing = Listing.LISTED if not new.size_bytes or held(new.content) else Listing.OWN
+        listing = Listing.LISTED if not new.size_bytes or is_trusted(new.content) else Listing.OWN
         row = (
             FOLDER_ROW
             if new.content == FOLDER

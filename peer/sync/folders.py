@@ -20,7 +20,7 @@ from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal
 from peer.patterns import DEFAULT_IGNORES, Patterns
 from peer.storage.atomic import Tree
 from peer.storage.plan import Selector
-from peer.storage.secret_files import why_secret
+from peer.storage.secret_files import secret_reason
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
 from peer.storage.update import has_any_file
 from peer.sync import errors
@@ -319,4 +319,4 @@ def _may_publish(folder: FolderConfig, path: Path) -> bool:
         return any(path.iterdir())  # A new, empty directory is usually about to be renamed.
     is_allowed = Patterns(folder.allow_secrets).match(path.name)
     is_selected = not folder.include or Patterns(folder.include).match(path.name)
-    return path.is_file() and is_selected and (is_allowed or not why_secret(path, path.stat()))
+    return path.is_file() and is_selected and (is_allowed or not secret_reason(path, path.stat()))

@@ -52,7 +52,7 @@ def plan_without_conflict_copies(*arguments: Any, **options: Any) -> plan.Plan:
 
 def plan_that_deletes_edits(wanted: Any, rows: Any, look: Any, *arguments: Any, **options: Any) -> plan.Plan:
     made = MAKE_PLAN(wanted, rows, look, *arguments, **options)
-    edits = [plan.Step(path, None, found) for path in made.forgotten if (found := look(path, None))]
+    edits = [plan.Step(path, None, found) for path in made.deleted_rows if (found := look(path, None))]
     return replace(made, drops=[*edits, *made.drops])
 
 

@@ -30,7 +30,7 @@ from peer.public_links.torrent_file import write_torrent
 from peer.rpc import offline
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
-from peer.storage.secret_files import secrets_found, why_secret
+from peer.storage.secret_files import secret_reason, secrets_found
 from peer.sync import errors
 from peer.sync.changes import ALL_PATHS
 from peer.sync.gets import GetOptions
@@ -121,7 +121,7 @@ async def submit_share(
         and stat.S_ISREG(status.st_mode)
         and not Patterns(request.allow_secrets).match(path.name)
     ):
-        reason = await asyncio.to_thread(why_secret, path, status)
+        reason = await asyncio.to_thread(secret_reason, path, status)
         if reason:
             raise secrets_found(path, {path.name: reason})
     is_offline, is_group_new = await check_group(host, group, creates_group=creates_group, wait=wait)

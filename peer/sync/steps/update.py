@@ -359,8 +359,8 @@ class _Updating:
             paths = (path.partition("/")[2] for path in chain(wanted, rows))
             is_foreign = self._is_foreign(manifest, plan, rows)
             require_consent(copy, self.version, request.consent, plan, paths, is_foreign=is_foreign)
-        elif self.policy is Policy.ADD and plan.obstacles:
-            raise errors.target_exists(copy, plan.obstacles)
+        elif self.policy is Policy.ADD and plan.overwritten_paths:
+            raise errors.target_exists(copy, plan.overwritten_paths)
         elif (
             self.policy is Policy.ADD
             or (folder is not None and folder.mode == "receive-only" and not folder.name)

@@ -104,7 +104,7 @@ def test_local_changes_become_conflict_copies_in_a_merge_and_are_otherwise_trash
         else:
             assert not step.is_conflict
         if there.get(step.path, FOLDER) != FOLDER:
-            assert step.path in plan.obstacles  # A plain `get` fails on obstacles.
+            assert step.path in plan.overwritten_paths  # A plain `get` overwrites nothing.
 
 
 @given(old=contents, disk=contents, new=contents)
@@ -149,7 +149,7 @@ def test_blocked_paths_are_neither_written_nor_dropped(policy: Policy) -> None:
     old = {"a/changed": b"1", "a/dropped": b"1", "b": b"1", "same": b"1"}
     new = {"a/changed": b"2", "a/added": b"2", "b": b"2", "same": b"1"}
     plan = plan_of(old, {**old, "a/mine": b"3"}, new, policy, blocked=("top/a", "top/same"))
-    assert ([step.path for step in plan.puts], plan.drops, plan.forgotten) == (["top/b"], [], [])
+    assert ([step.path for step in plan.puts], plan.drops, plan.deleted_rows) == (["top/b"], [], [])
     assert list(plan.issues) == ["top/a"]  # Blocking "same" holds nothing back.
 
 

@@ -204,7 +204,9 @@ def _print_share(out: Output, report: ShareResult) -> None:
     if report.kept:
         out.note(f"Options inherited from the previous version: {shell_line(*report.kept)}")
     if report.left_out:
-        out.note(f"Ignored {format_count(report.left_out, 'path')} by pattern: {format_names(report.ignored)}")
+        out.note(
+            f"Ignored {format_count(report.left_out, 'path')} by pattern: {format_names(report.ignored)}"
+        )
 
 
 def unshare(shared: SharedName, /, *, yes: Yes = False, common: CommonOptions = DEFAULTS) -> None:
