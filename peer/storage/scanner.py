@@ -95,12 +95,8 @@ def scan(path: Path, options: ScanOptions, only: Collection[str] | None = None) 
             raise _key_error(path, description)
         top = path.stat()
         if stat.S_ISREG(top.st_mode):
-            journals = [path.with_name(path.name[:240] + suffix) for suffix in _JOURNAL_SUFFIXES]
-            warnings = [
-                _open_database_warning(journal.name)
-                for journal in journals
-                if journal.exists() and journal.stat().st_size
-            ]
+            journals = [path.name + suffix for suffix in _JOURNAL_SUFFIXES]
+            warnings = [_open_database_warning(name) for name in journals if _has_bytes(path.with_name(name))]
             return Scan(path, "file", {path.name: ScannedFile.of(top)}, warnings=warnings)
         if not stat.S_ISDIR(top.st_mode):
             raise _not_shareable_error(path, {path.name: "neither a file nor a folder"})
@@ -237,6 +233,13 @@ class _Walk:
             target_status.st_ino,
         ) in ancestors or self.scan.path.is_relative_to(real)
         return "a link to a folder that it is in" if is_ancestor else ""
+
+
+def _has_bytes(path: Path) -> bool:
+    try:
+        return path.stat().st_size > 0
+    except OSError:  # The file is missing, or its name is too long to exist.
+        return False
 
 
 def _encodable(text: str) -> str:

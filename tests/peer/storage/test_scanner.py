@@ -262,6 +262,11 @@ def test_an_open_database_is_shared_with_a_warning(tmp_path: Path, ending: str) 
     assert not scan(root / "closed.db", ScanOptions()).warnings
 
 
+def test_a_file_with_the_longest_possible_name_is_shared(tmp_path: Path) -> None:
+    name = "ü" * 127
+    assert list(scan(write(tmp_path, name) / name, ScanOptions()).files) == [name]
+
+
 async def test_manifest_of_a_folder_lists_all_its_entries(ben: Receiver, tmp_path: Path) -> None:
     content: Content = {
         "a/film": os.urandom(700_000),
