@@ -81,7 +81,7 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
     (folder / "poster").write_text("first")
     for wrong in (
         ("crew", "--mode=send-only"),
-        ("crew/campaign",),
+        ("crew/campaign", "--exec=id"),
         ("crew/campaign", "--mode=send-only", "--exec=id"),
     ):
         assert error_code(ana, "sync", "add", wrong[0], str(folder), *wrong[1:]) == "usage"
@@ -96,6 +96,30 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
     assert ana.answer("sync", "list") == []
     assert error_code(ana, "sync", "remove", "crew/campaign") == "not-followed"
     assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+
+
+def test_sync_asks_on_a_terminal_before_it_first_publishes_a_folder(ana: Person, tmp_path: Path) -> None:
+    (folder := tmp_path / "folder").mkdir()
+    (folder / "poster").write_text("first")
+    command = ("sync", "add", "crew/campaign", str(folder))
+
+    assert "[y/N]" in ana.on_terminal(*command, typed="n\n")
+    assert (ana.answer("sync", "list"), ana.answer("ls")) == ([], [])
+
+    ana.on_terminal(*command, typed="y\n")
+    assert ana.run("cat", "crew/campaign/poster").stdout == "first"
+    assert "[y/N]" not in ana.on_terminal(*command, "--exclude=*.iso", typed="n\n")
+    assert [(row["mode"], row["exclude"]) for row in ana.answer("sync", "list")] == [("two-way", ["*.iso"])]
+
+
+def test_a_mass_deletion_needs_its_own_option(ana: Person, tmp_path: Path) -> None:
+    (site := tmp_path / "site").mkdir()
+    (site / "index.html").write_text("page")
+    ana.answer("share", str(site))
+    (site / "index.html").unlink()
+
+    assert error_code(ana, "share", str(site), "--replace", "--force") == "mass-deletion"
+    assert ana.answer("share", str(site), "--replace", "--allow-mass-deletion")["version"] == 2
 
 
 def test_a_file_is_rejected_as_a_destination_folder(ana: Person, tmp_path: Path) -> None:
@@ -113,8 +137,9 @@ def test_key_create_prints_only_the_key_on_stdout(ana: Person, tmp_path: Path) -
 
 def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
     ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
+    wait_until(lambda: ana.answer("sync", "list")[0]["sync_state"] == "up-to-date", 60, "the first scan")
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
     assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "Sync"}
     assert rows["User"] == "ana on laptop"
     assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
-    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (receive-only): 0 shares up to date"
+    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (two-way): up to date, 0 shares present"

@@ -23,7 +23,7 @@ COMMANDS = """
     trash list restore empty
     transfer list pause resume cancel
     sync add remove list
-    replica add remove list approve
+    replica add remove list approve export
     group create list join leave delete log config
     member list accept remove unban role
     invite create list revoke

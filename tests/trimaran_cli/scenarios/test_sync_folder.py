@@ -31,7 +31,7 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
     ben.home.mkdir()
     (ben.home / "config.toml").write_text(f'listen = "127.0.0.1:{port}"\n')
     ben.answer("join", link, "--name", "ben")
-    ben.answer("sync", "add", "followed", str(crew), "--exclude", "*.iso")
+    ben.answer("sync", "add", "followed", str(crew), "--mode", "receive-only", "--exclude", "*.iso")
 
     async def reported(is_right: Callable[[dict[str, Any]], bool]) -> None:
         async def is_reported() -> bool:
@@ -55,9 +55,10 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
     ben.answer("start")
     ben.answer("config", "limit_download", "0")
     await reported(lambda report: (report["here"], len(report["conflicts"])) == (2, 1))
-    assert (crew / "notes.conflict.txt").read_text() == "second"
+    (conflict_copy,) = crew.glob("notes.conflict-*.txt")
+    assert conflict_copy.read_text() == "mine"
     assert (crew / "film.mkv").read_bytes() == new
-    assert (crew / "notes.txt").read_text() == "mine"
+    assert (crew / "notes.txt").read_text() == "second"
 
     ana.answer("member", "remove", "followed", "ben")
     await reported(lambda report: "no longer a member" in report["reason"])
@@ -65,7 +66,7 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
         ".trimaran",
         "film.mkv",
         "notes.txt",
-        "notes.conflict.txt",
+        conflict_copy.name,
     }
 
     ben.answer("sync", "remove", "followed")
@@ -74,5 +75,5 @@ async def test_synced_folder_survives_updates_restarts_and_removal(
         ".trimaran",
         "film.mkv",
         "notes.txt",
-        "notes.conflict.txt",
+        conflict_copy.name,
     }
