@@ -1,5 +1,9 @@
 """Compares a working copy on disk with its rows, and tracks which of the differences have settled.
 
+The *rows* are a working copy's entries in the index: what each path held when it was last downloaded or published.
+Their paths start with the working copy's own name (`top`). A change has *settled* when the file has looked the same
+for `Timings.settle_seconds`, and is *busy* until then. Only settled changes are published.
+
 Size, time and inode only decide whether a file is hashed again. Nothing relies on the result for integrity, because
 the store verifies every byte that it reads.
 """

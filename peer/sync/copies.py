@@ -1,4 +1,9 @@
-"""The registry of this device's synced folders and working copies, with the run-time state of each."""
+"""The registry of this device's synced folders and working copies, with the run-time state of each.
+
+A *working copy* is one share at one local path. `WorkingCopy` is its saved record, and `LiveCopy` adds what exists
+only in the running daemon. A working copy belongs to a synced folder by its path alone (see `folder_of`). It is
+*dirty* if the reconciler must ask the planner about it again. Share id 0 means that it has not been published yet.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +23,9 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
+from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
-from peer.sharing.context import SharingContext
 from peer.sync.changes import LocalState
 from peer.sync.situation import Failure, Step
 from trimaran.reports import OnProgress
@@ -95,7 +100,7 @@ class LiveCopy:
 class WorkingCopies:
     """For the event loop only. Methods that save raise `OSError` if the disk is full."""
 
-    def __init__(self, context: SharingContext) -> None:
+    def __init__(self, context: DownloadContext) -> None:
         self._context = context
         self.records: dict[int, WorkingCopy] = {}  # By id. The store's threads read this.
         self.by_id: dict[int, LiveCopy] = {}
@@ -248,12 +253,25 @@ class WorkingCopies:
         live.holds += 1
         try:
             if cancels and (task := live.task) is not None:
-                task.cancel()
+                if not task.cancelling():  # A second cancellation would cut off the step's cleanup.
+                    task.cancel()
                 await asyncio.wait({task})
+            if cancels:
+                await self.close_staging(live)
             yield
         finally:
             live.holds -= 1
             self.touch(live)
+
+    async def close_staging(self, live: LiveCopy) -> None:
+        """Flush a download that is not running to the disk, and save its progress."""
+        if not live.has_open_staging:
+            return
+        async with live.lock:
+            if live.has_open_staging and (live.task is None or live.task.done()):
+                await self._context.downloads.close_staging(live.copy.folder / live.copy.staging)
+                live.has_open_staging = False
+                await self.save_if_possible(live)
 
     def retry_soon(self, live: LiveCopy, *step_types: type) -> None:
         """Shorten the backoff of these steps, because what made them fail may have changed."""

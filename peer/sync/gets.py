@@ -111,7 +111,8 @@ class Gets:
 
         live.bytes_per_second_max = options.bytes_per_second_max
         own = live.copy.request
-        if not (isinstance(own, GetRequest) and live.task is not None and _serves(own, request)):
+        is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
+        if not (isinstance(own, GetRequest) and is_running and _serves(own, request)):
             # A download that was started with --replace is not resumed with that permission by a plain `get`.
             live.copy.request = request
         outcome = self._start(live)

@@ -102,7 +102,7 @@ class Reconciler:
                 live.timer.cancel()
             if live.outcome is not None:
                 live.outcome.cancel()
-            await self._close_staging(live)
+            await self._copies.close_staging(live)
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -251,7 +251,7 @@ class Reconciler:
         if status is STARTING:
             self._track_history(live)
         if live.has_open_staging:
-            self._context.run_in_background(self._close_staging(live))
+            self._context.run_in_background(self._copies.close_staging(live))
 
     def _track_history(self, live: LiveCopy) -> None:
         """Load the history that the planner may be waiting for."""
@@ -369,14 +369,6 @@ class Reconciler:
         elif not is_transient and not isinstance(step, s.Move):
             seconds = timings.rescan_seconds
         live.failures[type(step)] = s.Failure(step, status, time.monotonic() + seconds, count)
-
-    async def _close_staging(self, live: LiveCopy) -> None:
-        """Flush an unfinished download to the disk, and save its progress."""
-        if live.has_open_staging and live.task is None:
-            live.has_open_staging = False
-            await self._context.downloads.close_staging(update.staging_path(live.copy))
-            if live.is_saved:
-                await self._copies.save_if_possible(live)
 
 
 def _is_open(request: GetRequest | ShareRequest | None) -> bool:

@@ -1,4 +1,9 @@
-"""Renders the sync status for `transfer list` and `sync list`. Nothing here is stored: it is derived on request."""
+"""Renders the sync status for `transfer list` and `sync list`. Nothing here is stored: it is derived on request.
+
+A *working copy* is one share at one local path. Its *base* is the version that it was last merged with, and the *head*
+is the share's newest version. Its `Status` comes from the planner, so a report cannot disagree with what the engine
+does. A *group folder* has a working copy for each share of a group, and other synced folders are a working copy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Schedules the scans of working copies: of changed paths after file system events, and of everything periodically."""
+"""Schedules the scans of working copies: of changed paths after file system events, and of everything periodically.
+
+A scan compares the disk with the working copy's index rows (see `changes`). It holds the working copy's lock, so it
+never sees a half-applied update. It stores the result in `LiveCopy.local`, and then wakes the reconciler.
+"""
 
 from __future__ import annotations
 

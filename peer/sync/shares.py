@@ -25,7 +25,7 @@ from peer.sync import errors
 from peer.sync.choices import SavedChoices
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import Resend, Share
+from peer.sync.situation import Publish, Resend, Share
 from peer.sync.steps.identity import move_to_trash
 from peer.sync.steps.share import scan_source
 from trimaran.errors import TrimaranError, UnavailableError
@@ -188,16 +188,13 @@ class Shares:
         return result
 
     async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:
-        """Replace the request of a working copy. If the previous one is running, it is stopped."""
-        if isinstance(live.step, Share):
-            async with self._copies.suspended(live):
-                live.copy.request = request
-        live.copy.request = request
+        """Replace the request of a working copy. A running publish is stopped, because its options may be outdated."""
+        async with self._copies.suspended(live, cancels=isinstance(live.step, Share | Publish)):
+            live.copy.request = request
         if live.outcome is not None:
             live.outcome.cancel()
         live.failures.pop(Share, None)
         self._copies.retry_soon(live, Resend)
-        self._copies.touch(live)
 
     async def _forget_if_unused(self, live: LiveCopy) -> None:
         if (

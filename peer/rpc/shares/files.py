@@ -35,7 +35,6 @@ from peer.sync import errors
 from peer.sync.changes import ALL_PATHS
 from peer.sync.gets import GetOptions
 from peer.sync.reports import transfer_row
-from peer.sync.steps.update import staging_path
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user, message_error
 from trimaran import reports as r
@@ -330,10 +329,8 @@ async def verify(host: Host, shared: str) -> r.Transfer:
     is_replicated = await engine.replicas.verify(group, name)
     rows = []
     for live in [live for live in engine.copies.named(group, name) if live.is_saved]:
-        is_downloading = live.download is not None
-        async with engine.copies.suspended(live, cancels=is_downloading):
-            if is_downloading:  # A download hashes its staged files when it reopens their folder.
-                await engine.downloads.close_staging(staging_path(live.copy))
+        # A download that is restarted hashes its staged files.
+        async with engine.copies.suspended(live, cancels=live.download is not None):
             await engine.scanner.scan(live, suspect=ALL_PATHS)
             rows.append(transfer_row(engine, engine.reconciler, live))
     if not rows and is_replicated:

@@ -1,4 +1,13 @@
-"""Brings a working copy to a version: plans a three-way merge, downloads the new files, and moves them into place."""
+"""Brings a working copy to a version: plans a three-way merge, downloads the new files, and moves them into place.
+
+The three sides are the version's manifest, the disk, and the working copy's *rows* in the index, which record what
+each path held after the last update or publish. New files are collected in a hidden *staging* folder next to the
+working copy, and replaced ones go to the trash. If only some files are available, those are applied, and the rest is
+planned again.
+
+A row's `Listing` says whether its content may be served: `LISTED` content belongs to the group, `OWN` content is
+private to this device, and `UNLISTED` content belongs to a version that has left the share's history.
+"""
 
 from __future__ import annotations
 

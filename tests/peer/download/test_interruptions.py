@@ -382,7 +382,7 @@ async def test_background_work_continues_on_a_full_disk(
     devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Tokens are still renewed, and the tracker cache is saved once there is space again."""
-    monkeypatch.setattr("peer.tracker.cache.SAVED_SECONDS", 0.05)
+    monkeypatch.setattr("peer.home.saved_setting.SAVED_SECONDS", 0.05)
     monkeypatch.setattr("peer.home.saved_setting.RETRY_SECONDS", 0.05)
     ada = await devices.add("ada", timings=fast(tracker_check_seconds=0.02))
     source = tmp_path / "hull.bin"

@@ -160,7 +160,9 @@ async def test_the_watcher_does_not_undo_what_the_user_excluded_meanwhile(
     with paused_hashing() as is_paused:
         (photos / "b.jpg").write_bytes(b"private")
         await until(is_paused)
-        await ada.share(photos, replace=True, exclude=["b.jpg"])
+        sharing = asyncio.create_task(ada.share(photos, replace=True, exclude=["b.jpg"]))
+        await until(lambda: any(live.holds for live in ada.internals.engine.copies))
+    await sharing
     (photos / "later.jpg").write_bytes(b"later")
     await has_files(ada, "a.jpg", "later.jpg")
     for file in await ada.log("boats/photos"):

@@ -1,0 +1,215 @@
+"""Two-way sync: several devices edit one folder, and no saved edit is lost."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster.client.client import TrackerClient
+from cluster.client.errors import UnknownOutcome
+from testkit.files import arrives, names, write
+from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.waiting import eventually, until
+from trimaran.reports import SyncState
+
+
+class Pair:
+    """Ana and Ben, who both sync the share `campaign`. Ana created it, and Ben is an ordinary member."""
+
+    def __init__(self, ana: Device, ben: Device, directory: Path) -> None:
+        self.ana, self.ben = ana, ben
+        self.anas, self.bens = directory / "anas/Campaign", directory / "bens/campaign"
+
+    async def converge(self) -> dict[str, str]:
+        """Wait until both devices are up to date and have the same files, and return those."""
+
+        async def has_converged() -> bool:
+            reports = [report for device in (self.ana, self.ben) for report in await device.sync.list()]
+            is_idle = all(report.sync_state is SyncState.UP_TO_DATE for report in reports)
+            return is_idle and contents(self.anas) == contents(self.bens)
+
+        await until(has_converged, what="both devices have the same files")
+        return contents(self.anas)
+
+
+def contents(directory: Path) -> dict[str, str]:
+    return {
+        str(path.relative_to(directory)): path.read_text() for path in directory.rglob("*") if path.is_file()
+    }
+
+
+@pytest.fixture
+async def pair(devices: Devices, tmp_path: Path) -> Pair:
+    await devices.register("owner")
+    pair = Pair(await devices.add("ana"), await devices.add("ben"), tmp_path)
+    write(pair.anas, {"brief.txt": "brief", "budget.csv": "budget", "photos/a.jpg": "a"})
+    report = await pair.ana.sync.add("boats/campaign", pair.anas)
+    assert report.mode == "two-way" and "Every member" in report.warnings[0]
+    await pair.ben.sync.add("boats/campaign", pair.bens)
+    await pair.converge()
+    return pair
+
+
+async def test_edits_to_different_files_all_arrive(pair: Pair) -> None:
+    write(pair.bens, {"budget.csv": "ben's", "photos/b.jpg": "b", "photos/a.jpg": None})
+    write(pair.anas, {"brief.txt": "ana's"})
+    assert await pair.converge() == {"brief.txt": "ana's", "budget.csv": "ben's", "photos/b.jpg": "b"}
+    assert (await pair.ana.rollout("boats/campaign", wait=True, timeout_seconds=30)).done == 2
+
+
+async def test_concurrent_edits_of_one_file_leave_a_conflict_copy_everywhere(pair: Pair) -> None:
+    await pair.ben.stop()
+    write(pair.bens, {"brief.txt": "ben's"})
+    write(pair.anas, {"brief.txt": "ana's"})
+    await eventually(lambda: pair.ana.log("boats/campaign"), lambda versions: len(versions) == 2)
+    await pair.ben.start()
+    files = await pair.converge()
+    (conflict_copy,) = pair.anas.glob("brief.conflict-*.txt")
+    assert (files["brief.txt"], files[conflict_copy.name]) == ("ana's", "ben's")
+    await pair.ana.until_sync(lambda report: [each.path for each in report.conflicts] == [str(conflict_copy)])
+
+    conflict_copy.unlink()
+    await pair.converge()
+    await pair.ben.until_sync(lambda report: not report.conflicts)
+
+
+async def test_an_edit_beats_a_deletion(pair: Pair) -> None:
+    await pair.ben.stop()
+    write(pair.bens, {"brief.txt": "ben's", "budget.csv": None})
+    write(pair.anas, {"brief.txt": None, "budget.csv": "ana's"})
+    await eventually(lambda: pair.ana.file_paths("boats/campaign"), lambda paths: "brief.txt" not in paths)
+    await pair.ben.start()
+    assert await pair.converge() == {"brief.txt": "ben's", "budget.csv": "ana's", "photos/a.jpg": "a"}
+
+
+async def test_an_editor_cannot_delete_or_rename_the_share(pair: Pair) -> None:
+    await fails("denied", pair.ben.rm("boats/campaign"))
+    await fails("denied", pair.ben.mv("boats/campaign", "mine"))
+
+
+async def test_unpublished_edits_are_named(pair: Pair) -> None:
+    await pair.ben.restart(timings=fast(settle_seconds=600))
+    write(pair.bens, {"brief.txt": "ben's"})
+    report = await pair.ben.until_sync(lambda report: report.unpublished)
+    assert (report.sync_state, report.unpublished) == (SyncState.WAITING, [str(pair.bens / "brief.txt")])
+
+
+async def test_a_lost_response_causes_no_conflict_and_no_second_version(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish = TrackerClient.publish_file
+
+    async def edit_and_lose_the_response(*arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(TrackerClient, "publish_file", publish)
+        await publish(*arguments, **options)
+        write(pair.anas, {"brief.txt": "third"})
+        raise UnknownOutcome("No response.")
+
+    monkeypatch.setattr(TrackerClient, "publish_file", edit_and_lose_the_response)
+    write(pair.anas, {"brief.txt": "second"})
+    await arrives(pair.bens / "brief.txt", "third")
+    assert len(await pair.converge()) == 3
+    assert len(await pair.ana.log("boats/campaign")) == 3
+
+
+async def test_a_version_that_was_overwritten_before_anyone_fetched_it_can_be_restored(pair: Pair) -> None:
+    await pair.ben.stop()
+    for number, text in enumerate(("second", "third"), 2):
+        write(pair.anas, {"brief.txt": text})
+        await eventually(lambda: pair.ana.log("boats/campaign"), lambda log: len(log) == number)  # noqa: B023
+    write(pair.anas, {"budget.csv": "later"})
+    await pair.ben.start()
+    await pair.converge()
+    await pair.ben.restore("boats/campaign@2/brief.txt")
+    await arrives(pair.anas / "brief.txt", "second")
+    assert (await pair.converge())["budget.csv"] == "later"
+
+
+async def test_a_restored_share_is_synced_again(pair: Pair) -> None:
+    await pair.ana.rm("boats/campaign")
+    await pair.ben.until_sync(lambda report: report.reason_code == "removed")
+    write(pair.bens, {"brief.txt": "meanwhile"})
+    await pair.ana.restore("boats/campaign")
+    await arrives(pair.anas / "brief.txt", "meanwhile")
+    await pair.converge()
+    assert [row.reason for row in await pair.ana.transfers.list()] == [""]
+
+
+async def test_a_directory_that_equals_an_earlier_version_is_updated_without_conflicts(
+    devices: Devices, pair: Pair, tmp_path: Path
+) -> None:
+    old = write(tmp_path / "usb/campaign", contents(pair.anas))
+    write(pair.anas, {"brief.txt": "newer", "budget.csv": None})
+    files = await pair.converge()
+    await (await devices.add("cho")).sync.add("boats/campaign", old)
+    await until(lambda: contents(old) == files)
+
+
+async def test_an_unrelated_directory_is_merged_without_deleting_anything(
+    devices: Devices, pair: Pair, tmp_path: Path
+) -> None:
+    chos = write(tmp_path / "chos", {"brief.txt": "cho's", "notes.txt": "notes"})
+    await (await devices.add("cho")).sync.add("boats/campaign", chos)
+    await arrives(pair.bens / "notes.txt", "notes")
+    await until(lambda: sorted(contents(pair.bens).values()) == ["a", "brief", "budget", "cho's", "notes"])
+
+
+async def test_excluded_files_of_others_survive_a_publish(pair: Pair) -> None:
+    await pair.ben.sync.add("boats/campaign", pair.bens, exclude=["*.iso"])
+    write(pair.anas, {"disk.iso": "large", "brief.txt": "second"})
+    await arrives(pair.bens / "brief.txt", "second")
+    write(pair.bens, {"budget.csv": "ben's", "own.iso": "private"})
+    await arrives(pair.anas / "budget.csv", "ben's")
+    assert {path.name for path in pair.anas.glob("*.iso")} == {"disk.iso"}
+    assert {path.name for path in pair.bens.glob("*.iso")} == {"own.iso"}
+
+
+async def test_a_secret_is_reported_and_blocks_no_other_file(pair: Pair) -> None:
+    write(pair.anas, {".env": "PASSWORD=1", "brief.txt": "second"})
+    await arrives(pair.bens / "brief.txt", "second")
+    report = await pair.ana.until_sync(lambda report: report.sync_state is SyncState.BLOCKED)
+    assert [(each.path, each.code) for each in report.conflicts] == [(str(pair.anas / ".env"), "secrets")]
+    assert not (pair.bens / ".env").exists()
+
+
+async def test_a_group_folder_publishes_and_renames_top_level_entries(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    anas, bens = tmp_path / "anas", tmp_path / "bens"
+    await ana.sync.add("boats", anas)
+    await ben.sync.add("boats", bens)
+    write(bens, {"note.txt": "ben's", "trip/photo": "photo", ".hidden": "x", "download.part": "x"})
+    await arrives(anas / "note.txt", "ben's")
+    await arrives(anas / "trip/photo", "photo")
+    write(anas, {"note.txt": "ana's"})
+    await arrives(bens / "note.txt", "ana's")
+
+    (bens / "trip").rename(bens / "journey")
+    await arrives(anas / "journey/photo", "photo")
+    assert {share.name for share in await ana.ls("boats")} == {"note.txt", "journey"}
+    assert {name for name in names(anas) if not name.startswith(".")} == {"note.txt", "journey"}
+
+    (anas / "note.txt").unlink()  # Deleting a whole share needs `rm`.
+    await ana.until_skipped("note.txt", "deleted-locally")
+    assert (bens / "note.txt").read_text() == "ana's"
+
+
+async def test_a_server_syncs_one_share_and_runs_its_hook_only_for_that(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, log = await devices.add("ana"), await devices.add("ben"), tmp_path / "log"
+    command = f"echo $TRIMARAN_EVENT_NAME >> {log}"
+    await fails("usage", ben.sync.add("boats/model", tmp_path / "srv/current", command=command))
+    await ben.sync.add("boats/model", tmp_path / "srv/current", mode="mirror", command=command)
+    for name in ("data", "model"):
+        await ana.share(write(tmp_path / name, weights=name))
+    assert (await ana.rollout("boats/model", wait=True, timeout_seconds=30)).done == 1
+    assert (log.read_text(), contents(tmp_path / "srv/current")) == ("model\n", {"weights": "model"})
+    assert (await ana.rollout("boats/data")).unwanted == 1
+
+
+async def test_a_two_way_folder_cannot_overlap_another_synced_folder(pair: Pair) -> None:
+    await fails("already-synced", pair.ana.sync.add("boats", pair.anas / "photos", mode="receive-only"))
