@@ -24,7 +24,7 @@ async def test_a_version_that_came_during_the_hashing_is_not_replaced(
     await ada.share(adas, name="plan")
     with pytest.raises(DeniedError) as rejected:
         await ben.share(bens, name="plan", replace=True)
-    assert "editors boats/model all" in rejected.value.hint
+    assert "editors boats/plan all" in rejected.value.hint
     await ada.configure_group(editors="all")
 
     adas.write_text("two")

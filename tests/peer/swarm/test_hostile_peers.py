@@ -128,7 +128,7 @@ async def test_a_manifest_with_a_dangerous_path_is_rejected(
 ) -> None:
     """Its author can publish and serve it. Only the downloader can reject it."""
     ben = await devices.add("ben")
-    wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else ())
+    wire = _Wire(FORMAT, "folder", (FileEntry(path, 1, hash_of(b"x")),), (), (link,) if link else (), ())
     manifest = Manifest(wire, hash_of(msgspec.msgpack.encode(wire)).hex(), is_checked=True)
     before = sorted(tmp_path.rglob("*"), key=str)
     async with fake_seeder(devices, "ada") as seeder:
