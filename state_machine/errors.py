@@ -127,6 +127,7 @@ class Error(StrEnum):
     FILE_OWNER_REQUIRED = auto()
     CANNOT_REPLACE_FILE = auto()
     CANNOT_REVERT_FILE = auto()
+    CANNOT_CHANGE_KIND = auto()
     TOO_FEW_PIECES = auto()
     TOO_MANY_FILES = auto()
     TOO_MANY_REMOVALS = auto()
@@ -579,6 +580,12 @@ _DESCRIPTIONS: Final[dict[Error, _Template]] = {
     ),
     Error.CANNOT_REVERT_FILE: _Template(
         Code.DENIED, "only {owner}, who shared {name}, or an admin may revert it", hint=_editors_hint
+    ),
+    Error.CANNOT_CHANGE_KIND: _Template(
+        Code.DENIED,
+        "only {owner}, who shared {name}, or an admin may turn it from a file into a folder or back",
+        "kind",
+        "Share it under another name.",
     ),
     Error.TOO_FEW_PIECES: _Template(
         Code.INVALID, "{pieces} pieces of {piece_bytes} bytes cannot hold {size_bytes} bytes", "pieces"

@@ -39,6 +39,9 @@ FOLDER_ROW: Final = Row(FOLDER, Signature(0, 0, 0))
 # Once a path has this many local changes in the trash, a mirror stops reverting it. Otherwise a program that
 # keeps writing the file would fill the disk.
 CHANGES_MAX: Final = 5
+_ROOT_IN_THE_WAY: Final = PathIssue(
+    "name-clash", "the share has become a single file, but this folder has other files; move them away"
+)
 _KEEPS_CHANGING: Final = PathIssue(
     "keeps-changing",
     f"it keeps being changed locally, and is not reverted while the trash has {CHANGES_MAX} earlier changes of it; "
@@ -292,6 +295,9 @@ class _Planner:
             )
         elif self._keeps_changing(path):
             plan.issues[path] = _KEEPS_CHANGING
+        elif self._policy is Policy.MERGE and found.content == FOLDER and "/" not in path:
+            # A conflict copy of the root would be published as a new share, without the exclusions of this one.
+            plan.issues[path] = _ROOT_IN_THE_WAY
         else:
             is_conflict = self._policy is Policy.MERGE
             plan.puts.append(Step(path, new, Found(OTHER, found.signature), Reason.CHANGED, is_conflict))

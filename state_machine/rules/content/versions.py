@@ -89,6 +89,9 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
         draft.emit("file.published", files.path_of(group, name), files.put_current(state, group, name, new))
         return new
     manages = _is_maintainer(state, group, before, new.shared_by, actor)
+    # A change of kind displaces the whole working copy on every syncing device, which goes beyond editing.
+    if new.kind != before.kind and not manages:
+        raise RuleError(Error.CANNOT_CHANGE_KIND, name=name, owner=before.owner)
     pruned = history.plan_pruning(state, group, name, new, manages=manages)
 
     new = replace(
@@ -104,7 +107,6 @@ def _add_version(state: State, draft: Draft, group: str, name: str, new: File, a
     )
     state.put_version(group, name, before)
     value = files.put_current(state, group, name, new)
-    value["replaced_manifest_id"] = before.manifest_id
     value["pruned_version_ids"] = [version.revision for version in pruned]
     value["unlisted_manifest_ids"] = history.unlist(state, group, name, pruned)
     draft.emit("file.replaced", files.path_of(group, name), value)

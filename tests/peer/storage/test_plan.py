@@ -211,3 +211,9 @@ def test_a_conflict_copy_is_selected_and_unsafe_like_its_original() -> None:
     assert selector.takes(conflict_copy_path("top/notes.txt", LABEL))
     assert not selector.takes(conflict_copy_path("top/data", LABEL) + "/private")
     assert first_unsafe_path("top", [conflict_copy_path(".envrc", LABEL)])
+
+
+def test_a_merge_never_turns_the_root_directory_into_a_conflict_copy() -> None:
+    new = {"top": wanted({"a": b"1"})["top/a"]}
+    plan = make_plan(new, {}, lambda path, want: Found(FOLDER, SIGNATURE), Policy.MERGE, ALL)
+    assert (plan.puts, plan.issues["top"].code) == ([], "name-clash")
