@@ -155,7 +155,7 @@ class Offers:
                 have=to_wire(0, manifest.pieces),
             )
             self._add(held)
-        elif all(known.version_id != version.version_id for known in held.versions):
+        elif not _have_common_version(held.versions, [version]):
             listed = held.versions if held.state is HeldState.LISTED else []
             held.versions = sorted([*listed, version], key=lambda known: known.version_id)
             held.state, held.era = HeldState.LISTED, era
@@ -574,7 +574,7 @@ def _next_state(
     if held.era != view.era:
         # The restored trackers knew the version if they list a later one from the same era, or its child.
         was_restored = any(
-            version.parent_id == newest.version_id
+            (version.parent_era, version.parent_id) == (newest.era, newest.version_id)
             or (version.era == newest.era and version.version_id > newest.version_id)
             for version in history
         )
@@ -588,7 +588,8 @@ def _next_state(
 
 
 def _have_common_version(some: Iterable[t.FileView], others: Iterable[t.FileView]) -> bool:
-    return not {version.version_id for version in some}.isdisjoint(version.version_id for version in others)
+    ids = {(version.era, version.version_id) for version in some}
+    return any((version.era, version.version_id) in ids for version in others)
 
 
 def _labels(versions: Iterable[t.FileView]) -> list[tuple[int, str, int]]:
