@@ -189,7 +189,7 @@ def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
         *("files.info", "files.stat", "client.unshare", "invites.create"),
         *("members.accept", "groups.create", "groups.join", "members.remove"),
         *("client.rollout", "client.diff", "files.deleted", "client.restore", "client.log"),
-        *("files.forget", "client.rm", "client.mv"),
+        *("files.forget", "client.rm", "client.mv", "client.editors"),
         # For People and Settings. SECURITY.md describes what a stolen token can do with these.
         *("replicas.add", "replicas.local", "client.rollout", "replicas.remove"),
         *("replicas.approve", "replicas.list", "replicas.redundancy"),
@@ -335,7 +335,7 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     write(own, mine := {"a": "1", "notes": "mine"})
     await publish({"a": "22", "notes": "mal's"})
     if action == "ui.get_instead":
-        await ana.sync.add("boats", own.parent)
+        await ana.sync.add("boats", own.parent, mode="receive-only")
         await page.document(
             "synced/boats",
             lambda folder: [obstacle.get("remedy") for obstacle in folder["obstacles"]] == ["replace"],
