@@ -148,7 +148,7 @@ class Files(RpcNamespace):
 class Transfers(RpcNamespace):
     @rpc(web_ui=True)
     def pause(self, shared: str) -> r.Done:
-        """Pause a download. Complete pieces are kept and still served."""
+        """Pause a download. The downloaded pieces are kept."""
 
     @rpc(web_ui=True)
     def resume(self, shared: str) -> r.Done:

@@ -73,7 +73,7 @@ def list_transfers(
 
 @app.command
 def pause(shared: SharedName, /, *, common: CommonOptions = DEFAULTS) -> None:
-    """Pause a download. Complete pieces are kept and still served.
+    """Pause a download. The downloaded pieces are kept.
 
     For example:
 
