@@ -46,7 +46,6 @@ _ENTRY_BYTES: Final = 256  # the estimated memory for a file, link or directory,
 
 KIB: Final = 1 << 10
 MIB: Final = 1 << 20
-GIB: Final = 1 << 30
 SIZE_BYTES_MAX: Final = 32 << 40
 
 # A peer forwards only complete pieces, so a share should have many pieces, but each piece costs a request.

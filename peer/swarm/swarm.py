@@ -85,10 +85,6 @@ class Swarm:
     def is_complete(self) -> bool:
         return self.have == self.all_pieces
 
-    @property
-    def have_count(self) -> int:
-        return self.have.bit_count()
-
     def accepts_connection(self, peer_id: str) -> bool:
         """Return whether to accept a peer's connection. Handshakes in progress count, because many may
         overlap.

@@ -14,11 +14,13 @@ import pytest
 
 from peer.chunks import ChunkList, hash_of
 from peer.home.records import GroupKey
-from peer.manifest import GIB, MIB, FileEntry, Manifest
+from peer.manifest import MIB, FileEntry, Manifest
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
 from testkit.peers.fake_seeder import FakeSeeder, fake_seeder
 from testkit.waiting import eventually, until
+
+GIB = 1024 * MIB
 
 
 @pytest.fixture
