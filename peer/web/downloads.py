@@ -162,7 +162,7 @@ class Downloads:
             self._host, group, name, to, job.only, job.consent, publish_progress
         )
         if job.synced_folder:
-            await conflicts.look_again(self._host, group, name)
+            await conflicts.retry_share(self._host, group, name)
         return report
 
     def _publish_error(self, shared: str, job: _Job, error: TrimaranError) -> None:

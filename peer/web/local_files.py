@@ -47,11 +47,11 @@ class PathArguments(Struct, frozen=True, forbid_unknown_fields=True):
     path: str = ""  # Relative to the share.
 
 
-class SettleArguments(Struct, frozen=True, forbid_unknown_fields=True):
+class ResolveArguments(Struct, frozen=True, forbid_unknown_fields=True):
     group: str
     name: str
     path: str  # Relative to the synced folder, as in the `synced/GROUP` document.
-    keep: Literal["mine", "group"]
+    keep: Literal["copy", "original"]
 
 
 class LocalFiles:
@@ -62,7 +62,7 @@ class LocalFiles:
         self._file_manager_lock = asyncio.Lock()  # Each launch can occupy a thread for seconds.
         # Maps an action's name to its argument type and its handler.
         self.actions: dict[str, tuple[type, Callable[[Any], Awaitable[object]]]] = {
-            "ui.settle": (SettleArguments, self._resolve_conflict),
+            "ui.resolve_conflict": (ResolveArguments, self._resolve_conflict),
             "ui.trash": (ListArguments, self._list_trash),
             "ui.restore": (TrashedArguments, self._restore),
             "ui.is_here": (PathArguments, self._is_here),
@@ -70,10 +70,12 @@ class LocalFiles:
             "ui.show_trashed": (TrashedArguments, self._show_trashed),
         }
 
-    async def _resolve_conflict(self, arguments: SettleArguments) -> None:
+    async def _resolve_conflict(self, arguments: ResolveArguments) -> None:
         if (synced := await conflicts.group_folder(self._host, arguments.group)) is not None:
             await check_share_path(Path(synced.folder, arguments.path.partition("/")[0]))
-        await conflicts.settle(self._host, arguments.group, arguments.name, arguments.path, arguments.keep)
+        await conflicts.resolve_conflict(
+            self._host, arguments.group, arguments.name, arguments.path, arguments.keep
+        )
 
     async def folder_to_replace_in(self, shared: str) -> Path:
         """Return the synced folder in which the share `GROUP/NAME` is blocked until the user confirms it.
@@ -82,8 +84,8 @@ class LocalFiles:
         """
         group, name = parse_shared_name(shared)
         if (report := await conflicts.group_folder(self._host, group)) is not None:
-            found = await conflicts.obstacles(self._host, report)
-            if any(obstacle.name == name and obstacle.remedy == "replace" for obstacle in found):
+            found = await conflicts.list_issues(self._host, report)
+            if any(issue.name == name and issue.remedy == "replace" for issue in found):
                 return Path(report.folder)
         raise NotFoundError(f"{name} has no conflict. Nothing was changed.", code="no-conflict")
 
@@ -117,7 +119,7 @@ class LocalFiles:
 
         Return its parent folder and the path from there.
         """
-        own = working_copies.own_rows(self._host, await files.ps(self._host))
+        own = working_copies.without_replica_rows(self._host, await files.ps(self._host))
         rows = [row for row in own if (row.group, row.name) == (arguments.group, arguments.name)]
         for row in sorted(rows, key=lambda row: (row.is_removed, -row.version)):
             copy = Path(row.path)

@@ -4,8 +4,8 @@
     copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
-    synced/GROUP                      A synced folder's status, with its first `obstacles` (conflicts and
-                                      blocked files) and their total `obstacle_count`.
+    synced/GROUP                      A synced folder's status, with its first `issues` (conflicts and
+                                      blocked files) and their total `issue_count`.
 
 `WebUiServer` runs both polling loops while a tab is open.
 
@@ -29,7 +29,7 @@ from peer.web.documents import DocumentStore
 
 TRANSFERS_SECONDS: Final = 1.0
 SYNCED_SECONDS: Final = 2.0
-OBSTACLES_MAX: Final = 200
+ISSUES_MAX: Final = 200
 TIME_FRACTION_MAX: Final = 0.02  # The fraction of wall-clock time that each polling loop may use.
 PAUSE_SECONDS_MAX = 30.0  # One stalled poll must not stop the updates for minutes.
 
@@ -42,11 +42,12 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
             "transfer/",
             {
                 f"transfer/{row.group}/{row.name}/{row.manifest_id}": row
-                for row in working_copies.own_rows(host, rows)
+                for row in working_copies.without_replica_rows(host, rows)
             },
         )
         store.replace_all(
-            "copy/", {f"copy/{shared}": state for shared, state in working_copies.unusual(host).items()}
+            "copy/",
+            {f"copy/{shared}": state for shared, state in working_copies.partial_copies(host).items()},
         )
         # Count each manifest once, because several groups can share the same content.
         up = {row.manifest_id: row.upload_bytes_per_second for row in rows}
@@ -56,14 +57,14 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 
 
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
-    """Update the documents of synced folders until cancelled. Obstacles with a remedy come first."""
+    """Update the documents of synced folders until cancelled. Issues with a remedy come first."""
     async for _ in _ticks(SYNCED_SECONDS):
         documents = {}
         for report in await (await host.session()).synced_folders():
             if report.name:  # A folder with a single share shows up in that share's transfer row.
                 continue
-            found = sorted(await conflicts.obstacles(host, report), key=lambda obstacle: not obstacle.remedy)
-            extra = {"obstacles": found[:OBSTACLES_MAX], "obstacle_count": len(found)}
+            found = sorted(await conflicts.list_issues(host, report), key=lambda issue: not issue.remedy)
+            extra = {"issues": found[:ISSUES_MAX], "issue_count": len(found)}
             documents[f"synced/{report.group}"] = msgspec.to_builtins(report) | extra
         store.replace_all("synced/", documents)
 

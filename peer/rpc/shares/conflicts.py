@@ -22,13 +22,13 @@ from trimaran.errors import NotFoundError
 from trimaran.reports import Conflict, SkippedShare, SyncFolder
 
 
-class Obstacle(Struct, frozen=True, kw_only=True):
+class SyncIssue(Struct, frozen=True, kw_only=True):
     """A conflict or a skipped share, and the action that the web UI can offer for it."""
 
     name: str  # The name of the share.
     path: str  # Relative to the synced folder.
     why: str
-    # "choose": call `settle`. "replace": download again, and move what is in the way to the trash. "resume": resume
+    # "choose": call `resolve_conflict`. "replace": download again, and move what is in the way to the trash. "resume": resume
     # the paused download. Empty if the web UI cannot help.
     remedy: Literal["choose", "replace", "resume", ""] = ""
     is_here: bool = False  # True for a conflict, whose path exists in a working copy.
@@ -40,42 +40,44 @@ async def group_folder(host: Host, group: str) -> SyncFolder | None:
     return next((report for report in reports if report.group == group and not report.name), None)
 
 
-async def obstacles(host: Host, report: SyncFolder) -> list[Obstacle]:
+async def list_issues(host: Host, report: SyncFolder) -> list[SyncIssue]:
     """Return the conflicts, followed by the shares that were skipped although the user wants them."""
     may_change = not (report.mode == "mirror" or report.command)
-    found = [_conflict_obstacle(report, conflict, may_change=may_change) for conflict in report.conflicts]
-    listed = {obstacle.name for obstacle in found}
+    found = [_conflict_issue(report, conflict, may_change=may_change) for conflict in report.conflicts]
+    listed = {issue.name for issue in found}
     wanted = (share for share in report.skipped if not share.is_intentional and share.name not in listed)
-    return found + [_skipped_obstacle(share, may_change=may_change) for share in wanted]
+    return found + [_skipped_issue(share, may_change=may_change) for share in wanted]
 
 
-def _conflict_obstacle(report: SyncFolder, conflict: Conflict, *, may_change: bool) -> Obstacle:
+def _conflict_issue(report: SyncFolder, conflict: Conflict, *, may_change: bool) -> SyncIssue:
     path = str(Path(conflict.path).relative_to(report.folder))
     name = (original_of(path) or path).partition("/")[0]
     if conflict.code == "unsafe-path" and may_change:  # The download will list the paths and ask for consent.
-        return Obstacle(name=name, path=path, why="contains an unsafe path", remedy="replace")
+        return SyncIssue(name=name, path=path, why="contains an unsafe path", remedy="replace")
     can_choose = conflict.code == "conflict" and report.mode != "mirror"
-    return Obstacle(
+    return SyncIssue(
         name=name, path=path, why=conflict.why, remedy="choose" if can_choose else "", is_here=True
     )
 
 
-def _skipped_obstacle(share: SkippedShare, *, may_change: bool) -> Obstacle:
+def _skipped_issue(share: SkippedShare, *, may_change: bool) -> SyncIssue:
     name = share.name
     if share.code == "paused":
-        return Obstacle(name=name, path=name, why=share.why, remedy="resume")
+        return SyncIssue(name=name, path=name, why=share.why, remedy="resume")
     if may_change and share.code == "pinned":
-        return Obstacle(name=name, path=name, why="pinned to a specific version", remedy="replace")
+        return SyncIssue(name=name, path=name, why="pinned to a specific version", remedy="replace")
     if may_change and share.code == "unsafe-path":
-        return Obstacle(name=name, path=name, why="contains an unsafe path", remedy="replace")
+        return SyncIssue(name=name, path=name, why="contains an unsafe path", remedy="replace")
     is_in_the_way = may_change and share.code == "target-exists"
-    return Obstacle(name=name, path=name, why=share.why, remedy="replace" if is_in_the_way else "")
+    return SyncIssue(name=name, path=name, why=share.why, remedy="replace" if is_in_the_way else "")
 
 
-async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mine", "group"]) -> None:
+async def resolve_conflict(
+    host: Host, group: str, name: str, path: str, keep: Literal["copy", "original"]
+) -> None:
     """Resolve the conflict copy at `path`, and move the losing file to the trash. Raises `TrimaranError`, `OSError`."""
     engine, report = await host.engine(), await group_folder(host, group)
-    choices = await obstacles(host, report) if report is not None else []
+    choices = await list_issues(host, report) if report is not None else []
     if report is not None and any(
         (choice.name, choice.path, choice.remedy) == (name, path, "choose") for choice in choices
     ):
@@ -92,12 +94,12 @@ async def settle(host: Host, group: str, name: str, path: str, keep: Literal["mi
     raise NotFoundError("This conflict is already resolved. Nothing was changed.", code="no-conflict")
 
 
-def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal["mine", "group"]) -> None:
+def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal["copy", "original"]) -> None:
     """Keep one side of a conflict, and trash the other. Blocks. Raises `OSError`."""
     original = original_of(conflict_copy)
     assert original is not None
     with Tree(copy.folder) as tree:
-        if keep == "group":
+        if keep == "original":
             trash.put(copy, tree, conflict_copy)
             return
         if os.path.lexists(copy.folder / original):
@@ -105,7 +107,7 @@ def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal
         rename_new(tree.at(conflict_copy), tree.at(original))
 
 
-async def look_again(host: Host, group: str, name: str) -> None:
+async def retry_share(host: Host, group: str, name: str) -> None:
     """Retry the failed steps of a share now, because the user has removed what blocked them."""
     copies = (await host.engine()).copies
     for live in copies.named(group, name):

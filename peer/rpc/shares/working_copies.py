@@ -26,7 +26,7 @@ Mark = Literal["", "here", "part", "old", "changed"]
 _BEST_FIRST: Final[tuple[Mark, ...]] = ("here", "changed", "old", "part")
 
 
-def unusual(host: Host) -> dict[str, dict[str, object]]:
+def partial_copies(host: Host) -> dict[str, dict[str, object]]:
     """Return `{"GROUP/NAME": {"is_part": True}}` for each working copy that has only part of its share."""
     found: dict[str, dict[str, object]] = {}
     engine = host.running_engine
@@ -44,7 +44,7 @@ def _is_current_share(live: LiveCopy) -> bool:
     return live.is_saved and bool(copy.base or copy.staging) and not copy.is_removed
 
 
-def own_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
+def without_replica_rows(host: Host, rows: Sequence[Transfer]) -> list[Transfer]:
     """Return the transfer rows without the downloads of replicas."""
     engine = host.running_engine
     return [row for row in rows if engine is None or not engine.is_in_replica(Path(row.path))]

@@ -2,7 +2,7 @@
 // group), the conflict list of a synced folder, and the "Show in folder" action.
 //
 // A share is a named file or folder in a group. A removed share can be restored only from a replica, a device
-// that stores the group's files and their history. An obstacle is a conflict or a skipped share.
+// that stores the group's files and their history. An issue is a conflict or a skipped share.
 
 import { html, useEffect, useState } from "/preact.js";
 import { callAction } from "/api.js";
@@ -159,11 +159,11 @@ function RemovedShares({ group }) {
 /** The conflicts and blocked files of a synced folder, from its document `synced`. */
 export function Conflicts({ group, synced }) {
   const [isAll, setAll] = useState(false);
-  const count = synced?.obstacle_count;
+  const count = synced?.issue_count;
   if (!count) {
     return null;
   }
-  const shown = synced.obstacles.slice(0, isAll ? count : CONFLICTS_SHOWN);
+  const shown = synced.issues.slice(0, isAll ? count : CONFLICTS_SHOWN);
   return html`<section class="conflicts" aria-label="Conflicts">
     <div class="row"><h2 class="grow">${pluralize(count, "file")} on this device ${count === 1 ? "is" : "are"} out of sync</h2>
       ${
@@ -171,7 +171,7 @@ export function Conflicts({ group, synced }) {
         html`<button class="small" aria-expanded=${isAll} onClick=${() => setAll(!isAll)}>
         ${isAll ? "Show fewer" : "Show more"}</button>`
       }</div>
-    <ul>${shown.map((obstacle) => html`<${Conflict} key=${`${obstacle.path}/${obstacle.remedy}`} group=${group.name} ...${obstacle}/>`)}
+    <ul>${shown.map((issue) => html`<${Conflict} key=${`${issue.path}/${issue.remedy}`} group=${group.name} ...${issue}/>`)}
       ${isAll && count > shown.length && html`<li>and ${pluralize(count - shown.length, "other")}</li>`}</ul></section>`;
 }
 
@@ -192,7 +192,7 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
     setDone(true);
     showToast(message);
   };
-  const settle = (keep, message) => resolve("ui.settle", { group, name, path, keep }, message);
+  const keepOne = (keep, message) => resolve("ui.resolve_conflict", { group, name, path, keep }, message);
   // The download lists the affected files and asks for confirmation.
   const replace = () => run(() => callAction("ui.get_instead", { shared }));
   const button = (text, onClick) => {
@@ -207,8 +207,8 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
     <span class="buttons">${
       remedy === "choose" &&
       html`
-      ${button("Keep this copy", () => settle("mine", `${baseName(path)} has replaced the original, which is in the trash.`))}
-      ${button("Keep the original", () => settle("group", `${baseName(path)} is in the trash.`))}`
+      ${button("Keep this copy", () => keepOne("copy", `${baseName(path)} has replaced the original, which is in the trash.`))}
+      ${button("Keep the original", () => keepOne("original", `${baseName(path)} is in the trash.`))}`
     }
     ${remedy === "replace" && button("Use the group's", replace)}
     ${remedy === "resume" && button("Resume", () => resolve("transfers.resume", { shared }, `Downloading ${name}…`))}

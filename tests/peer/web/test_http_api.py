@@ -338,7 +338,7 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
         await ana.sync.add("boats", own.parent, mode="receive-only")
         await page.document(
             "synced/boats",
-            lambda folder: [obstacle.get("remedy") for obstacle in folder["obstacles"]] == ["replace"],
+            lambda folder: [issue.get("remedy") for issue in folder["issues"]] == ["replace"],
         )
     assert await run_download(1, action) == mine
     first = await page.document("problem/boats/tool")
