@@ -111,9 +111,11 @@ class Device:
             change: Change = entry and entry.as_row()
             if agrees(entry and entry.as_row(), row) or not self.takes(path):
                 continue
+            if row is None and self.has_excluded_entries(path):
+                continue
             if self.folder.publishes:
                 found.changes[path] = change
-            elif row is not None or (self.rows and self.folder.mode == "mirror" and self.is_removable(path)):
+            elif row is not None or (self.rows and self.folder.mode == "mirror"):
                 found.changes[path] = None
         if self.folder.publishes:
             self.local.record(found, self.world.now, SETTLE_SECONDS, BUSY_TIMEOUT_SECONDS)
@@ -124,9 +126,9 @@ class Device:
     def takes(self, path: str) -> bool:
         return path == TOP or self.selector.takes(path)
 
-    def is_removable(self, path: str) -> bool:
-        """Whether a mirror may remove an untracked path. It leaves excluded paths and their parents alone."""
-        return all(map(self.takes, self.disk.subtree(path)))
+    def has_excluded_entries(self, path: str) -> bool:
+        """Whether an excluded path is at or below `path`. Such an untracked path is neither published nor removed."""
+        return path != TOP and bool(self.folder.exclude) and not all(map(self.takes, self.disk.subtree(path)))
 
     def has_content(self, content: bytes) -> bool:
         """Whether this device can serve a file: it is stored, or is still at the path of its row."""
@@ -271,7 +273,7 @@ class Device:
             added = [
                 path
                 for path in sorted(self.disk, reverse=True)
-                if path not in wanted and self.is_removable(path)
+                if path not in wanted and not self.has_excluded_entries(path)
             ]
             plan = planning.make_plan(
                 wanted,

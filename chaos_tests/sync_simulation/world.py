@@ -292,10 +292,8 @@ class World:
             if device.takes(path)
         }
         paths = set(expected)
-        if device.folder.publishes:
-            paths.update(found)
-        elif device.folder.mode == "mirror":
-            paths.update(filter(device.is_removable, found))
+        if device.folder.mode != "receive-only":
+            paths.update(path for path in found if not device.has_excluded_entries(path))
         return [path for path in sorted(paths) if expected.get(path) != found.get(path)]
 
     def _check_final_state(self) -> None:

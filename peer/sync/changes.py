@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
-from peer.paths import METADATA_FOLDER, covering_path, original_of
+from peer.paths import METADATA_FOLDER, covering_path, original_of, with_folders
 from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
@@ -165,11 +165,15 @@ class Comparison:
             found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
             return
         skipped = {*scanned.ignored, *scanned.issues}
+        # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It must not come
+        # back on every device, so a new directory with ignored entries is published only together with a file.
+        leftovers = set(with_folders(scanned.ignored)) - rows.keys() - {copy.top}
         for path, change in _differences(scanned, rows).items():
             is_folder = change is FOLDER_ROW or (change is None and rows[path].content == FOLDER)
             is_selected = path == copy.top or selector.takes(path, is_folder=is_folder)
             is_scanned = self.only is None or covering_path(path, self.only)
-            if is_selected and is_scanned and not covering_path(path, skipped):
+            is_skipped = path in leftovers or covering_path(path, skipped)
+            if is_selected and is_scanned and not is_skipped:
                 found.changes[path] = change
         for path, issue in scanned.issues.items():
             is_unchanged = path in rows and is_file(rows[path].content) and path not in found.modified
