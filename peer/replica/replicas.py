@@ -167,7 +167,9 @@ class Replicas:
                 hint=f"If that home is lost, run `{removal}`, and then repeat the command.",
             )
         previous = self.folder_of(group)
-        if previous and previous != folder and await asyncio.to_thread(directory.read_owner, previous):
+        if previous is None or previous == folder:
+            return
+        if await asyncio.to_thread(directory.read_owner, previous) is not None:
             raise ConflictError(
                 f"The replica of {group.name} is in {previous}. Nothing was changed.",
                 code="kept-elsewhere",

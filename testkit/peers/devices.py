@@ -152,11 +152,13 @@ class _Links(_AsyncView[Links]):
 class _Replicas(_AsyncView[Replicas]):
     add = _awaitable(Replicas.add)
     approve = _awaitable(Replicas.approve)
+    export = _awaitable(Replicas.export)
     last_copies = _awaitable(Replicas.last_copies)
     list = _awaitable(Replicas.list)
     local = _awaitable(Replicas.local)
     redundancy = _awaitable(Replicas.redundancy)
     remove = _awaitable(Replicas.remove)
+    versions = _awaitable(Replicas.versions)
 
 
 class _Sync(_AsyncView[Sync]):

@@ -21,7 +21,7 @@ async def test_a_deleted_share_is_restored_from_a_working_copy(crew: Crew) -> No
 
 
 async def test_restoring_a_share_that_no_online_device_has_gives_a_warning(crew: Crew) -> None:
-    await crew["ana"].restart(timings=fast(revert_wait_seconds=0.2))
+    await crew["ana"].restart(timings=fast(restore_wait_seconds=0.2))
     await (await crew.start("ben")).share(write(crew.directory / "model", notes=b"1"), "boats")
     await crew["ben"].stop()
     await crew["ana"].rm("boats/model")
