@@ -73,7 +73,14 @@ class Crew:
     ) -> ShareResult:
         """Publish a new version. By default, wait until the replicas have it."""
         return await self[user].share(
-            path, GROUP, name=name, replace=replace, force=force, wait=wait, timeout_seconds=timeout_seconds
+            path,
+            GROUP,
+            name=name,
+            replace=replace,
+            force=force,
+            wait=wait,
+            timeout_seconds=timeout_seconds,
+            allow_mass_deletion=True,
         )
 
     async def fetch(self, name: str) -> dict[str, bytes]:
