@@ -61,15 +61,15 @@ async def test_a_lost_connection_can_be_reset() -> None:
 async def test_an_upload_ends_when_its_token_expires(seeder: Seeder) -> None:
     seeder.server.uploads.limiter.set_rate(96 * 1024, 0.0)
     ends = (now_ms() // 1000 + 3) * 1000
-    lasting, ending = await Line.open(seeder), await Line.open(seeder)
-    lasting.feed(seeder.piece(1))
+    persistent, ending = await Line.open(seeder), await Line.open(seeder)
+    persistent.feed(seeder.piece(1))
     ending.feed(seeder.piece(2, token=seeder.token("e", ends_ms=ends - now_ms())))
     await until(lambda: len(seeder.server.uploads) == 2)
     assert 0 < await ending.ended() < PIECE
     assert ends - 250 < now_ms() < ends + 250
     await until(lambda: len(seeder.server.uploads) == 1)
     seeder.server.uploads.limiter.set_rate(0, 0.0)
-    assert (await lasting.answer())[2] == seeder.data(1)
+    assert (await persistent.answer())[2] == seeder.data(1)
 
 
 @pytest.mark.parametrize("more", ["", LONG])
