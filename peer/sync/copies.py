@@ -188,7 +188,7 @@ class WorkingCopies:
         return folder
 
     def in_folder(self, folder: FolderConfig) -> list[LiveCopy]:
-        return [live for live in self.within(folder.path) if self.folder_of(live.copy) is folder]
+        return [live for live in self.within(folder.path) if self.folder_of(live.copy) == folder]
 
     # --- changes --------------------------------------------------------------------------------
 

@@ -127,7 +127,7 @@ class Folders:
     async def remove(self, folder: FolderConfig) -> None:
         """Stop syncing a folder. Complete files stay and are still served, and unfinished downloads are deleted."""
         async with self._context.lock("folders"):
-            if self._copies.folders.get((folder.group, folder.path)) is folder:
+            if self._copies.folders.get((folder.group, folder.path)) == folder:
                 await self._remove(folder)
 
     async def _remove(self, folder: FolderConfig) -> None:
@@ -182,7 +182,7 @@ class Folders:
         copies = self._copies
 
         def has_member(candidates: Iterable[LiveCopy]) -> bool:
-            return any(copies.folder_of(live.copy) is folder for live in candidates)
+            return any(copies.folder_of(live.copy) == folder for live in candidates)
 
         if folder.name:
             if not has_member(copies.at(folder.path)):
@@ -237,7 +237,7 @@ class Folders:
         context, copies, path = self._context, self._copies, Path(folder.path, name)
 
         def is_taken() -> bool:
-            is_current = copies.folders.get((folder.group, folder.path)) is folder
+            is_current = copies.folders.get((folder.group, folder.path)) == folder
             return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
 
         def find_renamed() -> LiveCopy | None:

@@ -37,7 +37,7 @@ def take_snapshots(
         if is_file(row.content) and row.signature.size_bytes
         if row.signature.size_bytes <= FILE_BYTES_MAX or path in unsettled
     ]
-    # A first version has no share yet whose withdrawal would unlist its snapshots.
+    # Without a share id, no withdrawal could unlist the snapshots.
     if not wanted or not copy.share_id or shutil.disk_usage(context.home.folder).free < FREE_BYTES_MIN:
         return set()
     wanted.sort(key=lambda item: item[0] not in unsettled)

@@ -13,6 +13,7 @@ from typing import Annotated, Final
 import msgspec
 from msgspec.structs import replace
 
+from cluster.api import types as t
 from peer.errors import path_as_utf8, translated_errors
 from peer.home.records import FolderConfig, GroupKey, ShareRequest
 from peer.rpc.admin import groups
@@ -25,6 +26,7 @@ from peer.sync.situation import Publish
 from state_machine.schema.names import is_key_user
 from trimaran import reports as r
 from trimaran.errors import NotFoundError, usage_error
+from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.rpc.sync import Sync
 from trimaran.values import parse_shared_name
@@ -95,8 +97,11 @@ async def add(
         async with asyncio.timeout(LISTING_SECONDS_MAX):
             while not engine.agent.views.get(key).is_listed:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_SECONDS)
+    heads = [head for head in listing.files if folder.name in ("", head.name)]
+    warnings = await _warnings(engine, folder, heads)
     await engine.folders.add(folder)
-    warnings = await _publish_first_version(engine, folder) if folder.publishes and folder.name else ()
+    if folder.publishes and folder.name and not heads:
+        warnings += await _publish_first_version(engine, folder)
     await engine.rollout.flush(group)
     return replace(await engine.folder_report(folder), warnings=warnings)
 
@@ -139,6 +144,35 @@ def _check_options(folder: FolderConfig, *, from_now: bool) -> None:
         )
 
 
+async def _warnings(engine: Engine, folder: FolderConfig, heads: list[t.FileView]) -> tuple[str, ...]:
+    """Return what the user should know before a folder starts to sync these existing shares."""
+    group = folder.group.name
+    if folder.command:
+        rights = await FileRights.ask(engine.client, group, engine.signed_in_as)
+        editable = sorted(head.name for head in heads if "all" in (head.editors, rights.editors))
+        if editable:
+            return (
+                f"Every member of {group} can edit {format_names(editable)}, and thereby trigger the command.",
+            )
+    is_new = not any(live.copy.base for live in engine.copies.at(folder.path))
+    if (
+        folder.publishes
+        and folder.name
+        and heads
+        and is_new
+        and await asyncio.to_thread(_has_content, folder.path)
+    ):
+        return (
+            f"{folder.path} is merged with {group}/{folder.name}. Unless it equals an earlier version, its other files "
+            "are published, and files that differ become conflict copies.",
+        )
+    return ()
+
+
+def _has_content(path: str) -> bool:
+    return any(Path(path).iterdir()) if Path(path).is_dir() else os.path.lexists(path)
+
+
 async def _add_send_only(
     host: Host, engine: Engine, folder: FolderConfig, dereference: bool | None, on_progress: r.OnProgress
 ) -> r.SyncFolder:
@@ -169,10 +203,8 @@ async def _add_send_only(
 
 
 async def _publish_first_version(engine: Engine, folder: FolderConfig) -> tuple[str, ...]:
-    """If the group lacks the share of a two-way folder, publish it without the usual delay. Return warnings."""
+    """Create the share of a two-way folder without the usual delay. Return warnings."""
     for live in engine.copies.in_folder(folder):
-        if engine.agent.views.get(folder.group).by_name(folder.name) is not None:
-            break
         live.local.assume_settled(time.monotonic(), engine.timings.settle_seconds)
         await engine.scanner.scan(live)
         while isinstance(live.step, Publish) or engine.reconciler.status(live).state is r.SyncState.SYNCING:  # noqa: ASYNC110

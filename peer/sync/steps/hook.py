@@ -7,7 +7,7 @@ import logging
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.situation import RunHook, Situation
+from peer.sync.situation import Presence, RunHook, Situation
 from trimaran.errors import TrimaranError
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -17,6 +17,9 @@ async def run_hook(context: SyncContext, live: LiveCopy, situation: Situation, s
     """Run the hook. The mark is saved only after a success, so a crash cannot lose a run."""
     copy, folder, local = live.copy, situation.folder, live.local
     assert folder is not None and copy.base is not None
+    await context.scanner.scan(live)  # Earlier local changes must not be taken for the hook's output.
+    if local.disk.presence is not Presence.PRESENT:
+        return
     changed_before = {*local.disk.changes, *local.disk.added}
     failure = await context.hooks.run(folder, copy, step.mark)
 

@@ -88,6 +88,9 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
                 raise
             return  # Another device was faster. The planner merges its version, and then publishes again.
         await record_version(context, live, version, manifest, updates, is_whole=head is None)
+        if head is None:  # Snapshots belong to a share, which did not exist until now.
+            files = {path: row for path, row in updates.items() if row is not None}
+            await asyncio.to_thread(take_snapshots, context, copy, files, ())
         log.info("published %s@%d", errors.label(copy), version.version)
     live.local.restart_timeouts(updates.keys(), time.monotonic())
     await context.scanner.scan(live, updates.keys())

@@ -211,5 +211,13 @@ async def test_a_server_syncs_one_share_and_runs_its_hook_only_for_that(
     assert (await ana.rollout("boats/data")).unwanted == 1
 
 
+async def test_a_hook_for_a_share_that_every_member_can_edit_causes_a_warning(
+    devices: Devices, pair: Pair, tmp_path: Path
+) -> None:
+    server = await devices.add("server")
+    report = await server.sync.add("boats", tmp_path / "srv", mode="mirror", command="true")
+    assert "can edit campaign" in report.warnings[0]
+
+
 async def test_a_two_way_folder_cannot_overlap_another_synced_folder(pair: Pair) -> None:
     await fails("already-synced", pair.ana.sync.add("boats", pair.anas / "photos", mode="receive-only"))
