@@ -278,9 +278,8 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     copy = situation.copy
     if copy.is_dismissed or (situation.disk.presence is Presence.DELETED and folder.mode != "mirror"):
         return DELETED
-    if situation.is_excluded:
-        code = "not-included" if folder.include else "excluded"
-        return Status(SyncState.SKIPPED, code, "the patterns leave it out")
+    if situation.exclusion:
+        return Status(SyncState.SKIPPED, situation.exclusion, "the patterns leave it out")
     if has_version(copy, head):
         return None
     if copy.base is None and situation.is_elsewhere:

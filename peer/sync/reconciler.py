@@ -110,9 +110,9 @@ class Reconciler:
         copy, folder = live.copy, self._copies.effective_folder(live)
         view = self._context.agent.views.get(copy.group)
         head = view.shares.get(copy.share_id)
-        is_excluded = is_elsewhere = False
+        exclusion, is_elsewhere = "", False
         if folder is not None and not folder.name and head is not None:
-            is_excluded, is_elsewhere = _is_excluded(folder, head), self._is_elsewhere(live, folder, head)
+            exclusion, is_elsewhere = _exclusion(folder, head), self._is_elsewhere(live, folder, head)
         return s.Situation(
             copy=copy,
             folder=folder,
@@ -120,7 +120,7 @@ class Reconciler:
             disk=live.local.disk,
             failures=live.failures,
             now=time.monotonic(),
-            is_excluded=is_excluded,
+            exclusion=exclusion,
             is_elsewhere=is_elsewhere,
             has_tried_adoption=live.has_tried_adoption,
         )
@@ -324,7 +324,8 @@ class Reconciler:
         copy = live.copy
         error = self._as_trimaran_error(live, cause)
         status, previous = _status_after(error), live.failures.get(type(step))
-        if status.state is SyncState.BLOCKED and (previous is None or previous.status != status):
+        is_new = previous is None or previous.status != status
+        if status.state is SyncState.BLOCKED and is_new and not live.listeners:
             log.warning("%s: %s", errors.label(copy), error.message)
         self._back_off(live, step, status, previous)
         if isinstance(step, s.Get | s.Share) and (copy.request is step.request or not _is_open(copy.request)):
@@ -376,12 +377,15 @@ def _is_open(request: GetRequest | ShareRequest | None) -> bool:
     return request is not None and not (isinstance(request, ShareRequest) and request.error is not None)
 
 
-def _is_excluded(folder: FolderConfig, head: t.FileView) -> bool:
-    """Whether a group folder's patterns leave out a whole share. For a folder, `include` needs the manifest."""
+def _exclusion(folder: FolderConfig, head: t.FileView) -> str:
+    """Return the code for a share that a group folder's patterns leave out entirely, or ""."""
     is_folder = head.kind == "folder"
     if folder.exclude and _compile_patterns(folder.exclude).match(head.name, is_folder=is_folder):
-        return True
-    return bool(folder.include) and not is_folder and not _compile_patterns(folder.include).match(head.name)
+        return "excluded"
+    # Whether a folder has any included file shows only in its manifest.
+    if folder.include and not is_folder and not _compile_patterns(folder.include).match(head.name):
+        return "not-included"
+    return ""
 
 
 def _status_after(error: TrimaranError) -> s.Status:

@@ -96,7 +96,12 @@ def transfer_row(context: SyncContext, reconciler: Reconciler, live: LiveCopy) -
             row = replace(row, reason_code=status.code, reason=status.message or warning)
         if problem := _why_not_seeding(context, live, row):
             row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
-    is_behind = head is not None and copy.base is not None and head.manifest_id != copy.base.manifest_id
+    base = copy.base
+    is_behind = (
+        head is not None
+        and base is not None
+        and (head.manifest_id != base.manifest_id or not copy.is_complete)
+    )
     return replace(
         row,
         name=context.copies.name_of(live),

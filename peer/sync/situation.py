@@ -178,7 +178,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     disk: DiskState
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
-    is_excluded: bool = False  # The folder's patterns leave out the whole share.
+    exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
     is_elsewhere: bool = False  # Another working copy on this device syncs the share, or published its head.
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 

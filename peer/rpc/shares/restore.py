@@ -90,7 +90,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         if engine is None or folder is None or folder.receives or copy.share_id != head.file_id:
             continue
         await engine.scanner.scan(live)
-        changes = sorted(repr(path.partition("/")[2] or path) for path in live.local.observation.changes)
+        changes = sorted(repr(path.partition("/")[2] or path) for path in live.local.observation.modified)
         if not changes and live.local.disk.presence is Presence.PRESENT:
             with suppress(TrimaranError, TimeoutError):
                 async with asyncio.timeout(engine.timings.restore_wait_seconds):

@@ -47,7 +47,9 @@ async def test_an_old_version_is_served_from_another_devices_trash(devices: Devi
     first = read(model)
     await ana.share(model)
     await ben.get("boats/model", tmp_path / "bens")
-    await ana.share(write(model, weights=b"bad", notes=None, new=b"new"), replace=True)
+    await ana.share(
+        write(model, weights=b"bad", notes=None, new=b"new"), replace=True, allow_mass_deletion=True
+    )
     await ben.get("boats/model", tmp_path / "bens", replace=True)
     await ben.stop()
     await until_available(ana, False, True)

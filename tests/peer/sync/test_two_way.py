@@ -127,7 +127,8 @@ async def test_a_version_that_was_overwritten_before_anyone_fetched_it_can_be_re
     assert (await pair.converge())["budget.csv"] == "later"
 
 
-async def test_a_restored_share_is_synced_again(pair: Pair) -> None:
+async def test_a_restored_share_is_synced_again(devices: Devices, pair: Pair) -> None:
+    await devices.promote("ana")
     await pair.ana.rm("boats/campaign")
     await pair.ben.until_sync(lambda report: report.reason_code == "removed")
     write(pair.bens, {"brief.txt": "meanwhile"})
