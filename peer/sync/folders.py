@@ -216,6 +216,8 @@ class Folders:
                 for live in copies.in_folder(folder):
                     live.failures.clear()
                     copies.touch(live)
+                    if live.is_saved:
+                        context.scanner.request(live, [live.copy.top])
             if not folder.publishes or not context.agent.views.get(folder.group).is_listed:
                 return
             members = copies.in_folder(folder)

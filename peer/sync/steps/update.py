@@ -97,7 +97,12 @@ async def update(context: SyncContext, live: LiveCopy, situation: Situation, ste
         require_safe_name(copy, folder)
         if not live.is_saved:
             await _claim_path(context, live)
-    await _Updating(context, live, head, step.policy, folder.selection, folder, None).run()
+    try:
+        await _Updating(context, live, head, step.policy, folder.selection, folder, None).run()
+    except TrimaranError as error:
+        if error.code != "directory-missing" or not live.is_saved:
+            raise
+        await context.scanner.scan(live)  # This tells a deleted working copy from an unmounted disk.
 
 
 async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: Get) -> None:
@@ -288,7 +293,7 @@ class _Updating:
         recover(copy, store)
         rows = store.index.rows(copy)
         if rows and self.policy is Policy.MERGE and not os.path.lexists(copy.path):
-            raise errors.folder_missing(copy)  # The next scan will find that the user has deleted it.
+            raise errors.folder_missing(copy)  # A merge must not bring back what the user has deleted.
         with Tree(copy.folder) as tree:
             plan = make_plan(
                 wanted,
