@@ -28,7 +28,7 @@ from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
 from peer.sync.changes import LocalState
 from peer.sync.situation import Failure, Step
-from trimaran.reports import OnProgress
+from trimaran.reports import OnProgress, State
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -79,6 +79,16 @@ class LiveCopy:
     def has_unfinished_download(self) -> bool:
         copy = self.copy
         return bool(copy.staging or copy.is_paused or self.download or isinstance(copy.request, GetRequest))
+
+    @property
+    def has_queued_get(self) -> bool:
+        """Whether a `get` waits for its turn in the download queue."""
+        download = self.download
+        return (
+            self.copy.request is not None
+            and download is not None
+            and download.progress().state is State.QUEUED
+        )
 
     @property
     def has_queued_share(self) -> bool:

@@ -96,7 +96,10 @@ class Reconciler:
 
     async def stop(self) -> None:
         await cancel_and_wait(self._loop_task)
+        queued = [live for live in self._copies.running if live.has_queued_get]
         await cancel_and_wait(*(live.task for live in self._copies.running))
+        for live in queued:  # Other downloads were saved when they began.
+            await self._copies.save_if_possible(live)
         for live in self._copies:
             if live.timer is not None:
                 live.timer.cancel()

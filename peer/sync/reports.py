@@ -56,7 +56,11 @@ def transfer_rows(context: SyncContext, reconciler: Reconciler, reachability: st
     for live in context.copies:
         if isinstance(live.copy.request, ShareRequest) and live.copy.request.is_queued:
             rows.append(_queued_row(live.copy, live.copy.request))
-        has_begun = live.is_saved or (live.download is not None and live.download.manifest is not None)
+        has_begun = (
+            live.is_saved
+            or live.has_queued_get
+            or (live.download is not None and live.download.manifest is not None)
+        )
         if has_begun and (live.copy.base is not None or live.has_unfinished_download):
             rows.append(transfer_row(context, reconciler, live))
     return _sorted([replace(row, reachability=reachability) for row in rows])
