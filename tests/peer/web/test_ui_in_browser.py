@@ -541,7 +541,7 @@ async def test_start_and_stop_syncing_a_group(
     await until((folder / "route.gpx").exists)
     await ana.share(make_file(tmp_path, "notes.txt", 100), "boats")
     await page.get_by_text("1 skipped").click()
-    await page.get_by_role("dialog").get_by_text("another file has this name").wait_for()
+    await page.get_by_role("dialog").get_by_text("exists with different content").wait_for()
     await assert_accessible(page)
     await page.get_by_role("button", name="Stop syncing").click()
     await button(page, "Sync").wait_for()
