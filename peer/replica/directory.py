@@ -5,6 +5,7 @@
     DIR/.trimaran/shares/ID/index.json         the `ShareRecord`: the share's name and versions
     DIR/.trimaran/shares/ID/manifests/HASH     the manifest of each version
     DIR/.trimaran/shares/ID/objects/HASH       the content of each file, named by its file hash
+    DIR/.trimaran/shares/ID/lost+found/HASH    objects that may belong to a version whose manifest is corrupt
     DIR/.trimaran/trash/                       content that has left the history, and local changes
 
 Each share has its own objects, so deleting one share can never damage another. A version is recorded before any of its
@@ -62,7 +63,9 @@ class ShareRecord(Struct, kw_only=True):
     damaged: set[bytes] = set()  # The objects that failed verification. Their intact chunks are still served.
     unevictable: set[bytes] = set()  # Objects that must stay in the trash for its whole retention period.
     withdrawn_revision: int = 0  # The last withdrawal of a version that has been applied here.
-    withdrawn_authors: set[str] = set()  # The authors of the withdrawn versions that were stored here.
+    retired_authors: set[str] = (
+        set()
+    )  # The authors of the withdrawn and pruned versions that were stored here.
     scrubbed_at: float = 0.0  # When the last scrub finished.
     scrub_position: bytes = b""  # The last object that the current scrub has verified.
     released_at: float | None = None  # When the trackers granted the release of the share.
@@ -86,6 +89,7 @@ class ShareDirectory:
         self.path = replica_folder / SHARES / str(share_id)
         self.index_file = self.path / "index.json"
         self.objects = self.path / "objects"
+        self.lost_and_found = self.path / "lost+found"
         self._manifests = self.path / "manifests"
 
     def object_path(self, file_hash: bytes) -> str:

@@ -262,6 +262,9 @@ class ReplicaDownloads:
         except Exception as error:  # This is a bug, and the version must not be retried in a tight loop.
             log.exception("replicating %s/%s failed", version.group, version.name)
             problem = Problem("unexpected", f"unexpected error: {error!r}")
+        finally:
+            # The version may be withdrawn later, so its staged files are reused only while its job runs.
+            self._context.store.stagings.pop(str(job.staging_path), None)
         failures = self.failures.setdefault(version.file_id, {})
         if problem is not _OVERLAPPING:
             for manifest_id in [key for key, failure in failures.items() if failure.problem is _OVERLAPPING]:

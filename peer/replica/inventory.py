@@ -130,8 +130,8 @@ class Inventory:
         await self.on_disk(share.directory.save_manifest, manifest)
         _record_version(share.record, listed, response.era, response.revision)
         await self.on_disk(share.save)
-        # Any member can publish the manifest of a withdrawn version, but only its author has the content anyway.
-        if share.record.withdrawn_authors <= {listed.shared_by}:
+        # Any member can publish the manifest of a retired version, but only its author has the content anyway.
+        if share.record.retired_authors <= {listed.shared_by}:
             await self.on_disk(self.objects.recover_from_trash, share, manifest)
         return share
 
@@ -196,8 +196,6 @@ class Inventory:
             if not is_listed(version) and (not version.is_orphaned or version.manifest_id in listed_manifests)
         ]
         has_withdrawal = head.withdrawn_revision > record.withdrawn_revision
-        if has_withdrawal:
-            record.withdrawn_authors.update(version.shared_by for version in ended)
         if ended:
             await self._end_versions(share, ended)
         record.withdrawn_revision = head.withdrawn_revision
@@ -218,6 +216,7 @@ class Inventory:
 
     async def _end_versions(self, share: StoredShare, ended: Sequence[StoredVersion]) -> None:
         record = share.record
+        record.retired_authors.update(version.shared_by for version in ended)
         await self.on_disk(self.objects.retire, share, ended, max(self._clocks()))
         record.versions = [version for version in record.versions if version not in ended]
 

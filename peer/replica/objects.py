@@ -5,7 +5,6 @@ The index is rebuilt from the directory at startup, and takes about 400 bytes of
 
 from __future__ import annotations
 
-import errno
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -240,12 +239,13 @@ class ObjectStore:
                 if not version.is_intermediate:
                     unevictable.update(entry.file_hash for entry in manifest.files)
         remaining = [version for version in record.versions if version not in ended]
+        has_lost_manifest = False
         for version in reversed(remaining):
             if not leaving:
                 break
             if (manifest := self.manifest(share, version.manifest_id)) is None:
-                # Any object might belong to this version, so all of them stay.
-                raise OSError(errno.EIO, "a manifest is missing or corrupt", version.manifest_id)
+                version.is_whole, has_lost_manifest = False, True
+                continue
             for entry in manifest.files:
                 leaving.pop(entry.file_hash, None)
                 if version.is_intermediate is False:
@@ -258,7 +258,13 @@ class ObjectStore:
             files.append(
                 Trashed(share.directory.object_path(file_hash), shown_path, reason, file_hash, number)
             )
-        self.move_to_trash(share, files, now)
+        if has_lost_manifest:
+            # Any of these objects might belong to that version, so they must not expire. They may not be served either.
+            share.directory.lost_and_found.mkdir(exist_ok=True)
+            for file in files:
+                Path(file.source).rename(share.directory.lost_and_found / file.content.hex())
+        else:
+            self.move_to_trash(share, files, now)
         for file in files:
             self.drop(share, file.content)
         record.unevictable = unevictable - leaving.keys()

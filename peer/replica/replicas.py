@@ -303,7 +303,6 @@ class Replicas:
                 return
             for version in share.record.orphaned_versions():
                 version.is_purged = True
-                share.record.withdrawn_authors.add(version.shared_by)
             await replica.inventory.on_disk(share.save)
         replica.request_full_round()
 

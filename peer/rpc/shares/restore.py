@@ -222,6 +222,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
                 assert download.staging is not None
                 await asyncio.to_thread(_keep_staged, engine, key, version, download.staging, numbers)
     finally:
+        engine.store.stagings.pop(str(staging_path), None)
         await asyncio.to_thread(remove_tree, staging_path)
     await engine.offers.hold(key, version, manifest)
 

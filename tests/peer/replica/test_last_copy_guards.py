@@ -10,9 +10,10 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
+from peer.replica.directory import SHARES
 from peer.replica.rules import Held, Leave, StoredVersion, decide, is_orphaned
 from testkit.files import write
-from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, object_with, stored_contents
+from testkit.peers.replicas import DAY_MS, DAY_SECONDS, Crew, stored_contents
 from testkit.waiting import until
 
 
@@ -198,7 +199,7 @@ async def test_a_reverted_version_survives_the_withdrawal_of_its_original(crew: 
     assert await crew.fetch("model") == first
 
 
-async def test_no_object_is_retired_while_another_manifest_is_unreadable(crew: Crew) -> None:
+async def test_a_corrupt_manifest_neither_loses_objects_nor_stops_the_replica(crew: Crew) -> None:
     folder = await crew.add_replica("ben")
     await crew.share(model := write(crew.directory / "model", common=b"common", notes=b"1"))
     second = await crew.share(write(model, notes=b"2"))
@@ -209,7 +210,10 @@ async def test_no_object_is_retired_while_another_manifest_is_unreadable(crew: C
         next(root.rglob(second.manifest_id)).write_bytes(b"corrupt")
     await crew.start("ben")
     await crew.reconcile("ben")
-    assert object_with(folder, b"common").exists()
+    await crew["ben"].trash.empty()
+    assert b"common" in [path.read_bytes() for path in (folder / SHARES).glob("*/*/*")]
+    assert (await crew.report("ben")).reason_code == ""
+    await crew.share(model)  # This offers version 2 again, and waits until the replica has repaired it.
 
 
 async def test_a_new_group_with_the_same_name_cannot_delete_the_files(crew: Crew) -> None:

@@ -223,6 +223,7 @@ async def test_an_admin_restores_a_removed_file_with_its_history(crew: Crew, mea
     await crew["ana"].unshare("boats/model")
     if meanwhile == "the replica is off":
         await crew["ben"].stop()
+        await crew["ana"].restart(timings=fast(restore_wait_seconds=0.1))
     await crew["ana"].rm("boats/model")
     if meanwhile != "the replica is off":
         await until(lambda: not (folder / "model").exists())
@@ -467,7 +468,7 @@ async def test_a_replica_directory_of_an_older_build_is_rejected_and_untouched(c
     old = write(crew.directory / "old", model=b"from an older cluster")
     (old / ".trimaran").mkdir()
     # Ids start again in a new cluster, so the old marker can name the same group. The current directory is gone.
-    marker.rename(old / ".trimaran/keeper")
+    marker.rename(old / ".trimaran/replica")
     before = {path: path.is_file() and path.read_bytes() for path in old.rglob("*")}
     await fails("folder-in-use", crew["ana"].replicas.add("boats", old))
     assert {path: path.is_file() and path.read_bytes() for path in old.rglob("*")} == before

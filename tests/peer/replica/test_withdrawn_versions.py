@@ -51,9 +51,9 @@ async def test_a_replica_is_full_rather_than_delete_a_withdrawn_version(crew: Cr
     await crew.until_replicated("junk", 1)
 
 
-async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
-    crew: Crew, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def quick_pruning(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Treat every version as one from a synced folder, of which the trackers keep only three."""
     publish = TrackerClient.publish_file
 
     async def publish_as_watch(
@@ -64,6 +64,10 @@ async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
     monkeypatch.setattr(TrackerClient, "publish_file", publish_as_watch)
     monkeypatch.setattr(limits, "WATCH_VERSIONS_KEPT", 3)
     monkeypatch.setattr(history, "_HOUR_MS", 1 << 60)  # No hour may end during the test.
+
+
+@pytest.mark.usefixtures("quick_pruning")
+async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(crew: Crew) -> None:
     await crew.add_replica("ben")
     model = write(crew.directory / "model", thesis=b"good")
     for number in range(1, 7):  # The first two are pruned, and the good thesis is pruned with the second.
@@ -73,6 +77,28 @@ async def test_a_flood_of_versions_evicts_only_short_lived_ones_early(
     trash = crew["ben"].internals.engine.trash
     early = [crew.replica("ben") / TRASH / row.stored for row in trash.evictable_rows(trash.rows())]
     assert [path.read_bytes() for path in early] == [b"2"]
+
+
+@pytest.mark.usefixtures("quick_pruning")
+async def test_the_manifest_of_a_pruned_version_does_not_recover_its_content(crew: Crew) -> None:
+    directory = await crew.add_replica("ben")
+    first = await crew.share(model := write(crew.directory / "model", cfg=b"secret"))
+    manifest = crew["ben"].internals.engine.store.manifest(first.manifest_id)
+    assert manifest is not None
+    for number in range(4):
+        await crew.share(write(model, cfg=b"%d" % number))
+    await until_trashed(crew, "dropped")
+
+    async with fake_seeder(crew.devices, "eve") as eve:
+        await crew.devices.promote("eve")
+        await eve.publish("model", manifest)
+        await crew["ben"].until_transfers(
+            lambda rows: (
+                any(row.version == 6 and row.piece_map for row in rows)
+                or (directory / "model/cfg").read_bytes() == b"secret"
+            )
+        )
+        assert (directory / "model/cfg").read_bytes() == b"3"
 
 
 @pytest.mark.parametrize("role", ["replica", "sync"])
