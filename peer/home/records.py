@@ -64,6 +64,8 @@ class FolderConfig(Struct, frozen=True, kw_only=True):
     mode: SyncMode
     # The share whose working copy is `path`. If it is empty, `path` contains a working copy of every share.
     name: str = ""
+    # Identifies the file system of a single share's parent folder, so that an unmounted disk is recognized.
+    file_system: str = ""
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
     max_size_bytes: int = 0  # Larger shares are skipped.
@@ -155,6 +157,9 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     is_complete: bool = False  # Every selected path, except those in `issues`, has its row from `base`.
     selection: Selection = Selection()  # The part of `base` that was downloaded.
     issues: dict[str, PathIssue] = {}  # The paths that the last update skipped.
+    # The `name` of the single-share folder that it belongs to. Other working copies can have the same path.
+    synced_as: str = ""
+    is_restricted: bool = False  # If the trackers have lost its share, it is created again with one editor.
     is_source: bool = False  # The user shared the files from this path.
     # It was shared under another name, so it is not part of a synced group folder.
     has_own_name: bool = False

@@ -86,8 +86,3 @@ def save_held(
 def held_manifest_ids(database: StateDatabase) -> set[str]:
     """Return the ids of the manifests that any user of the home holds."""
     return {manifest_id for (manifest_id,) in database.read("SELECT manifest_id FROM held", ())}
-
-
-def shares_with_working_copies(database: StateDatabase) -> set[tuple[str, int]]:
-    """Return `(str(group), share_id)` for each share that has a working copy in the home."""
-    return set(database.read("SELECT group_key, share_id FROM copies", ()))

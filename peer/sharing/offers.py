@@ -33,7 +33,6 @@ from peer.sharing.held import (
     held_manifest_ids,
     load_held,
     save_held,
-    shares_with_working_copies,
 )
 from peer.storage.index import Listing
 from peer.swarm.swarm import Swarm, SwarmKey
@@ -417,14 +416,17 @@ class Offers:
             await asyncio.wait(tasks)
 
     async def _keep_expiring(self) -> None:
-        """Periodically delete the old rows that offer nothing and whose share has no working copy."""
+        """Periodically delete the old rows that offer nothing, unless a working copy may still need them."""
         while True:
-            in_use = await asyncio.to_thread(shares_with_working_copies, self._context.database)
+            copies = await asyncio.to_thread(self._context.database.copies)
+            shares = {(copy.group, copy.share_id) for copy in copies}
+            bases = {(copy.group, copy.base.manifest_id) for copy in copies if copy.base is not None}
             expired = [
                 held
                 for rows in self._by_swarm.values()
                 for held in rows
-                if _has_expired(held) and (str(held.group), held.share_id) not in in_use
+                if _has_expired(held) and held.swarm_key not in bases
+                if held.state is HeldState.LISTED or (held.group, held.share_id) not in shares
             ]
             for held in expired:
                 if not self._is_in_use(held):

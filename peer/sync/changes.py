@@ -28,6 +28,7 @@ from peer.storage.atomic import Tree
 from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
+from peer.storage.staging import file_system_of
 from peer.storage.store import NO_RESOURCES, Store, opened
 from peer.storage.untracked import untracked
 from peer.sync.choices import Choices, SavedChoices
@@ -214,7 +215,12 @@ def scan_options(store: Store, choices: Choices, folder: FolderConfig | None) ->
 
 def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
     """Whether the folder around a synced working copy is missing. An empty mount point must not be filled."""
-    return not os.path.isdir(copy.folder if folder.name else copy.folder / METADATA_FOLDER)  # noqa: PTH112
+    if not folder.name:
+        return not (copy.folder / METADATA_FOLDER).is_dir()
+    try:
+        return not os.path.lexists(copy.path) and file_system_of(copy.folder) != folder.file_system
+    except OSError:
+        return True
 
 
 def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:
@@ -261,9 +267,8 @@ class LocalState:
     disk: DiskState = field(default_factory=DiskState)
     # Paths that stayed busy past the timeout, such as logs. They no longer mark versions as busy.
     chronic: set[str] = field(default_factory=set)
-    hashes: dict[str, tuple[ScannedFile, Row]] = field(
-        default_factory=dict
-    )  # Of changes that are not published yet.
+    # The hashes of changes that are not published yet.
+    hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
@@ -291,6 +296,9 @@ class LocalState:
             now - timings[path].since < 2 * settle_seconds for path in ready
         ):
             ready = set()
+        # A slow `rm -r` must not be published in parts that are each too small for the mass deletion guard.
+        if any(found.changes[path] is None for path in timings.keys() - ready):
+            ready = {path for path in ready if found.changes[path] is not None}
         is_same = (ready, found.presence) == (set(self.disk.changes), self.disk.presence) and all(
             before.changes.get(path) == found.changes[path] for path in ready
         )

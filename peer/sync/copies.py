@@ -28,7 +28,7 @@ from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
 from peer.sync.changes import LocalState
 from peer.sync.situation import Failure, Step
-from trimaran.reports import OnProgress, State
+from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
 
@@ -66,6 +66,7 @@ class LiveCopy:
     claimed_bytes: int = 0  # The part of the folder's quota that the running download will use.
     failures: dict[type, Failure] = field(default_factory=dict)
     interruptions: int = 0  # How often in a row a download was cut off for another step.
+    busy_head: tuple[int, float] = (0, 0.0)  # The id of the latest busy head, and when it was first seen.
     has_open_staging: bool = False
     timer: asyncio.TimerHandle | None = None  # Runs the planner again.
     holds: int = 0  # No step starts while a command is changing the working copy.
@@ -79,16 +80,6 @@ class LiveCopy:
     def has_unfinished_download(self) -> bool:
         copy = self.copy
         return bool(copy.staging or copy.is_paused or self.download or isinstance(copy.request, GetRequest))
-
-    @property
-    def has_queued_get(self) -> bool:
-        """Whether a `get` waits for its turn in the download queue."""
-        download = self.download
-        return (
-            self.copy.request is not None
-            and download is not None
-            and download.progress().state is State.QUEUED
-        )
 
     @property
     def has_queued_share(self) -> bool:
@@ -181,7 +172,7 @@ class WorkingCopies:
     def folder_of(self, copy: WorkingCopy) -> FolderConfig | None:
         """Return the synced folder that a working copy belongs to."""
         own = self.folders.get((copy.group, copy.path))
-        if own is not None and own.name:
+        if own is not None and own.name and own.name == copy.synced_as:
             return own
         parent = self.folders.get((copy.group, copy.path.rpartition("/")[0] or "/"))
         return parent if parent is not None and not parent.name and not copy.has_own_name else None

@@ -282,6 +282,20 @@ def already_synced(path: Path, other: FolderConfig) -> TrimaranError:
     )
 
 
+def synced_elsewhere(folder: FolderConfig, other: FolderConfig) -> TrimaranError:
+    shared = f"{other.group.name}/{other.name}".rstrip("/")
+    return ConflictError(
+        f"{folder.group.name}/{folder.name} is already synced in {other.path}. Nothing was changed.",
+        code="already-synced",
+        hint=f"Work there, or first stop syncing that folder: {command_line('sync remove', shared)}",
+    )
+
+
+def lost_share(copy: WorkingCopy) -> TrimaranError:
+    message = f"the trackers have lost {label(copy)}; its owner must publish it again from a complete copy"
+    return ConflictError(message, code="ahead")
+
+
 def mirror_not_empty(folder: FolderConfig, names: list[str]) -> TrimaranError:
     named = format_names(sorted(ascii(name)[1:-1] for name in names))
     return ConflictError(

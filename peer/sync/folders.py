@@ -9,20 +9,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import time
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
-from peer.home.records import FolderConfig, GroupKey
+from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name
 from peer.patterns import DEFAULT_IGNORES, Patterns
-from peer.storage.atomic import Tree
+from peer.storage.index import FOLDER, Signature
 from peer.storage.plan import Selector
 from peer.storage.secret_files import secret_reason
+from peer.storage.staging import file_system_of
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
-from peer.storage.update import has_any_file
 from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
@@ -47,6 +50,11 @@ class Folders:
         self._context = context
         self._copies = context.copies
         self.unavailable: dict[FolderConfig, str] = {}  # The group folders that cannot be read, and why.
+        # The entries at the top of each two-way group folder that cannot become shares, by name.
+        self.rejected: dict[FolderConfig, dict[str, PathIssue]] = {}
+        self._vanished_at: dict[
+            FolderConfig, dict[LiveCopy, float]
+        ] = {}  # When each path was first found missing.
         self.changed = asyncio.Event()  # Set when a folder is added or removed.
         self._copies.on_vacated = self._fill_vacancy
         context.agent.views.subscribe(self._view_changed)
@@ -81,9 +89,18 @@ class Folders:
             # A two-way folder would publish the files of the other one, perhaps to another group.
             if overlaps and "two-way" in (folder.mode, other.mode) and not _replaces(folder, other):
                 raise errors.already_synced(path, other)
+            is_both_ways = folder.mode == other.mode == "two-way" and other.group.name == folder.group.name
+            if is_both_ways and folder.name and not _replaces(folder, other):
+                members = [
+                    live
+                    for live in self._copies.in_folder(other)
+                    if live.is_saved and not live.copy.is_removed
+                ]
+                if folder.name in map(self._copies.name_of, members):
+                    raise errors.synced_elsewhere(folder, other)
 
-    async def add(self, folder: FolderConfig) -> None:
-        """Start syncing a checked folder. It replaces the earlier one for its path, or for its whole group."""
+    async def add(self, folder: FolderConfig) -> FolderConfig:
+        """Start syncing a checked folder, and return it as saved. It replaces the earlier one for its path or group."""
         context, copies = self._context, self._copies
         async with context.lock("folders"):
             names = {head.name for head in context.agent.views.get(folder.group).shares.values()}
@@ -99,8 +116,13 @@ class Folders:
             for other in self.all():
                 if other is not previous and _replaces(folder, other):
                     await self._remove(other)
+            if folder.name:
+                folder = replace(
+                    folder, file_system=await asyncio.to_thread(file_system_of, Path(folder.path).parent)
+                )
             await asyncio.to_thread(context.database.put_folder, context.records_owner, folder)
             self.unavailable.pop(previous or folder, None)
+            await self._review_records(folder, is_new=previous is None)
             self._activate(folder)
             if previous is not None and previous.command not in ("", folder.command):
                 await context.hooks.end(previous)
@@ -109,6 +131,26 @@ class Folders:
         await self.scan_top_level(folder)
         if scanned := copies.in_folder(folder):
             await context.scanner.scan_all(scanned)
+        return folder
+
+    async def _review_records(self, folder: FolderConfig, *, is_new: bool) -> None:
+        """Decide which existing working copies a folder takes over. It must not inherit an unrelated merge base."""
+        copies = self._copies
+        for live in copies.at(folder.path) if folder.name else copies.within(folder.path) if is_new else ():
+            copy = live.copy
+            if copy.group != folder.group or not (folder.name or str(copy.folder) == folder.path):
+                continue
+            is_wanted = not folder.name or copies.name_of(live) == folder.name
+            copy.synced_as = folder.name if is_wanted else ""
+            is_obsolete = copy.is_removed and folder.publishes and bool(folder.name)
+            is_obsolete |= not is_wanted and not copy.is_source
+            if not is_obsolete and is_wanted and folder.receives and copy.base is not None:
+                is_obsolete = not await asyncio.to_thread(_has_any_path, self._context, copy)
+            if is_obsolete and not (live.has_unfinished_download or copy.request or copy.pending):
+                async with copies.suspended(live):
+                    await copies.forget(live)
+            elif live.is_saved and folder.name:
+                await copies.save(live)
 
     async def _apply_new_options(
         self, live: LiveCopy, folder: FolderConfig, previous: FolderConfig | None
@@ -187,7 +229,7 @@ class Folders:
         if folder.name:
             if not has_member(copies.at(folder.path)):
                 live = copies.create(folder.group, folder.name, Path(folder.path))
-                live.local = LocalState()
+                live.copy.synced_as, live.local = folder.name, LocalState()
                 self._context.scanner.request(live, [live.copy.top])
         elif view.is_listed:
             for head in heads:
@@ -200,6 +242,15 @@ class Folders:
     async def scan_top_levels(self) -> None:
         for folder in self.all():
             await self.scan_top_level(folder)
+
+    async def why_unavailable(self, folder: FolderConfig) -> str:
+        """Return why a group folder cannot be read, or "". This changes nothing."""
+        try:
+            if not folder.name:
+                await asyncio.to_thread(Path(folder.path, METADATA_FOLDER).stat)
+        except OSError as error:
+            return error.strerror or "unknown error"
+        return ""
 
     async def scan_top_level(self, folder: FolderConfig) -> None:
         """Check that a group folder is available. In a two-way folder, also find new and renamed shares."""
@@ -230,30 +281,30 @@ class Folders:
                     and live.task is None
                 ):
                     await copies.forget(live)
+            now, before = time.monotonic(), self._vanished_at.get(folder, {})
+            self._vanished_at[folder] = {live: before.get(live, now) for live in vanished if live.copy.base}
+            self.rejected[folder] = {}
             for name in sorted(names - {live.copy.top for live in members}):
                 with suppress(OSError):  # The next scan tries again.
-                    await self._add_local_entry(folder, name, [live for live in vanished if live.copy.base])
+                    await self._add_local_entry(folder, name)
 
-    async def _add_local_entry(self, folder: FolderConfig, name: str, vanished: list[LiveCopy]) -> None:
+    async def _add_local_entry(self, folder: FolderConfig, name: str) -> None:
         """Create a working copy for a new file or directory, unless it is an existing one under a new name."""
         context, copies, path = self._context, self._copies, Path(folder.path, name)
+        vanished = self._vanished_at[folder]
 
         def is_taken() -> bool:
             is_current = copies.folders.get((folder.group, folder.path)) == folder
             return not is_current or any(live.copy.group == folder.group for live in copies.at(str(path)))
 
         def find_renamed() -> LiveCopy | None:
-            with Tree(Path(folder.path)) as tree:
-                gone = (live for live in vanished if not os.path.lexists(live.copy.path))
-                return next(
-                    (live for live in gone if has_any_file(live.copy, context.store, tree, name)), None
-                )
+            gone = (live for live in vanished if not os.path.lexists(live.copy.path))
+            return next((live for live in gone if _has_most_files(context, live.copy, name)), None)
 
-        if (
-            is_taken()
-            or context.is_in_replica(path)
-            or not await asyncio.to_thread(_may_publish, folder, path)
-        ):
+        if is_taken() or context.is_in_replica(path) or await asyncio.to_thread(_is_ignored, folder, path):
+            return
+        if (issue := await asyncio.to_thread(_why_not_shareable, folder, path)) is not None:
+            self.rejected[folder][name] = issue
             return
         renamed = await asyncio.to_thread(find_renamed) if vanished else None
         if is_taken():
@@ -263,9 +314,17 @@ class Folders:
             live.local = LocalState()
             context.scanner.request(live, [name])
             return
+        # An editor may be renaming the old file to a backup, and is about to write a new one.
+        if (seconds := vanished[renamed] + context.timings.settle_seconds - time.monotonic()) > 0:
+            context.run_in_background(self._scan_top_level_after(folder, seconds))
+            return
         async with copies.suspended(renamed):
             renamed.copy.is_renamed_locally = name != copies.name_of(renamed)
             await rename_on_disk(context, renamed, name)
+
+    async def _scan_top_level_after(self, folder: FolderConfig, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        await self.scan_top_level(folder)
 
 
 def _replaces(new: FolderConfig, old: FolderConfig) -> bool:
@@ -307,18 +366,42 @@ def _list_top_level(folder: FolderConfig) -> set[str]:
     return {entry.name for entry in os.scandir(folder.path)} if folder.publishes else set()
 
 
-def _may_publish(folder: FolderConfig, path: Path) -> bool:
-    """Whether a new entry at the top of a two-way folder should become a share. Blocks."""
+def _is_ignored(folder: FolderConfig, path: Path) -> bool:
+    """Whether a new entry at the top of a two-way folder is left out without a report. Blocks."""
+    is_folder = path.is_dir()
+    if Patterns((*DEFAULT_IGNORES, *_TEMPORARY_NAMES, *folder.exclude)).match(path.name, is_folder=is_folder):
+        return True
+    if is_folder:
+        return not any(path.iterdir())  # A new, empty directory is usually about to be renamed.
+    return bool(folder.include) and not Patterns(folder.include).match(path.name)
+
+
+def _why_not_shareable(folder: FolderConfig, path: Path) -> PathIssue | None:
+    """Return why a new entry at the top of a two-way folder cannot become a share. Blocks."""
     try:
         check_share_name(path.name)
-    except PathError:
-        return False
-    is_folder = path.is_dir()
-    ignored = Patterns((*DEFAULT_IGNORES, *_TEMPORARY_NAMES, *folder.exclude))
-    if path.is_symlink() or ignored.match(path.name, is_folder=is_folder):
-        return False
-    if is_folder:
-        return any(path.iterdir())  # A new, empty directory is usually about to be renamed.
-    is_allowed = Patterns(folder.allow_secrets).match(path.name)
-    is_selected = not folder.include or Patterns(folder.include).match(path.name)
-    return path.is_file() and is_selected and (is_allowed or not secret_reason(path, path.stat()))
+    except PathError as error:
+        return PathIssue("not-shareable", error.reason)
+    if path.is_symlink() or not (path.is_file() or path.is_dir()):
+        return PathIssue("not-shareable", "it is neither a regular file nor a folder")
+    is_checked = path.is_file() and not Patterns(folder.allow_secrets).match(path.name)
+    reason = secret_reason(path, path.stat()) if is_checked else ""
+    return PathIssue("secrets", reason) if reason else None
+
+
+def _has_any_path(context: SyncContext, copy: WorkingCopy) -> bool:
+    """Whether a working copy exists, and still has one of its files unless it never had any. Blocks."""
+    paths = [path for path, row in context.store.index.iter_rows(copy) if row.content != FOLDER]
+    return any(os.path.lexists(copy.folder / path) for path in paths or [copy.top])
+
+
+def _has_most_files(context: SyncContext, copy: WorkingCopy, name: str) -> bool:
+    """Whether the entry `name` next to a working copy has over half of its files, unchanged. Blocks."""
+    rows = [(path, row) for path, row in context.store.index.iter_rows(copy) if row.content != FOLDER]
+    matches = 0
+    for path, row in rows:
+        with suppress(OSError):
+            matches += (
+                Signature.of((copy.folder / (name + path.removeprefix(copy.top))).lstat()) == row.signature
+            )
+    return 2 * matches > len(rows)

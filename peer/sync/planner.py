@@ -285,7 +285,10 @@ def _why_skipped(situation: Situation, folder: FolderConfig, head: t.FileView) -
     if copy.base is None and situation.is_elsewhere:
         return Status(SyncState.SKIPPED, "synced-elsewhere", "this device has it in another folder")
     if 0 < folder.max_size_bytes < head.size_bytes:
-        return Status(SyncState.SKIPPED, "too-large", "it is larger than --max-size")
+        has_edits = folder.publishes and copy.base is not None and bool(situation.disk.changes)
+        return Status(
+            SyncState.BLOCKED if has_edits else SyncState.SKIPPED, "too-large", "it is larger than --max-size"
+        )
     if head.version_id <= folder.since_revision:
         return Status(SyncState.SKIPPED, "shared-earlier", "it was shared before this folder was added")
     return None
@@ -320,7 +323,7 @@ def _exchange(situation: Situation, folder: FolderConfig, head: t.FileView) -> C
         elif copy.is_paused:
             yield PAUSED
         elif is_mirror and head.is_busy:
-            yield _busy_head(head)
+            yield _busy_head(situation, folder, head)
         else:
             policy = Policy.MIRROR if is_mirror else Policy.MERGE
             yield Update(head.version_id, policy, disk.serial if is_current else 0)
@@ -360,7 +363,7 @@ def _compare(situation: Situation) -> Status:
     if disk.changes:
         return Status(SyncState.BLOCKED, "local-changes", f"local changes: {_named(disk.changes)}")
     if folder.command and head.is_busy:
-        return _busy_head(head)
+        return _busy_head(situation, folder, head)
     if folder.command and copy.hook_mark != hook_mark(copy, folder.command):
         return SYNCING
     return UP_TO_DATE
@@ -376,8 +379,13 @@ def _keeps_changing(copy: WorkingCopy) -> bool:
     return any(issue.code == "keeps-changing" for issue in copy.issues.values())
 
 
-def _busy_head(head: t.FileView) -> Status:
+def _busy_head(situation: Situation, folder: FolderConfig, head: t.FileView) -> Status:
     message = f"version {head.version} was published while files were still being written"
+    # Its publisher replaces it within the timeout, unless it is offline. A half-written version is never deployed.
+    if situation.busy_seconds > 2 * folder.busy_timeout_seconds:
+        return Status(
+            SyncState.BLOCKED, "busy-paths", f"{message}, and {head.shared_by} has not completed it"
+        )
     return Status(SyncState.WAITING, "busy-paths", message)
 
 

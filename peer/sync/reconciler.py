@@ -96,7 +96,7 @@ class Reconciler:
 
     async def stop(self) -> None:
         await cancel_and_wait(self._loop_task)
-        queued = [live for live in self._copies.running if live.has_queued_get]
+        queued = [live for live in self._copies.running if isinstance(live.step, s.Get) and not live.is_saved]
         await cancel_and_wait(*(live.task for live in self._copies.running))
         for live in queued:  # Other downloads were saved when they began.
             await self._copies.save_if_possible(live)
@@ -116,13 +116,19 @@ class Reconciler:
         exclusion, is_elsewhere = "", False
         if folder is not None and not folder.name and head is not None:
             exclusion, is_elsewhere = _exclusion(folder, head), self._is_elsewhere(live, folder, head)
+        now, busy_seconds = time.monotonic(), 0.0
+        if head is not None and head.is_busy:
+            if live.busy_head[0] != head.version_id:
+                live.busy_head = head.version_id, now
+            busy_seconds = now - live.busy_head[1]
         return s.Situation(
             copy=copy,
             folder=folder,
             view=view,
             disk=live.local.disk,
             failures=live.failures,
-            now=time.monotonic(),
+            now=now,
+            busy_seconds=busy_seconds,
             exclusion=exclusion,
             is_elsewhere=is_elsewhere,
             has_tried_adoption=live.has_tried_adoption,

@@ -40,7 +40,7 @@ MAP_PARTS_MAX: Final = 100
 UNPUBLISHED_MAX: Final = 100
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
 NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
-_WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING)
+_WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, SyncState.SKIPPED)
 
 
 # --- transfers ----------------------------------------------------------------------------------
@@ -58,7 +58,7 @@ def transfer_rows(context: SyncContext, reconciler: Reconciler, reachability: st
             rows.append(_queued_row(live.copy, live.copy.request))
         has_begun = (
             live.is_saved
-            or live.has_queued_get
+            or live.copy.request is not None
             or (live.download is not None and live.download.manifest is not None)
         )
         if has_begun and (live.copy.base is not None or live.has_unfinished_download):
@@ -276,7 +276,7 @@ def share_statuses(
 async def folder_report(
     context: SyncContext, reconciler: Reconciler, folder: FolderConfig, unlisted_reason: str
 ) -> SyncFolder:
-    await context.folders.scan_top_level(folder)
+    unavailable = await context.folders.why_unavailable(folder)
     trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
     report = replace(
         _empty_report(folder),
@@ -285,7 +285,7 @@ async def folder_report(
         old_versions_bytes=sum(row.size_bytes for row in trash),
         unlisted_reason=unlisted_reason,
     )
-    if (problem := _folder_problem(context, folder)) is not None:
+    if (problem := _folder_problem(context, folder, unavailable)) is not None:
         here = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
         here = here if problem.code == "access-lost" else 0
         return replace(
@@ -294,11 +294,16 @@ async def folder_report(
 
     here, coming, states = 0, 0, set()
     missing_since: list[str] = []
+    for name, issue in context.folders.rejected.get(folder, {}).items():
+        report.conflicts.append(
+            Conflict(path=str(Path(folder.path, name)), why=issue.message, code=issue.code)
+        )
+        states.add(SyncState.BLOCKED)
     for head, live, status in share_statuses(context, reconciler, folder):
         if live is not None:
             report.conflicts.extend(_conflicts(context, live, folder))
             disk = live.local.disk
-            changed = (*disk.changes, *disk.busy) if folder.mode != "mirror" else ()
+            changed = (*disk.changes, *disk.busy, *disk.added) if folder.mode != "mirror" else ()
             report.unpublished.extend(
                 str(live.copy.folder / path) for path in islice(changed, UNPUBLISHED_MAX)
             )
@@ -309,10 +314,12 @@ async def folder_report(
                 report = replace(
                     report, name=context.copies.name_of(live), reason_code=status.code, reason=message
                 )
+        # A group folder is up to date without the shares that the user has left out, but a single share is not.
+        if status.state is not SyncState.SKIPPED or folder.name:
+            states.add(status.state)
         if head is None and status.state is SyncState.SKIPPED:
             continue
         name = head.name if head is not None else live.copy.name if live is not None else ""
-        states.add(status.state)
         has_arrived = head is not None and live is not None and _has_arrived(live, head, status)
         if status.code == "hook-failed":
             report.command_failures.append(SkippedShare(name=name, code=status.code, why=status.message))
@@ -386,7 +393,7 @@ def _empty_report(folder: FolderConfig) -> SyncFolder:
     )
 
 
-def _folder_problem(context: SyncContext, folder: FolderConfig) -> Status | None:
+def _folder_problem(context: SyncContext, folder: FolderConfig, unavailable: str) -> Status | None:
     """Return why nothing in a folder can be synced, or None."""
     view = context.agent.views.get(folder.group)
     if context.agent.credentials.is_former_group(*folder.group):
@@ -400,9 +407,9 @@ def _folder_problem(context: SyncContext, folder: FolderConfig) -> Status | None
         return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
     if not view.is_listed:
         return Status(SyncState.WAITING, "starting", "waiting for the file list from the trackers")
-    if (why := context.folders.unavailable.get(folder)) is not None:
+    if unavailable:
         message = (
-            f"{folder.path} is gone, or its disk is not connected ({why}); "
+            f"{folder.path} is gone, or its disk is not connected ({unavailable}); "
             f"if you moved it or deleted {METADATA_FOLDER} in it, add the synced folder again"
         )
         return Status(SyncState.BLOCKED, "directory-missing", message)

@@ -141,6 +141,9 @@ class Rollout:
             return "unwanted", "it shares this version itself"
         if status.state is SyncState.SKIPPED:
             return "unwanted", why
+        has_arrived = live is not None and has_version(live.copy, head) and live.copy.is_complete
+        if status.code in ("secrets", "not-shareable", "unreadable"):  # The message names a private file.
+            return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:
             return "failed", why
         if live is not None and isinstance(live.step, RunHook):
@@ -150,11 +153,9 @@ class Rollout:
                 "the command is still running" if is_running else "waiting for an earlier command",
             )
         is_publishing = live is not None and (isinstance(live.step, Publish) or status.code == "unpublished")
-        if status.state is SyncState.UP_TO_DATE or (
-            is_publishing and live and has_version(live.copy, head) and live.copy.is_complete
-        ):
+        if status.state is SyncState.UP_TO_DATE or (is_publishing and has_arrived):
             return "done", ""
-        return "fetching", why
+        return "fetching", "" if is_publishing else why
 
     def _lasting_reason(
         self, group: str, head: t.FileView, reason: str, earlier: dict[int, LastingReason]

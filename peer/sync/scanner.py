@@ -24,9 +24,6 @@ from peer.sync.situation import Presence
 
 log = logging.getLogger("trimaran.peer.sync")
 
-PAUSE_FACTOR: Final = (
-    150  # Periodic scans pause this many times as long as they ran, which bounds their CPU use.
-)
 PAUSE_SECONDS_MAX: Final = 3600.0
 COPIES_PER_JOB: Final = 100  # Handing a job to a thread costs more than scanning a small working copy.
 PATHS_MAX: Final = 2_000  # With more changed paths, one full scan is cheaper.
@@ -181,8 +178,5 @@ class Scanner:
             started_at = time.monotonic()
             await self.scan_all()
             await after_round()
-            # Tests that shorten the interval shorten the factor with it.
-            factor = PAUSE_FACTOR * pause_seconds_min / 60
-            pause_seconds = max(
-                pause_seconds_min, min(factor * (time.monotonic() - started_at), PAUSE_SECONDS_MAX)
-            )
+            seconds = self._context.timings.rescan_pause_factor * (time.monotonic() - started_at)
+            pause_seconds = max(pause_seconds_min, min(seconds, PAUSE_SECONDS_MAX))

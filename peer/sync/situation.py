@@ -180,6 +180,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
     is_elsewhere: bool = False  # Another working copy on this device syncs the share, or published its head.
+    busy_seconds: float = 0.0  # For how long this device has known the head, if that is busy.
     has_tried_adoption: bool = False  # `Adopt` has run, and found no matching version.
 
     @property

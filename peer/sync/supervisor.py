@@ -1,10 +1,10 @@
-"""The process that runs the command of `follow --exec` once. `command_process.py` starts it, as the leader of a process group.
+"""The process that runs a hook once. `hook_process.py` starts it as the leader of a process group.
 
-It outlasts a peer that is killed. Until the command has ended it holds the lock of a file, into which it then writes the
-outcome. So the next peer knows that a command still runs, and how it ended. It reads all output, keeps only the end, and
-ends a command that takes too long.
+It survives a killed daemon. It holds the lock on a state file until the command ends, and then writes the outcome into
+that file, so the next daemon knows whether a hook is still running and how it ended. It keeps only the end of the
+command's output, and kills a command that takes too long.
 
-It imports only the standard library, because it starts once for each file.
+It imports only the standard library, because it starts for every version.
 """
 
 from __future__ import annotations

@@ -39,8 +39,8 @@ class Sync(RpcNamespace):
         A folder for a group contains each share under its name. `path` defaults to the previous folder, and at first
         to one below `~/Trimaran`. Patterns are as in `.gitignore`, and 0 bytes means unlimited.
 
-        "two-way" publishes local changes and downloads those of others. It is the default, except for readers and
-        access keys, which default to "receive-only". If both sides change a file, the group's version keeps the name,
+        "two-way" publishes local changes and downloads those of others. It is the default, except for readers,
+        access keys and a `command`, which default to "receive-only". If both sides change a file, the group's version keeps the name,
         and the local one becomes a conflict copy. "mirror" moves local changes to the trash, and needs a folder
         without other files (`target-exists`). "send-only" takes GROUP/NAME, and never changes local files.
 

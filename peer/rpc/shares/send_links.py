@@ -46,7 +46,6 @@ from peer.send_links.trackers import GROUP
 from peer.session.send_link import LinkSession
 from peer.settings import PeerSettings
 from peer.sync.reports import transfer_row
-from peer.sync.scanner import PAUSE_FACTOR
 from peer.torrent.messages import Download, Running
 from peer.torrent.process import download
 from trimaran import reports as r
@@ -206,7 +205,9 @@ async def _report_receivers(
     while True:
         if (started_at := loop.time()) >= inspect_at:
             await engine.scanner.scan_all()
-            inspect_at = loop.time() + max(1.0, PAUSE_FACTOR * (loop.time() - started_at))
+            inspect_at = loop.time() + max(
+                1.0, engine.timings.rescan_pause_factor * (loop.time() - started_at)
+            )
         for row in [transfer_row(engine, engine.reconciler, live) for live in engine.copies]:
             if row.state in (r.State.CHANGED, r.State.MISSING):
                 raise ConflictError(

@@ -66,7 +66,7 @@ async def add(
         group=GroupKey(group, 0),
         name=unicodedata.normalize("NFC", name),
         path=await _resolve_path(engine, group, name, path),
-        mode=mode or await _default_mode(engine, group),
+        mode=mode or ("receive-only" if command.strip() else await _default_mode(engine, group)),
         include=include,
         exclude=exclude,
         max_size_bytes=max_size_bytes,
@@ -99,7 +99,7 @@ async def add(
                 await asyncio.sleep(POLL_SECONDS)
     heads = [head for head in listing.files if folder.name in ("", head.name)]
     warnings = await _warnings(engine, folder, heads)
-    await engine.folders.add(folder)
+    folder = await engine.folders.add(folder)
     if folder.publishes and folder.name and not heads:
         warnings += await _publish_first_version(engine, folder)
     await engine.rollout.flush(group)
@@ -136,6 +136,10 @@ def _check_options(folder: FolderConfig, *, from_now: bool) -> None:
     if not folder.receives and (has_receiving_options or from_now or folder.command):
         raise usage_error(
             "--include, --max-size, --quota, --from-now, --allow-unsafe and --exec need a mode that receives. Nothing was changed."
+        )
+    if folder.mode == "two-way" and folder.dereference:
+        raise usage_error(
+            "--dereference needs --mode send-only, because a download cannot write through a link. Nothing was changed."
         )
     if folder.publishes and folder.command:
         raise usage_error(
@@ -195,7 +199,7 @@ async def _add_send_only(
         checks_secrets=bool(folder.allow_secrets),
     )
     folder = replace(folder, group=GroupKey(group, engine.agent.credentials.require_group_id(group)))
-    await engine.folders.add(folder)
+    folder = await engine.folders.add(folder)
     report = replace(await engine.folder_report(folder), warnings=result.warnings)
     if result.is_waiting:
         return replace(report, reason="no tracker is reachable")

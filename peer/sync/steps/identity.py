@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,7 +26,7 @@ from peer.paths import conflict_copy_path, conflict_label, covering_path
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.hasher import Hasher
 from peer.storage.index import Listing, TrashRow
-from peer.storage.plan import FOLDER_ROW
+from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import has_any_file, recover
@@ -38,7 +39,11 @@ from peer.sync.planner import common_ancestor, has_version
 from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
 from peer.sync.steps.publish import build_manifest, manifest_of_version, recover_rows, tree_of
 from peer.sync.steps.update import discard_download, require_safe_name, staging_path
-from trimaran.errors import TrimaranError
+from trimaran.errors import ConflictError, TrimaranError, UnavailableError, UnfinishedError
+
+ADOPTION_RETRIES: Final = (
+    4  # How often an earlier version's manifest is requested again before merging without it.
+)
 
 
 async def record(context: SyncContext, live: LiveCopy, situation: Situation, step: Record) -> None:
@@ -69,14 +74,22 @@ async def adopt(context: SyncContext, live: LiveCopy, situation: Situation, step
         await context.scanner.scan(live)
         views.track(copy.group, copy.share_id)
         await views.wait_for_histories(copy.group, [copy.share_id])
-        with suppress(TrimaranError):  # Without a match, the merge keeps both sides of every difference.
+        try:
             await _adopt_matching_version(context, live, situation)
+        except TrimaranError as error:
+            # Without a match, the merge keeps both sides of every difference. That is safe, but makes conflict copies.
+            failure = live.failures.get(Adopt)
+            is_transient = isinstance(error, UnavailableError | UnfinishedError)
+            if is_transient and (failure is None or failure.count < ADOPTION_RETRIES):
+                raise
     live.has_tried_adoption = True
 
 
 async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situation: Situation) -> None:
     copy, folder = live.copy, situation.folder
     assert folder is not None
+    if situation.history is None:
+        raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
     choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
     found = await asyncio.to_thread(
         lambda: scan(Path(copy.path), scan_options(context.store, choices, folder))
@@ -95,12 +108,19 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     if hasher.changed or hasher.issues:
         return
     own = await asyncio.to_thread(build_manifest, copy, tree)
+    unavailable = None
     for version in candidates:
-        manifest = await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
+        try:
+            manifest = await context.downloads.fetch_manifest(version, context.timings.unavailable_seconds)
+        except TrimaranError as error:
+            unavailable = error
+            continue
         if await asyncio.to_thread(manifest.has_content_of, own):
             await context.offers.hold(copy.group, version, manifest)
             await _set_base(context, live, copy.share_id, version, updates)
             return
+    if unavailable is not None:
+        raise unavailable
 
 
 async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, step: Rebase) -> None:
@@ -113,9 +133,16 @@ async def rebase(context: SyncContext, live: LiveCopy, situation: Situation, ste
             copy.is_removed = True
             await context.copies.save_or_forget(live)
             return
+        if copy.base is not None and situation.view.by_name(copy.name) is None:
+            # Whoever creates the share owns it, and servers may deploy it.
+            copy.is_restricted = copy.base.editors != "all"
+            if not copy.is_whole or (copy.is_restricted and copy.base.owner != context.signed_in_as):
+                raise errors.lost_share(copy)
     await recover_rows(context, live)
     rows = await asyncio.to_thread(context.store.index.rows, copy)
-    if any(row.listing is Listing.UNLISTED for row in rows.values()):
+    selector = Selector(copy.selection)
+    unlisted = (path for path, row in rows.items() if row.listing is Listing.UNLISTED)
+    if any(selector.takes(path) and not covering_path(path, copy.issues) for path in unlisted):
         raise errors.withdrawn_before_restore(copy)
 
     ancestor, tree = None, {}
@@ -184,9 +211,23 @@ async def move(context: SyncContext, live: LiveCopy, situation: Situation, step:
         return
     try:
         require_safe_name(copy, folder)
+        if folder.publishes and await asyncio.to_thread(_would_expose, copy, folder.selection, step.name):
+            raise ConflictError(
+                "the new name would publish files that the folder's patterns exclude", code="rename-blocked"
+            )
         await follow_rename(context, live, step.name)
     except (OSError, TrimaranError) as error:
         raise errors.not_renamed(copy, error) from error
+
+
+def _would_expose(copy: WorkingCopy, selection: Selection, name: str) -> bool:
+    """Whether a local file is excluded under the working copy's name, but not under the new one. Blocks."""
+    if not selection.has_patterns or not os.path.lexists(copy.path):
+        return False
+    selector, root = Selector(selection), Path(copy.path)
+    files = (path for path in (root.rglob("*") if root.is_dir() else [root]) if not path.is_dir())
+    inner_paths = (str(path).removeprefix(copy.path) for path in files)
+    return any(selector.takes(name + inner) and not selector.takes(copy.top + inner) for inner in inner_paths)
 
 
 async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None:
@@ -241,7 +282,10 @@ async def rename_on_disk(context: SyncContext, live: LiveCopy, name: str) -> Non
     async def rename_and_record() -> None:
         async with live.lock:
             await asyncio.to_thread(rename)
+            copy.is_complete &= not copy.issues  # The next update finds them again, under the new name.
             copy.path, copy.issues, copy.hook_output = str(copy.folder / name), {}, frozenset()
+            if copy.selection.has_name:  # The patterns may select other files under the new name.
+                copy.is_complete = False
             context.copies.reindex(live)
             if live.is_saved:
                 await asyncio.to_thread(context.store.index.move, copy, old_top)

@@ -56,13 +56,19 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
         before = tree_of(parent, copy) if parent is not None else {}
-        after, updates = merge.apply_changes(before, context.store.index.rows(copy), changes)
+        rows = context.store.index.rows(copy)
+        after, updates = merge.apply_changes(before, rows, changes)
         if merge.leaves_gaps(after, updates):
             copy.is_complete = False
-        has_settled = parent is not None and bool(parent.busy) and not busy
+        has_settled = head is not None and head.is_busy and not busy
         if after == before and not has_settled:
             return None, updates
-        if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after)):
+        # The entries that this device does not have must not dilute a loss of those that it has.
+        local = [
+            {path: tree[path] for path in tree.keys() & (rows.keys() | updates.keys())}
+            for tree in (before, after)
+        ]
+        if not folder.allow_mass_deletion and (loss := merge.mass_deletion(*local)):
             raise errors.mass_deletion(copy, loss)
         return build_manifest(copy, after, busy), updates
 
@@ -179,20 +185,12 @@ async def record_version(
         await context.offers.hold(copy.group, version, manifest)
         async with live.lock:
             with context.copies.changing_base(live):
-                copy.base, copy.pending, copy.share_id, copy.name = (
-                    version,
-                    None,
-                    version.file_id,
-                    version.name,
-                )
+                copy.base, copy.pending = version, None
+                copy.share_id, copy.name = version.file_id, version.name
                 copy.era, copy.is_removed, copy.is_pinned = version.era, False, False
                 if is_whole:
-                    copy.is_complete, copy.selection, copy.issues, copy.is_dismissed = (
-                        True,
-                        Selection(),
-                        {},
-                        False,
-                    )
+                    copy.is_complete, copy.is_dismissed = True, False
+                    copy.selection, copy.issues = Selection(), {}
                 await asyncio.to_thread(save)
         if previous_share_id != version.file_id:
             await context.copies.release(copy.group, previous_share_id)
@@ -237,11 +235,13 @@ async def _send(
         raise ConflictError(f"{errors.label(copy)} has changed. Nothing was shared.", code="conflict")
     folder = context.copies.folder_of(copy)
     is_two_way = pending.is_automatic and folder is not None and folder.mode == "two-way"
-    editors: Literal["owner", "all"] = "all" if is_two_way else "owner"
+    editors: Literal["owner", "all"] = "all" if is_two_way and not copy.is_restricted else "owner"
     return await publish_manifest(
         context,
         copy.group,
-        copy.name,
+        head.name
+        if head is not None
+        else copy.name,  # The share may have been renamed since `pending` was saved.
         manifest,
         parent_id=pending.parent_id,
         message=pending.message,
@@ -258,7 +258,9 @@ def _is_rejection(error: TrimaranError) -> bool:
 async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: PendingPublish) -> bool:
     """Read the share from the trackers. Return False only if its head is known to be the pending version's parent."""
     with suppress(TrackerError):
-        head = await context.agent.views.refresh(live.copy.group, live.copy.name)
+        head = await context.agent.views.refresh(live.copy.group, context.copies.name_of(live))
+        if head is None and context.copies.head_of(live) is not None:
+            return True  # It was renamed, and the next attempt uses the new name.
         return (head.version_id if head is not None else 0) != pending.parent_id
     return True
 

@@ -247,13 +247,17 @@ async def _fetch_manifest(
 def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
     """Whether a working copy lacks a part of the head that the user did not publish by hand from this device."""
     copy, base = live.copy, live.copy.base
+    siblings = [other.copy for other in context.copies.of_share(copy.group, head.file_id)]
     if base is None or copy.share_id != head.file_id:
-        return False
+        # The files have no known base. They are stale if the share has changed since this device last had it.
+        has_head = any(
+            other.base is not None and other.base.manifest_id == head.manifest_id for other in siblings
+        )
+        return any(other.is_source for other in siblings) and not has_head
     if not copy.is_whole:
         return True
     if base.manifest_id == head.manifest_id:
         return False
-    siblings = (other.copy for other in context.copies.of_share(copy.group, head.file_id))
     return not any(
         other.is_source and other.base is not None and other.base.version_id == head.version_id
         for other in siblings

@@ -190,14 +190,10 @@ class _Updating:
         base, head = copy.base, self.context.copies.head_of(self.live) or self.version
         self._was_whole = base is not None and base.manifest_id == self.version.manifest_id and copy.is_whole
         # Files whose version has left the history may have been withdrawn. They are reused only for their own
-        # author, who has them anyway, or if the version was merely pruned.
+        # author, who has them anyway, or if the share has never had a withdrawal, so that the version was pruned.
         self._trusts_unlisted = base is not None and (
             (copy.is_complete and base.shared_by == self.version.shared_by)
-            or (
-                self.folder is not None
-                and self.folder.publishes
-                and head.withdrawn_revision <= base.version_id
-            )
+            or (self.folder is not None and self.folder.publishes and not head.withdrawn_revision)
         )
 
     @property
@@ -304,7 +300,8 @@ class _Updating:
                 self.policy,
                 selector,
                 blocked=dict.fromkeys(clashing_paths(wanted, tree, rows), _NAME_CLASH)
-                | self._unsafe(wanted, rows),
+                | self._unsafe(wanted, rows)
+                | self._unscanned(),
                 local=self._local_changes(tree, wanted) if self.policy is Policy.MIRROR else LocalChanges(),
                 conflict_label=conflict_label(device_name(), time.time()),
             )
@@ -342,6 +339,16 @@ class _Updating:
         if copy.top in unsafe:
             raise DeniedError(f"{copy.name!r}: {issue.message}", code=issue.code)
         return dict.fromkeys(unsafe, issue)
+
+    def _unscanned(self) -> dict[str, PathIssue]:
+        """Return the local paths that a two-way folder cannot scan, such as a link in place of a synced directory.
+
+        A merge would replace them with a directory that has only the changed files, and the rest would look deleted.
+        """
+        issues = self.live.local.observation.issues if self.policy is Policy.MERGE else {}
+        return {
+            path: issue for path, issue in issues.items() if issue.code in ("not-shareable", "unreadable")
+        }
 
     def _local_changes(self, tree: Tree, wanted: Mapping[str, Wanted]) -> LocalChanges:
         copy = self._copy
@@ -408,7 +415,12 @@ class _Updating:
             # The folder would publish a new file anyway, unless it is ignored or looks secret.
             observation = self.live.local.observation
             private = observation.issues.keys() | observation.ignored.keys()
-            new_steps = (step for step in plan.keeps if not agrees(rows.get(step.path), step.new))
+            unlisted = {row.content for row in rows.values() if row.listing is Listing.UNLISTED}
+            new_steps = (
+                step
+                for step in plan.keeps
+                if step.new and step.new.content not in unlisted and not agrees(rows.get(step.path), step.new)
+            )
             trusted |= {
                 step.new.content for step in new_steps if step.new and not covering_path(step.path, private)
             }

@@ -59,7 +59,9 @@ def test_the_session_of_a_user_who_logged_out_is_not_renewed(tmp_path: Path) -> 
     assert Identity(Home(tmp_path), None, insecure=True).sign_in is None
 
 
-async def test_unneeded_manifests_are_deleted(devices: Devices, tmp_path: Path) -> None:
+async def test_unneeded_manifests_are_deleted(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ada = await devices.add("ada", timings=fast(rescan_seconds=0.1))
     source = tmp_path / "log.txt"
     versions = []
@@ -73,6 +75,8 @@ async def test_unneeded_manifests_are_deleted(devices: Devices, tmp_path: Path) 
     assert {path.name for path in manifests.iterdir()} == set(versions)
     for path in manifests.iterdir():
         os.utime(path, (0, 0))
+    monkeypatch.setattr("peer.sharing.offers.EMPTY_KEPT_SECONDS", 0)
+    monkeypatch.setattr("peer.sharing.cleanup.CLEAN_SECONDS", 0.1)
     await ada.stop()
     await ada.start()
     await ada.share(source, "boats", name="again.txt")
@@ -149,7 +153,7 @@ async def test_a_slow_scan_is_followed_by_a_longer_pause(
 
     monkeypatch.setattr(Comparison, "run", slowly)
     monkeypatch.setattr("peer.sync.scanner.asyncio", Mock(wraps=asyncio, sleep=sleep))
-    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02))
+    ada = await devices.add("ada", timings=fast(rescan_seconds=0.02, rescan_pause_factor=150))
     (tmp_path / "hull.bin").write_bytes(b"hull")
     await ada.share(tmp_path / "hull.bin", "boats")
     await until(lambda: any(call.args[0] >= 1.0 for call in sleep.call_args_list))

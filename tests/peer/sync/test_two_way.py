@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -203,7 +205,9 @@ async def test_a_server_syncs_one_share_and_runs_its_hook_only_for_that(
 ) -> None:
     ana, ben, log = await devices.add("ana"), await devices.add("ben"), tmp_path / "log"
     command = f"echo $TRIMARAN_EVENT_NAME >> {log}"
-    await fails("usage", ben.sync.add("boats/model", tmp_path / "srv/current", command=command))
+    await fails(
+        "usage", ben.sync.add("boats/model", tmp_path / "srv/current", mode="two-way", command=command)
+    )
     await ben.sync.add("boats/model", tmp_path / "srv/current", mode="mirror", command=command)
     for name in ("data", "model"):
         await ana.share(write(tmp_path / name, weights=name))
@@ -222,3 +226,94 @@ async def test_a_hook_for_a_share_that_every_member_can_edit_causes_a_warning(
 
 async def test_a_two_way_folder_cannot_overlap_another_synced_folder(pair: Pair) -> None:
     await fails("already-synced", pair.ana.sync.add("boats", pair.anas / "photos", mode="receive-only"))
+    await fails("already-synced", pair.ana.sync.add("boats/campaign", pair.anas.with_name("second")))
+
+
+async def test_a_download_can_become_a_new_share_without_changing_the_old_one(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    await ana.share(write(tmp_path / "source/template", text="blank"))
+    await ana.get("boats/template", tmp_path)
+    await ana.sync.add("boats/mine", write(tmp_path / "template", text="filled in"))
+    write(tmp_path / "template", more="more")
+    await eventually(lambda: ana.file_paths("boats/mine"), lambda paths: len(paths) == 2)
+    assert len(await ana.log("boats/template")) == 1
+
+
+async def test_adding_a_deleted_directory_again_downloads_it(pair: Pair) -> None:
+    await pair.ben.sync.remove("boats/campaign")
+    shutil.rmtree(pair.bens)
+    await pair.ben.sync.add("boats/campaign", write(pair.bens))
+    assert len(await pair.converge()) == 3
+
+
+async def test_a_pending_version_is_sent_under_the_new_name_of_its_share(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(*_: object, **__: object) -> None:
+        raise UnknownOutcome("No response.")
+
+    with monkeypatch.context() as patched:
+        patched.setattr(TrackerClient, "publish_file", time_out)
+        write(pair.bens, {"brief.txt": "ben's"})
+        await until(lambda: any(live.copy.pending for live in pair.ben.internals.engine.copies))
+        await pair.ana.mv("boats/campaign", "final")
+    await arrives(pair.anas / "brief.txt", "ben's")
+
+
+async def test_renaming_a_share_does_not_publish_excluded_files(devices: Devices, tmp_path: Path) -> None:
+    mal, vic, vics = await devices.add("mal"), await devices.add("vic"), tmp_path / "vics"
+    await mal.sync.add("boats/project", write(tmp_path / "mals", readme="hello"))
+    await vic.sync.add("boats", vics, exclude=["project/private"])
+    await arrives(vics / "project/readme", "hello")
+    write(vics / "project/private", diary="vic's")
+    await mal.mv("boats/project", "renamed")
+    await vic.until_skipped("renamed", "rename-blocked")
+    assert await mal.file_paths("boats/renamed") == ["readme"]
+
+
+async def test_a_save_through_a_backup_name_does_not_rename_the_share(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, anas = await devices.add("ana", timings=fast(settle_seconds=3)), tmp_path / "anas"
+    await ana.share(write(anas, {"report.doc": "first"}) / "report.doc")
+    await ana.sync.add("boats", anas)
+    (anas / "report.doc").rename(anas / "report.bak")
+    await asyncio.sleep(0.5)  # The watcher reports the rename on its own.
+    write(anas, {"report.doc": "second"})
+    await eventually(lambda: ana.log("boats/report.doc"), lambda versions: len(versions) == 2)
+
+
+async def test_a_link_in_place_of_a_directory_deletes_nothing(pair: Pair, tmp_path: Path) -> None:
+    (pair.bens / "photos").rename(tmp_path / "other-disk")
+    (pair.bens / "photos").symlink_to(tmp_path / "other-disk")
+    await pair.ben.until_sync(lambda report: report.conflicts)
+    write(pair.anas, {"photos/b.jpg": "b", "brief.txt": "second"})
+    await arrives(pair.bens / "brief.txt", "second")
+    write(pair.bens, {"budget.csv": "ben's"})
+    await arrives(pair.anas / "budget.csv", "ben's")
+    assert (pair.bens / "photos").is_symlink() and names(pair.anas / "photos") == {"a.jpg", "b.jpg"}
+
+
+async def test_a_secret_at_the_top_of_a_group_folder_is_reported_only_to_its_owner(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana = await devices.add("ana")
+    anas = write(
+        tmp_path / "anas", {"passwords.kdbx": "secret", "project/.env": "A=1", "project/readme": "hello"}
+    )
+    await ana.sync.add("boats", anas)
+    report = await ana.until_sync(lambda report: len(report.conflicts) == 2 and report.here == 1)
+    assert [each.code for each in report.conflicts] == ["secrets", "secrets"]
+    assert (await ana.rollout("boats/project", wait=True, timeout_seconds=30)).done == 1
+
+
+async def test_a_directory_without_a_base_does_not_replace_newer_work(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await devices.promote("ben")
+    await ana.share(write(tmp_path / "first/site", page="1"))
+    await ben.share(write(tmp_path / "bens/site", page="ben's"), replace=True)
+    await fails("stale-copy", ana.share(write(tmp_path / "second/site", page="ana's page"), replace=True))
