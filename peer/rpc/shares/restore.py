@@ -84,10 +84,13 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
 
     A folder with unpublished changes is left as it is, with a warning.
     """
-    engine, warnings = host.running_engine, []
-    for live in engine.copies.named(head.group, head.name) if engine else ():
-        copy, folder = live.copy, engine and engine.copies.folder_of(live.copy)
-        if engine is None or folder is None or folder.receives or copy.share_id != head.file_id:
+    restored = msgspec.convert(head, r.RestoredFile, from_attributes=True)
+    if (engine := host.running_engine) is None:
+        return restored
+    warnings = []
+    for live in engine.copies.named(head.group, head.name):
+        copy, folder = live.copy, engine.copies.folder_of(live.copy)
+        if folder is None or folder.receives or copy.share_id != head.file_id:
             continue
         await engine.scanner.scan(live)
         changes = sorted(repr(path.partition("/")[2] or path) for path in live.local.observation.modified)
@@ -102,7 +105,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         warnings.append(
             f"{copy.path} was not updated{why}. It is not published again until you run: {update}"
         )
-    return replace(msgspec.convert(head, r.RestoredFile, from_attributes=True), warnings=warnings)
+    return replace(restored, warnings=warnings)
 
 
 async def _restore_deleted(

@@ -259,7 +259,7 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
     is_edited = (
         folder is not None and folder.publishes and await asyncio.to_thread(os.path.lexists, copy.path)
     )
-    paths = copy.path, copy.folder / name
+    paths = Path(copy.path), copy.folder / name
     is_deleted = folder is not None and not await asyncio.to_thread(lambda: any(map(os.path.lexists, paths)))
     if is_edited or is_deleted or not await asyncio.to_thread(is_lost):
         await rename_on_disk(context, live, name)

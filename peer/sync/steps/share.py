@@ -134,9 +134,14 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         if not request.is_spooled:  # The path of a spooled file does not last.
             await asyncio.to_thread(SavedChoices(context.database, copy.group.name).save, choices)
         changed = await asyncio.to_thread(_changed_rows, context, copy, updates)
-        copy.request, copy.has_own_name = None, copy.top != version.name
+        copy.has_own_name = copy.top != version.name
+        # A queued request stays until its file is in place, so that a restart repeats what is left.
+        copy.request = copy.request if request.is_queued else None
         await record_version(context, live, version, manifest, changed, is_whole=True)
         saved_at, warnings = await move_into_place(context, live) if request.is_spooled else ("", [])
+        if request.is_queued:
+            copy.request = None
+            await context.copies.save(live)
         return replace(
             result,
             manifest_id=manifest.id,
