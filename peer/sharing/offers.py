@@ -182,7 +182,13 @@ class Offers:
 
     async def release(self, group: GroupKey, share_id: int) -> None:
         """Stop holding a share whose last working copy is gone, except for the versions that the replica stores."""
-        released = [held for held in self._of_share(group, share_id) if not self._is_in_use(held)]
+        released = [
+            held
+            for held in self._of_share(group, share_id)
+            # If another share has the same manifest, a running download of it belongs to that share.
+            if not self._is_in_use(held)
+            or (len(self._by_swarm[held.swarm_key]) > 1 and not self._is_replicated(held))
+        ]
         self._remove(released)
 
         def write() -> None:

@@ -121,6 +121,10 @@ class Shares:
                     await context.folders.remove(folder)
                 async with copies.suspended(live):
                     await copies.forget(live)
+        # A share whose own files are gone may have been offered with those of this one.
+        for live in copies:
+            if live.copy.group.name == group and live.local.observation.modified:
+                await context.offers.refresh(live.copy.group, live.copy.share_id)
         await context.offers.flush()
         return context.agent.announcer.revision
 

@@ -11,8 +11,11 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import UnknownOutcome
+from peer.chunks import hash_of
+from peer.manifest import FileEntry, Manifest
 from testkit.files import arrives, names, write
 from testkit.peers.devices import Device, Devices, fails, fast
+from testkit.peers.fake_seeder import fake_seeder
 from testkit.waiting import eventually, until
 from trimaran.reports import SyncState
 
@@ -317,3 +320,33 @@ async def test_a_directory_without_a_base_does_not_replace_newer_work(
     await ana.share(write(tmp_path / "first/site", page="1"))
     await ben.share(write(tmp_path / "bens/site", page="ben's"), replace=True)
     await fails("stale-copy", ana.share(write(tmp_path / "second/site", page="ana's page"), replace=True))
+
+
+async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
+    devices: Devices, tmp_path: Path
+) -> None:
+    """The victim was offline while the secret was deleted and withdrawn. The attacker knows only its hash."""
+    ana, vic, anas = await devices.add("ana"), await devices.add("vic"), tmp_path / "anas"
+    await ana.sync.add("boats/site", write(anas, readme="hello, world", secret="password"))
+    await vic.sync.add("boats/site", tmp_path / "vics")
+    await arrives(tmp_path / "vics/secret", "password")
+    await vic.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+    await vic.stop()
+    write(anas, secret=None)
+    await eventually(lambda: ana.log("boats/site"), lambda versions: len(versions) == 2)
+    await ana.rm("boats/site@1")
+    await ana.stop()
+
+    bait = Manifest.of(
+        "folder", [FileEntry("secret", len("password"), hash_of(b"password"), executable=True)]
+    )
+    async with fake_seeder(devices, "mal") as mal:
+        await mal.publish("site", bait)
+        await vic.start()
+        report = await vic.until_sync(
+            lambda report: report.skipped or report.sync_state is SyncState.UP_TO_DATE
+        )
+        assert report.sync_state is SyncState.WAITING
+        assert not vic.internals.engine.offers.is_whole(
+            (vic.internals.engine.folders.all()[0].group, bait.id)
+        )
