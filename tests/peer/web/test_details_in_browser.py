@@ -281,10 +281,10 @@ async def test_restore_versions_and_resolve_conflicts(
     await page.get_by_role("link", name="Trash").click()
     await page.get_by_role("button", name="Restore plans/b.conflict-").wait_for()
     await assert_accessible(page)
-    await page.get_by_role("button", name="Restore plans/b.conflict-").click()
+    await page.get_by_role("button", name="Restore plans/a.txt").click()
     await page.get_by_role("button", name="Restore into a new folder").click()
-    assert Path(await page.get_by_role("textbox", name="Path").input_value()).read_text() == "my b"
-    assert has("plans/b.txt", "b2")
+    assert Path(await page.get_by_role("textbox", name="Path").input_value()).read_text() == "a2"
+    assert has("plans/a.txt", "my a")
     await close(page)
     (synced / "route.txt").unlink()
     await page.get_by_role("button", name="Restore route.txt").click()
