@@ -617,7 +617,7 @@ def recover(copy: WorkingCopy, store: Store) -> None:
     with Tree(copy.folder) as tree:
         for path, row in pending.items():
             try:
-                if Signature.of(tree.at(path).status()) == row.signature:
+                if _was_placed(copy, Signature.of(tree.at(path).status()), row):
                     recovered[path] = row
                     recovered |= dict.fromkeys(_folders_above(path), FOLDER_ROW)
             except OSError as error:
@@ -631,6 +631,18 @@ def recover(copy: WorkingCopy, store: Store) -> None:
             _rescue_if_modified(tree, old)
     _discard_unused_trash(trashed, store)
     store.index.change(copy, recovered)
+
+
+def _was_placed(copy: WorkingCopy, found: Signature, row: Row) -> bool:
+    """Whether the entry at a path is the new one of a journal row, even if the user has since written to it."""
+    if found == row.signature:
+        return True
+    if not is_file(row.content) or found.inode != row.signature.inode:
+        return False
+    # Some file systems assign inodes anew on each mount, so the file must also have left the staging folder. The
+    # fallback of `rename_new` may have left a hard link there.
+    staged = _regular_file_status(copy.folder / copy.staging / row.content.hex())
+    return staged is None or Signature.of(staged) == found
 
 
 def _rescue_if_modified(tree: Tree, row: TrashRow) -> None:

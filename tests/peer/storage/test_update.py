@@ -215,6 +215,19 @@ def test_a_write_to_a_file_that_was_just_trashed_becomes_a_conflict_copy(
     assert new.items() <= ben.content().items()
 
 
+def test_an_edit_after_a_crash_does_not_conflict_with_the_file_that_was_edited(
+    tmp_path: Path, renames: str
+) -> None:
+    for number, ben in receivers(tmp_path, {"notes": b"old"}, {}):
+        is_killed = is_killed_in_update(ben, {"notes": b"new"}, Policy.MERGE, number)
+        if ben.content() == {"notes": b"new"}:
+            save_in_place(ben.target / "notes")
+            ben.get({"notes": b"new"})
+            assert ben.content() == {"notes": b"saved just now"}, number
+        if not is_killed:
+            break
+
+
 def test_conflict_copies_overwrite_nothing_and_avoid_the_names_of_the_version(ben: Receiver) -> None:
     first, second, third = (f"a.conflict-{LABEL}{counter}.txt" for counter in ("", "-2", "-3"))
     ben.get({"a.txt": b"old"})
