@@ -167,14 +167,19 @@ def add(
 
 def _confirm_publishing(shared: str, path: Path, common: CommonOptions | None) -> None:
     """Ask before existing files are first published. Without `common`, no daemon is started to find out whether they will be."""
-    if not path.exists() or (path.is_dir() and not any(path.iterdir())):
+    names = sorted(entry.name for entry in path.glob("*")) if path.is_dir() else [path.name]
+    if not names or not path.exists():
         return
     group = shared.partition("/")[0]
     if common is not None:
         with CommandClient(common) as client:
             if not _starts_publishing(client, group, path):
                 return
-    confirm(f"The files in {path} will be published to the members of {group}. Continue?", yes=False)
+    confirm(
+        f"{path} has {format_names(names, SHOWN_MAX)}. Every file that {shared} lacks, or has with other content, will be "
+        f"published to the members of {group}. Continue?",
+        yes=False,
+    )
 
 
 def _starts_publishing(client: Client, group: str, path: Path) -> bool:
