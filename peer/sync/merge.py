@@ -181,9 +181,10 @@ def _unverified_row(item: Wanted | None) -> Row | None:
 
 
 def mass_deletion(before: Tree, after: Tree) -> str:
-    """Describe the loss if a new version has less than half of the files or bytes of its parent, or return "".
+    """Describe the loss if a new version has less than 40 % of the files or bytes of its parent, or return "".
 
-    The totals are compared, so renaming files or rotating checkpoints loses nothing.
+    The totals are compared, so renaming files or rotating checkpoints loses nothing. The limit is below one half, because
+    the deletion of the older of two checkpoints may be published on its own.
     """
     files_before, bytes_before = _totals(before)
     files_after, bytes_after = _totals(after)
@@ -196,6 +197,16 @@ def mass_deletion(before: Tree, after: Tree) -> str:
     return ""
 
 
+def without_losses(rows: Mapping[str, Row], changes: Mapping[str, Row | None]) -> dict[str, Row | None]:
+    """Return the changes that neither delete a path nor halve a file. A mass deletion does not hold these back."""
+    return {
+        path: change
+        for path, change in changes.items()
+        if change is not None
+        and (path not in rows or 2 * change.signature.size_bytes >= rows[path].signature.size_bytes)
+    }
+
+
 def _totals(tree: Tree) -> tuple[int, int]:
     """Return the number of files and links, and their size in bytes."""
     sizes = [item.size_bytes for item in tree.values() if item.content != FOLDER]
@@ -204,4 +215,4 @@ def _totals(tree: Tree) -> tuple[int, int]:
 
 def _is_mostly_gone(before: int, after: int, loss_min: int) -> bool:
     is_almost_empty = 20 * after < before
-    return is_almost_empty or (2 * after < before and before - after >= loss_min)
+    return is_almost_empty or (5 * after < 2 * before and before - after >= loss_min)

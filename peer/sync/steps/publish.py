@@ -56,20 +56,12 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
 
     def build() -> tuple[Manifest | None, merge.RowUpdates]:
         before = tree_of(parent, copy) if parent is not None else {}
-        rows = context.store.index.rows(copy)
-        after, updates = merge.apply_changes(before, rows, changes)
+        after, updates = _apply_guarded(copy, folder, before, context.store.index.rows(copy), changes)
         if merge.leaves_gaps(after, updates):
             copy.is_complete = False
         has_settled = head is not None and head.is_busy and not busy
         if after == before and not has_settled:
             return None, updates
-        # The entries that this device does not have must not dilute a loss of those that it has.
-        local = [
-            {path: tree[path] for path in tree.keys() & (rows.keys() | updates.keys())}
-            for tree in (before, after)
-        ]
-        if not folder.allow_mass_deletion and (loss := merge.mass_deletion(*local)):
-            raise errors.mass_deletion(copy, loss)
         return build_manifest(copy, after, busy), updates
 
     manifest, updates = await asyncio.to_thread(build)
@@ -100,6 +92,25 @@ async def publish(context: SyncContext, live: LiveCopy, situation: Situation, st
         log.info("published %s@%d", errors.label(copy), version.version)
     live.local.restart_timeouts(updates.keys(), time.monotonic())
     await context.scanner.scan(live, updates.keys())
+
+
+def _apply_guarded(
+    copy: WorkingCopy,
+    folder: FolderConfig,
+    head: merge.Tree,
+    rows: dict[str, Row],
+    changes: dict[str, Row | None],
+) -> tuple[merge.Tree, merge.RowUpdates]:
+    """Apply the changes to the head, except for a mass deletion. Raises `TrimaranError` if only that is left."""
+    tree, updates = merge.apply_changes(head, rows, changes)
+    # The entries that this device does not have must not dilute a loss of those that it has.
+    local_paths = rows.keys() | updates.keys()
+    before, after = ({path: whole[path] for path in whole.keys() & local_paths} for whole in (head, tree))
+    if not folder.allow_mass_deletion and (loss := merge.mass_deletion(before, after)):
+        tree, updates = merge.apply_changes(head, rows, merge.without_losses(rows, changes))
+        if tree == head:
+            raise errors.mass_deletion(copy, loss)
+    return tree, updates
 
 
 async def resend(context: SyncContext, live: LiveCopy, situation: Situation, step: Resend) -> None:

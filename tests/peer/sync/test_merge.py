@@ -139,6 +139,9 @@ def test_busy_paths_always_fit_into_a_manifest() -> None:
         pytest.param(
             {"step-1": LARGE, "config": 1}, {"step-2": LARGE + 1, "config": 1}, False, id="rotation"
         ),
+        pytest.param(
+            {"step-1": LARGE + 9, "step-2": LARGE}, {"step-2": LARGE}, False, id="rotation in two versions"
+        ),
         pytest.param({"a": 900, "b": 900, "c": 900}, {"a": 300}, False, id="editing a few notes"),
     ],
 )

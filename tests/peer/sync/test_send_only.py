@@ -237,12 +237,16 @@ async def test_only_what_changed_is_read(
 async def test_a_mass_deletion_needs_confirmation(devices: Devices, tmp_path: Path, loss: str) -> None:
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
     (photos / "note").write_text("note")
-    first = await watch(ada, photos)
+    await watch(ada, photos)
     (photos / "a.jpg").unlink() if loss == "deleted" else (photos / "a.jpg").write_bytes(b"")
     (photos / "note").write_text("saved later")
     row = await until_blocked(ada, "mass-deletion")
     assert "most of its content is gone" in row.reason
-    assert (row.manifest_id, f"share {photos}" in row.reason) == (first.manifest_id, True)
+    assert f"share {photos}" in row.reason
+    # The edit is published, and the version still has all of a.jpg.
+    await eventually(
+        lambda: ada.log("boats/photos"), lambda log: log[-1].size_bytes == 1000 + len("saved later")
+    )
     await fails("mass-deletion", ada.share(photos, "boats", replace=True, force=True))
     await ada.share(photos, "boats", replace=True, allow_mass_deletion=True)
     assert [row.is_watched for row in await ada.transfers.list()] == [True]
