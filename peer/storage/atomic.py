@@ -15,8 +15,11 @@ import os
 import shutil
 import stat
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple, Self
+
+from peer.paths import staging_name
 
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 # Flag values as (Linux renameat2(2), macOS renameatx_np(2)).
@@ -96,6 +99,27 @@ def make_folder(at: At, mode: int) -> None:
             os.fchmod(folder, mode | os.fstat(folder).st_mode & stat.S_ISGID)
     finally:
         os.close(folder)
+
+
+@lru_cache(maxsize=1024)
+def stores_executable_bit(folder: Path) -> bool:
+    """Probe whether the file system of a folder stores the executable bit, as Git does for `core.fileMode`.
+
+    exFAT and many SMB mounts show one fixed mode for all files. A folder that cannot be written counts as storing it.
+    """
+    probe = folder / staging_name(os.urandom(12).hex())  # Scans skip this name.
+    try:
+        probe.touch(exist_ok=False)
+    except OSError:
+        return True
+    try:
+        toggled = (probe.stat().st_mode ^ stat.S_IXUSR) & 0o777
+        probe.chmod(toggled)
+        return probe.stat().st_mode & stat.S_IXUSR == toggled & stat.S_IXUSR
+    except OSError:
+        return False
+    finally:
+        probe.unlink(missing_ok=True)
 
 
 def remove_tree(path: Path) -> None:

@@ -84,10 +84,11 @@ class Hasher:
             with opened(f"{self._scan.path.parent}/{path}") as descriptor:
                 with open(descriptor, "rb", closefd=False) as file:
                     chunks = cut(file, seen.signature.size_bytes, self._add_progress)
-                is_unchanged = (
-                    ScannedFile.of(os.fstat(descriptor)) == seen
-                    and chunks.size_bytes == seen.signature.size_bytes
-                )
+                now = ScannedFile.of(os.fstat(descriptor))
+                is_unchanged = (now.signature, now.ctime_ns) == (
+                    seen.signature,
+                    seen.ctime_ns,
+                ) and chunks.size_bytes == seen.signature.size_bytes
         except FileNotFoundError:
             is_unchanged = False
         except OSError as error:

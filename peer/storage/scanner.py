@@ -79,6 +79,8 @@ class ScanOptions(Struct, frozen=True, kw_only=True):
     exclude: Sequence[str] = ()  # Patterns to ignore, in addition to the defaults.
     allow_secrets: Sequence[str] = ()  # Patterns of paths to share even if they look like secrets.
     dereference: bool = False
+    # Whether to report a mount point instead of scanning it. After an unmount, its files would look deleted.
+    skips_mounts: bool = False
     received_links: Container[int] = ()  # The inodes of symlinks that were downloaded from a group.
     known: Container[str] = ()  # Paths whose names passed the checks in an earlier scan.
 
@@ -190,6 +192,9 @@ class _Walk:
         is_folder = stat.S_ISDIR(status.st_mode)
         if target is None and not is_folder and not stat.S_ISREG(status.st_mode):
             raise PathError(relative, "a special file (socket, pipe or device)")
+        parent_device, _ = ancestors[-1]
+        if self._options.skips_mounts and is_folder and not is_link and status.st_dev != parent_device:
+            raise PathError(relative, "a mount point; sync it as a share of its own")
         # A certificate file that was shared before may have gained its private key since, and a link may point to
         # another file now.
         needs_check = target is None and (is_new or is_link or relative.endswith(KEY_SUFFIXES))

@@ -24,10 +24,12 @@ from msgspec.structs import replace
 from peer.home.records import FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, covering_path, original_of, with_folders
-from peer.storage.atomic import Tree
+from peer.patterns import Patterns
+from peer.storage.atomic import Tree, stores_executable_bit
 from peer.storage.index import FOLDER, Row, Signature, Status, is_file
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
+from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
 from peer.storage.staging import file_system_of
 from peer.storage.store import NO_RESOURCES, Store, opened
 from peer.storage.untracked import untracked
@@ -158,13 +160,18 @@ class Comparison:
             path for path, row in rows.items() if is_file(row.content) and (row.ctime_ns or not row.status)
         }
         try:
-            scanned = scan(Path(copy.path), replace(options, known=known), self.only)
+            scanned = scan(Path(copy.path), replace(options, known=known, skips_mounts=True), self.only)
         except TrimaranError as error:
             found.issues[copy.top] = PathIssue(error.code, error.message)
             return
         if str(scanned.path) != copy.path:
             found.issues[copy.top] = PathIssue("not-shareable", f"it has become a link to {scanned.path}")
             return
+        # In a group folder, a member may have chosen the name of a share that is a single file.
+        needs_check = copy.top not in known or copy.top.endswith(KEY_SUFFIXES)
+        if scanned.kind == "file" and not folder.name and needs_check:
+            _check_single_file(scanned, options)
+        _ignore_unstored_modes(scanned, rows)
         skipped = {*scanned.ignored, *scanned.issues}
         # A directory that the group has deleted stays on disk if it contains a file such as .DS_Store. It must not come
         # back on every device, so a new directory with ignored entries is published only together with a file.
@@ -221,6 +228,24 @@ def is_away(copy: WorkingCopy, folder: FolderConfig) -> bool:
         return not os.path.lexists(copy.path) and file_system_of(copy.folder) != folder.file_system
     except OSError:
         return True
+
+
+def _check_single_file(scanned: Scan, options: ScanOptions) -> None:
+    """Add an issue to the scan of a single file if the file looks secret."""
+    path = scanned.path
+    with suppress(FileNotFoundError, PermissionError):  # The file cannot be published then either.
+        reason = secret_reason(path, path.stat())
+        if reason and not Patterns(options.allow_secrets).match(path.name):
+            scanned.issues[path.name] = PathIssue("secrets", reason)
+
+
+def _ignore_unstored_modes(scanned: Scan, rows: Mapping[str, Row]) -> None:
+    """Give the scanned files the executable bits of their rows, if the file system cannot store that bit."""
+    directory = scanned.path if scanned.kind == "folder" else scanned.path.parent
+    for path, file in scanned.files.items():
+        executable = path in rows and rows[path].executable
+        if file.executable != executable and file.target is None and not stores_executable_bit(directory):
+            scanned.files[path] = replace(file, executable=executable)
 
 
 def _differences(scanned: Scan, rows: Mapping[str, Row]) -> dict[str, Change]:

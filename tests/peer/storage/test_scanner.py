@@ -97,6 +97,12 @@ def test_a_partial_scan_applies_the_rules_to_ancestors(tmp_path: Path) -> None:
     assert (found.ignored, list(found.issues)) == (["app/build"], ["app/.ssh"])
 
 
+@pytest.mark.skipif(not os.path.ismount("/dev/pts"), reason="optional: needs a mount point below /dev")
+def test_a_synced_folder_does_not_scan_a_mount_point() -> None:
+    found = scan(Path("/dev"), ScanOptions(skips_mounts=True), ["dev/pts"])
+    assert (found.folders, list(found.issues)) == (["dev"], ["dev/pts"])
+
+
 def test_a_folder_of_links_gets_one_short_error(tmp_path: Path) -> None:
     write(tmp_path, "blobs/1", "blobs/2")
     root = write_content(tmp_path / "snapshot", {"config": "../blobs/1", "sub/weights": "../../blobs/2"})

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from peer.storage.index import Index
+from peer.sync import changes
 from testkit.files import arrives, write
 from testkit.peers.devices import Devices
 from testkit.waiting import until
@@ -75,3 +76,37 @@ async def test_a_publish_that_could_not_be_recorded_is_confirmed_later(
     write(anas, {"notes.txt": "second"})
     await arrives(bens / "notes.txt", "third")
     assert not list(anas.glob("*.conflict-*"))
+
+
+async def test_a_disk_without_modes_does_not_publish_its_executable_bit(
+    devices: Devices, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    anas, bens = await sync_both(devices, tmp_path)
+    monkeypatch.setattr(changes, "stores_executable_bit", lambda folder: folder != bens)
+    for path in (bens / "notes.txt", bens / "media/film.iso"):
+        path.chmod(0o755)  # On exFAT, every file has this mode.
+    write(bens, {"notes.txt": "second"})
+    await arrives(anas / "notes.txt", "second")
+    assert not any(os.access(anas / name, os.X_OK) for name in ("notes.txt", "media/film.iso"))
+
+
+async def test_a_mass_deletion_does_not_hold_back_other_edits(devices: Devices, tmp_path: Path) -> None:
+    anas, bens = await sync_both(devices, tmp_path)
+    write(anas, {"large": "x" * 100_000})
+    await arrives(bens / "large", "x" * 100_000)
+    write(anas, {"large": None, "notes.txt": "second"})
+    await arrives(bens / "notes.txt", "second")
+    assert (bens / "large").exists()
+
+
+async def test_a_secret_in_place_of_a_received_single_file_is_not_published(
+    devices: Devices, tmp_path: Path
+) -> None:
+    ana, ben, bens = await devices.add("ana"), await devices.add("ben"), tmp_path / "bens"
+    write(tmp_path / "anas", {"server.key": "put the key here"})
+    await ana.sync.add("boats", tmp_path / "anas")
+    await ben.sync.add("boats", bens)
+    await arrives(bens / "server.key", "put the key here")
+    write(bens, {"server.key": "-----BEGIN PRIVATE KEY-----"})
+    await ben.until_sync(lambda report: [conflict.code for conflict in report.conflicts] == ["secrets"])
+    assert len(await ana.log("boats/server.key")) == 1
