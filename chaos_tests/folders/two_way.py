@@ -114,7 +114,7 @@ class Device:
         if version is None or version != self.synced_version():
             return ""
         with self.client() as client:
-            entries = client.files.entries(client.files.stat(f"{SHARE}@{version}"), recursive=True)
+            entries = list(client.files.entries(client.files.stat(f"{SHARE}@{version}"), recursive=True))
         # Every content has a unique size, so the sizes identify it.
         published = {entry.path: entry.size_bytes for entry in entries if entry.kind == "file"}
         sizes = {path: len(content) for path, content in on_disk.items()}
@@ -227,28 +227,33 @@ class Run:
     async def _until_converged(self) -> None:
         deadline = time.monotonic() + CONVERGE_SECONDS
         while True:
-            with suppress(
+            try:
+                problem = await asyncio.to_thread(self._convergence_problem)
+            except (
                 TrimaranError
-            ):  # The trackers may be electing a leader, or a version was just pruned.
-                if await asyncio.to_thread(self._is_converged):
-                    return
+            ) as error:  # The trackers may be electing a leader, or a version was just pruned.
+                problem = error.message
+            if not problem:
+                return
             if time.monotonic() > deadline:
                 reports = {device.user: await device.peer.run("sync", "list") for device in self._devices}
-                raise Violation(f"no convergence after {CONVERGE_SECONDS:.0f} s: {reports}")
+                raise Violation(f"after {CONVERGE_SECONDS:.0f} s, {problem}. The devices report: {reports}")
             await asyncio.sleep(0.2)
 
-    def _is_converged(self) -> bool:
-        """Whether all devices have the current version. Raises `Violation` if a status is untrue. Blocks."""
+    def _convergence_problem(self) -> str:
+        """Return why not all devices have the current version, or "". Raises `Violation` for an untrue status."""
         if time.monotonic() < self._edited_at + NOTICE_SECONDS:
-            return False
+            return "the last edit is too recent"
         for device in self._devices:
             if problem := device.status_problem():
                 raise Violation(f"up to date is untrue: {problem}")
         with self._devices[0].client() as client:
-            head = client.files.info(SHARE).version
+            head = client.log(SHARE)[-1].version
+        versions = [device.synced_version() for device in self._devices]
+        if set(versions) != {head}:
+            return f"the group has version {head}, and the devices have {versions}"
         trees = [contents(device.directory) for device in self._devices]
-        is_current = all(device.synced_version() == head for device in self._devices)
-        return is_current and all(tree == trees[0] for tree in trees)
+        return "" if all(tree == trees[0] for tree in trees) else "the directories differ"
 
 
 def main() -> int:
