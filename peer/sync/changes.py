@@ -10,6 +10,7 @@ the store verifies every byte that it reads.
 
 from __future__ import annotations
 
+import math
 import os
 import stat
 from collections.abc import Callable, Collection, Container, Mapping
@@ -294,6 +295,9 @@ class LocalState:
     chronic: set[str] = field(default_factory=set)
     # The hashes of changes that are not published yet.
     hashes: dict[str, tuple[ScannedFile, Row]] = field(default_factory=dict)
+    deleted_at: float = (
+        math.inf
+    )  # When the working copy was first found deleted, or infinity while it exists.
     _timings: dict[str, _Timing] = field(default_factory=dict)
 
     @classmethod
@@ -305,6 +309,7 @@ class LocalState:
     ) -> None:
         """Take a complete observation, and decide which of its changes have settled."""
         before, self.observation = self.observation, replace(found, row_updates={}, has_unread=False)
+        self.deleted_at = min(self.deleted_at, now) if found.presence is Presence.DELETED else math.inf
         timings = {path: self._timings.get(path) or _Timing(now, now) for path in found.changes}
         for path, change in found.changes.items():
             if before.changes.get(path) != change:

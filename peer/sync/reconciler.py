@@ -21,6 +21,7 @@ from cluster.api.tasks import cancel_and_wait
 from peer.errors import translate_system_error
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
 from peer.patterns import Patterns
+from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.sync import errors
 from peer.sync import situation as s
 from peer.sync.context import SyncContext
@@ -184,6 +185,13 @@ class Reconciler:
     def swarms_changed(self, group: str) -> None:
         self._groups_with_new_peers.add(group)
         self._has_new_peers.set()
+
+    def note_no_peers(self, live: LiveCopy) -> None:
+        """Report a download as waiting before its first attempt has failed, because the trackers know no peer."""
+        step = live.step or next_step(self.situation(live))
+        if isinstance(step, s.Update):
+            status = s.Status(SyncState.WAITING, "no-peers", NO_PEER_ONLINE)
+            live.failures.setdefault(s.Update, s.Failure(step, status, retry_at=0.0))
 
     def retry_waiting(self, copies: Collection[LiveCopy] | None = None) -> int:
         """Shorten the backoff of the steps that wait for a peer or a tracker. Return how many there are."""

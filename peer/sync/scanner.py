@@ -18,6 +18,8 @@ from typing import Final
 from peer.download.context import DownloadContext
 from peer.download.download import read_in_thread
 from peer.paths import covering_path
+from peer.storage.atomic import Tree
+from peer.storage.update import has_any_file
 from peer.sync.changes import Comparison, Observation
 from peer.sync.copies import LiveCopy, WorkingCopies
 from peer.sync.situation import Presence
@@ -113,11 +115,33 @@ class Scanner:
             found = await read_in_thread(context, compare)
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 found = found.completed_by(local.observation, comparison.only)
-            self._record(live, found)
+            is_unrelated = found.presence is Presence.PRESENT and await self._is_unrelated(live)
+            if not is_unrelated:
+                self._record(live, found)
+        if is_unrelated:
+            await self._copies.forget(live)  # Its folder creates a new one, which is merged without a base.
+            return
         if found.has_unread:
             self.request(live, [copy.top])
         if found.row_updates:
             await context.offers.refresh(copy.group, copy.share_id)
+
+    async def _is_unrelated(self, live: LiveCopy) -> bool:
+        """Whether something else has taken the path of a two-way working copy that the user deleted a while ago.
+
+        With the old rows, it would replace the share. A build that recreates its output does so within the timeout.
+        """
+        copy, folder = live.copy, self._copies.folder_of(live.copy)
+        if folder is None or folder.mode != "two-way" or live.task is not None:
+            return False
+        if time.monotonic() - live.local.deleted_at < folder.busy_timeout_seconds:
+            return False
+
+        def has_own_file() -> bool:
+            with Tree(copy.folder) as tree:
+                return has_any_file(copy, self._context.store, tree, copy.top)
+
+        return not await asyncio.to_thread(has_own_file)
 
     def _comparison(self, live: LiveCopy) -> Comparison:
         context, folder = self._context, self._copies.effective_folder(live)

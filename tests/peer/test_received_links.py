@@ -75,10 +75,12 @@ async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_
     await until((folder / "docs" / LINK).exists)
     (folder / "docs" / LINK).write_text("edited by ana")
     await publish(mal, tmp_path / "docs", {LINK: TARGET})
-    await until((folder / "docs" / f"{LINK}.conflict").is_symlink)
+    await until((folder / "docs" / LINK).is_symlink)
+    (conflict,) = (await ana.until_sync(lambda report: report.conflicts)).conflicts
+    path = str(Path(conflict.path).relative_to(folder))
 
     async with web_ui(ana) as ui:
-        arguments = {"group": "boats", "name": "docs", "path": f"docs/{LINK}", "keep": "mine"}
+        arguments = {"group": "boats", "name": "docs", "path": path, "keep": "mine"}
         assert (await ui.ask("POST", "/api/do/ui.settle", json=arguments))[0] == 200
     assert escaping_links(folder) == []
     (trashed,) = await ana.trash.list()

@@ -100,6 +100,10 @@ async def add(
     heads = [head for head in listing.files if folder.name in ("", head.name)]
     warnings = await _warnings(engine, folder, heads)
     folder = await engine.folders.add(folder)
+    unseeded = {head.file_id for head in heads if not head.seeders and not head.leechers}
+    for live in engine.copies.in_folder(folder):
+        if live.copy.share_id in unseeded and live.copy.base is None:
+            engine.reconciler.note_no_peers(live)
     if folder.publishes and folder.name and not heads:
         warnings += await _publish_first_version(engine, folder)
     await engine.rollout.flush(group)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from pathlib import Path
 from typing import Any
@@ -343,10 +344,16 @@ async def test_a_withdrawn_file_is_not_served_again_under_another_mode(
     async with fake_seeder(devices, "mal") as mal:
         await mal.publish("site", bait)
         await vic.start()
-        report = await vic.until_sync(
-            lambda report: report.skipped or report.sync_state is SyncState.UP_TO_DATE
-        )
-        assert report.sync_state is SyncState.WAITING
-        assert not vic.internals.engine.offers.is_whole(
-            (vic.internals.engine.folders.all()[0].group, bait.id)
-        )
+        await until(lambda: os.access(tmp_path / "vics/secret", os.X_OK))
+        await vic.until_sync(lambda report: report.sync_state is SyncState.UP_TO_DATE)
+        engine = vic.internals.engine
+        assert not engine.store.index.places(engine.folders.all()[0].group, [hash_of(b"password")])
+
+
+async def test_a_new_directory_at_the_path_of_a_deleted_one_does_not_replace_the_share(pair: Pair) -> None:
+    await pair.ben.sync.add("boats/campaign", pair.bens, busy_timeout_seconds=0.01)
+    shutil.rmtree(pair.bens)
+    await pair.ben.until_sync(lambda report: report.reason_code == "deleted-locally")
+    write(pair.bens, dict.fromkeys("wxyz", "unrelated content"))
+    await arrives(pair.anas / "z", "unrelated content")
+    assert {"brief.txt", "budget.csv", "photos/a.jpg"} < (await pair.converge()).keys()
