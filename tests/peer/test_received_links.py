@@ -80,8 +80,8 @@ async def test_the_losing_side_of_a_conflict_stays_inside(devices: Devices, tmp_
     path = str(Path(conflict.path).relative_to(folder))
 
     async with web_ui(ana) as ui:
-        arguments = {"group": "boats", "name": "docs", "path": path, "keep": "mine"}
-        assert (await ui.ask("POST", "/api/do/ui.settle", json=arguments))[0] == 200
+        arguments = {"group": "boats", "name": "docs", "path": path, "keep": "copy"}
+        assert (await ui.ask("POST", "/api/do/ui.resolve_conflict", json=arguments))[0] == 200
     assert escaping_links(folder) == []
     (trashed,) = await ana.trash.list()
     await ana.trash.restore(trashed.id, tmp_path / "restored")
