@@ -14,6 +14,7 @@ import pytest
 
 from cluster.client.client import TrackerClient
 from cluster.client.errors import Unavailable, UnknownOutcome
+from peer import chunks
 from peer.storage import hasher
 from peer.sync.scanner import Scanner
 from testkit.files import names, paused_hashing
@@ -227,7 +228,7 @@ async def test_only_what_changed_is_read(
     monkeypatch.setattr(hasher, "_TICK_NS", 0)
     photos, ada = make_folder(tmp_path / "photos"), await devices.add("ada")
     await watch(ada, photos)
-    monkeypatch.setattr(hasher, "cut", cut := Mock(wraps=hasher.cut))
+    monkeypatch.setattr(hasher, "cut", cut := Mock(wraps=chunks.cut))
     (photos / "b.jpg").write_bytes(b"b")
     await has_files(ada, "a.jpg", "b.jpg")
     assert [call.args[1] for call in cut.call_args_list] == [1]
