@@ -116,7 +116,7 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
     async with running(tmp_path, changes={"hash_queue_max": 4}) as trackers, AsyncExitStack() as stack:
         eve, _ = await trackers.user("eve"), await trackers.user("ana")
         passwords, may_hash = trackers[0].service.passwords, threading.Event()
-        passwords._executor.submit(may_hash.wait, 30)
+        passwords._executor.submit(may_hash.wait)
         stack.callback(may_hash.set)
         body = {"password": "a guess", "new_password": PASSWORD}
         changes = [
@@ -125,11 +125,11 @@ async def test_one_user_cannot_fill_the_queue_for_password_checks(tmp_path: Path
             )
             for _ in range(5)
         ]
-        # eve's share of the queue is now full.
-        await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)
-        queued = passwords._executor._work_queue.qsize()
+        # Eve may take three of the four slots, so her other two requests are rejected.
+        await until(lambda: sum(change.done() for change in changes) == 2)
+        assert [change.result().code for change in changes if change.done()] == ["overloaded"] * 2
         sign_in = asyncio.create_task(trackers.login("ana"))
-        await until(lambda: sign_in.done() or passwords._executor._work_queue.qsize() > queued)
+        await until(lambda: sign_in.done() or passwords._queue.used == 4)
         may_hash.set()
         await asyncio.gather(sign_in, *changes)
 
