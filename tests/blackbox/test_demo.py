@@ -13,6 +13,8 @@ from pathlib import Path
 import pytest
 from rig import CLEAN, COMMAND, wait_for
 
+from trimaran_cli.demo.network import PORT_OFFSETS, preferred_base_port
+
 
 def demo(*argv: str, folder: Path) -> subprocess.Popen[str]:
     folder.mkdir(exist_ok=True)
@@ -32,6 +34,11 @@ def has_exited(pid: int) -> bool:
     except ProcessLookupError:
         return True
     return "\nState:\tZ" in Path(f"/proc/{pid}/status").read_text() if Path(f"/proc/{pid}").exists() else True
+
+
+def test_demos_that_start_together_prefer_different_ports() -> None:
+    ports = [preferred_base_port(pid) + offset for pid in range(4500, 5500) for offset in PORT_OFFSETS]
+    assert len(set(ports)) == len(ports)
 
 
 @pytest.mark.timeout(240)

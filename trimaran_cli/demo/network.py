@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from cluster.api.network.ports import free_port
-from cluster.node.local_cluster import LocalCluster, prepare
+from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster, prepare
 from trimaran.client import Client
 from trimaran.daemon.lifecycle import start_daemon, stop_daemon, wait_for_exit
 from trimaran.errors import TrimaranError, UnavailableError
@@ -25,7 +25,20 @@ from trimaran.settings import HomeOptions
 from trimaran_cli.client import CommandClient
 
 ELECTION_SECONDS_MAX = 60.0
+FIRST_PORT = 17_000
+# The three trackers listen at these offsets from the base port, for HTTP and for Raft.
+PORT_OFFSETS = (0, 1, 2, RAFT_PORT_OFFSET, RAFT_PORT_OFFSET + 1, RAFT_PORT_OFFSET + 2)
 R = TypeVar("R")
+
+
+def preferred_base_port(pid: int) -> int:
+    """Return the base port that the demo with this process id tries first.
+
+    Probing does not reserve a port, so demos that start together must not probe the same ones. Any 1,000 consecutive
+    pids get disjoint ports: each block has a range of HTTP ports followed by the matching range of Raft ports.
+    """
+    block, slot = divmod(pid % 1000, RAFT_PORT_OFFSET // 3)
+    return FIRST_PORT + block * 2 * RAFT_PORT_OFFSET + slot * 3
 
 
 class Network:
@@ -40,9 +53,7 @@ class Network:
         self._cluster: LocalCluster | None = None
 
     async def start_trackers(self) -> None:
-        # The pid spreads concurrent demos over different ports. Three nodes need three HTTP ports and three Raft
-        # ports.
-        base_port = free_port(17000 + os.getpid() % 1000 * 10, also_above=(1, 2, 100, 101, 102))
+        base_port = free_port(preferred_base_port(os.getpid()), also_above=PORT_OFFSETS)
         self._cluster = LocalCluster(prepare(self.folder / "trackers", 3, base_port, insecure=False))
         await self._cluster.start()
         self.nodes = [{"id": node.id, "http": node.http, "pid": node.pid} for node in self._cluster.nodes]
