@@ -17,9 +17,8 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from fastbencode import bencode
-
 from cluster.api.durable_files import write_durably
+from peer.bencoding import bencode
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.public_links.links import PublicLink, PublicLinkContext, PublicLinks, link_path

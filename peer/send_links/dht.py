@@ -19,9 +19,9 @@ from ipaddress import ip_address
 from typing import Any, Final, TypeAlias
 
 import msgspec
-from fastbencode import bdecode, bencode
 
 from cluster.api.network.addresses import host_and_port
+from peer.bencoding import bdecode, bencode
 from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
 from peer.tracker.local_addresses import url_of

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from fastbencode import bdecode
 from msgspec.structs import replace
 
+from peer.bencoding import bdecode
 from peer.send_links.link import parse_send_link
 from testkit.cli_users import Person, first_json_output
 from testkit.network_namespaces import LOOPBACK, hosts_or_loopback

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from fastbencode import bdecode, bencode
 
+from peer.bencoding import bdecode, bencode
 from peer.send_links.dht import Dht
 from peer.send_links.keys import SendLinkKeys
 from testkit.network_namespaces import Host
