@@ -39,7 +39,6 @@ from functools import partial
 from typing import Any
 
 import msgspec
-import orjson
 from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
 from msgspec.structs import asdict
@@ -427,7 +426,7 @@ class Dispatcher:
         document.update(self._service.envelope())
         if result.revision:  # A write reports the revision at which it was applied.
             document["revision"] = result.revision
-        return orjson.dumps(document)
+        return msgspec.json.encode(document)
 
     def _problem(self, problem: ProblemError) -> web.Response:
         headers = dict(_HEADERS)
@@ -439,7 +438,7 @@ class Dispatcher:
             headers["Allow"] = problem.allow
         return web.Response(
             status=problem.kind.status,
-            body=orjson.dumps(problem.document(self._service.envelope())),
+            body=msgspec.json.encode(problem.document(self._service.envelope())),
             content_type=PROBLEM_JSON,
             headers=headers,
         )

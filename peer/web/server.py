@@ -25,7 +25,6 @@ from functools import partial
 from typing import Final
 
 import msgspec
-import orjson
 from aiohttp import web
 
 from peer.rpc.host import Host
@@ -169,7 +168,7 @@ class WebUiServer:
                 except TimeoutError:
                     await response.write(b": still there\n\n")
                 else:
-                    await response.write(b"data: %b\n\n" % orjson.dumps(changes, default=msgspec.to_builtins))
+                    await response.write(b"data: %b\n\n" % msgspec.json.encode(changes))
         except ConnectionError:
             return response  # The tab was closed.
         finally:
