@@ -1,5 +1,7 @@
 # Requires Python 3.11 or newer, pip and make.
 PYTHON ?= python3
+# The interpreters for `make test-wheel`.
+PYTHONS ?= $(PYTHON)
 VENV := .venv
 BIN := $(VENV)/bin
 # Tests spend about half of their time waiting, so four workers suit two cores.
@@ -9,7 +11,7 @@ PYTEST := $(BIN)/python -m pytest -n $(JOBS)
 # Tests start thousands of Python processes. With this variable set, each would recompile the product.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo lint lint-web test test-slow test-all chaos campaign bench clean
+.PHONY: help setup demo lint lint-web docs test test-slow test-wheel test-all chaos campaign bench clean
 .NOTPARALLEL:
 
 help: ## List the targets.
@@ -30,16 +32,22 @@ lint: setup ## Run ruff, mypy --strict and import-linter.
 lint-web: $(VENV)/biome/.installed ## Check the web UI's JavaScript and CSS with Biome (needs npm). FIX=1 applies fixes.
 	$(VENV)/biome/node_modules/.bin/biome check --error-on-warnings $(if $(FIX),--write)
 
+docs: $(VENV)/.docs ## Build the manual into build/manual. A broken link or anchor is an error.
+	$(BIN)/mkdocs build
+
 test: setup ## Run the quick tests, including a real failover and a real transfer (about 3 minutes).
 	$(PYTEST) -m "not slow and not long"
 
 test-slow: $(VENV)/.test-tools $(VENV)/axe/.installed ## Run the remaining tests. Some need root, npm or Chromium.
 	$(PYTEST) -m "slow and not long"
 
+test-wheel: setup ## Install the wheel in a new environment and run it. PYTHONS="python3.12 python3.14" tests others.
+	$(BIN)/python -m testkit.wheel_smoke_test $(PYTHONS)
+
 chaos: setup ## Inject faults into a real cluster and check its history (2 minutes). SEED=n repeats a run.
 	$(BIN)/python -m chaos_tests.run smoke $(if $(SEED),--seed $(SEED))
 
-test-all: lint lint-web test test-slow chaos ## Run everything that CI runs.
+test-all: lint lint-web docs test test-slow test-wheel chaos ## Run everything that CI runs.
 
 # Long-running tests that are not part of CI. See chaos_tests/README.md.
 campaign.fuzz = $(BIN)/python -m chaos_tests.fuzz
@@ -86,6 +94,10 @@ $(VENV)/.installed: requirements.lock pyproject.toml
 $(VENV)/.test-tools: requirements-test-tools.lock $(VENV)/.installed
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $< && touch $@ || \
 		echo "The test tools cannot be installed, so the web UI, BitTorrent, pandas and Dask are not tested."
+
+$(VENV)/.docs: requirements-docs.lock $(VENV)/.installed
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -r $<
+	@touch $@
 
 # axe-core checks the accessibility of the web UI. The lock file has its hash.
 $(VENV)/axe/.installed: testkit/axe/package-lock.json $(VENV)/.installed
