@@ -22,6 +22,9 @@ theme:
 extra_css: [manual.css]
 
 markdown_extensions:
+  - pymdownx.superfences # Allows code blocks in lists, if they are indented by four spaces.
+  - pymdownx.highlight:
+      use_pygments: false
   - toc:
       permalink: "#"
 
