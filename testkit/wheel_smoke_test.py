@@ -36,6 +36,9 @@ for file in files("trimaran"):
         importlib.import_module(module)
 """
 
+# Show deprecations too. The exception is a bug in early releases of Python 3.12, whose sqlite3 mistakes numbered
+# placeholders such as `?1` for named ones. Python 3.14 raises an error for a real mistake of that kind.
+_WARNING_FILTERS = "default::DeprecationWarning,ignore:Binding:DeprecationWarning"
 # The first line of a warning, as the `warnings` module prints it.
 _WARNING = re.compile(r"^.*:\d+: \w*Warning: .*$", re.MULTILINE)
 
@@ -84,13 +87,13 @@ def smoke_test(wheel: Path, python: str, folder: Path) -> str:
     _run(programs / "python", "-W", "error", "-c", IMPORT_ALL_MODULES, cwd=folder)
 
     # The demo's trackers and daemons inherit these variables, and `--keep` leaves their logs below TMPDIR.
-    variables = {"TMPDIR": str(folder), "PYTHONWARNINGS": "default::DeprecationWarning"}
+    variables = {"TMPDIR": str(folder), "PYTHONWARNINGS": _WARNING_FILTERS}
     output = _run(programs / "trimaran", "demo", "--keep", cwd=folder, variables=variables)
     logs = [log.read_text(errors="replace") for log in folder.glob("trimaran-demo-*/**/*.log")]
     if not logs:
         raise SmokeTestError(f"the demo left no logs:\n{output}")
     if warnings := _WARNING.findall("\n".join([output, *logs])):
-        raise SmokeTestError("the demo caused warnings:\n" + "\n".join(warnings))
+        raise SmokeTestError("the demo caused warnings:\n" + "\n".join(sorted(set(warnings))))
     return _run(programs / "python", "--version", cwd=folder).strip()
 
 
