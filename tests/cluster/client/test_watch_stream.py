@@ -151,11 +151,14 @@ async def test_history_gone_and_other_rejections_are_raised(
     assert not isinstance(caught.value, HistoryGone)
 
 
-async def test_malformed_stream_causes_a_failover(tracker: StartTracker, client: MakeClient) -> None:
+@pytest.mark.parametrize("data", [b"{]", b'{"unknown":' + b"[" * 50_000], ids=["not JSON", "deeply nested"])
+async def test_malformed_stream_causes_a_failover(
+    tracker: StartTracker, client: MakeClient, data: bytes
+) -> None:
     async def nonsense(request: web.Request, body: bytes) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
-        await response.write(b"data: {]\n\n")
+        await response.write(b"data: %b\n\n" % data)
         await asyncio.sleep(3600)
         return response
 
