@@ -17,6 +17,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 
 import msgspec
+import orjson
 from rich.cells import cell_len
 
 from trimaran.errors import ErrorDocument, TrimaranError
@@ -132,7 +133,7 @@ def _write(data: bytes) -> None:
 
 def _json_line(document: object) -> bytes:
     """Serialize plain values and msgspec structs as one line of JSON."""
-    return msgspec.json.encode(document) + b"\n"
+    return orjson.dumps(msgspec.to_builtins(document), option=orjson.OPT_APPEND_NEWLINE)
 
 
 def _aligned_lines(heads: Sequence[str], rows: Sequence[Sequence[str]], numeric: Sequence[bool]) -> list[str]:

@@ -22,6 +22,7 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 import msgspec
+import orjson
 from yarl import URL
 
 from cluster.api.certificates import DATE_ERRORS
@@ -236,8 +237,8 @@ def _decode_response(request: Request, body: bytes) -> AttemptResult:
     if request.route.answer is None:
         return Succeeded(body)
     try:
-        value: Any = msgspec.json.decode(body, type=request.route.answer)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        value: Any = msgspec.convert(orjson.loads(body), request.route.answer, strict=True)
+    except (orjson.JSONDecodeError, msgspec.ValidationError):
         return Failed("malformed response", is_indefinite=True)
     return Succeeded(value)
 
@@ -247,8 +248,8 @@ def parse_problem(status: int, content_type: str, body: bytes) -> Problem | None
     if content_type != "application/problem+json":
         return None
     try:
-        problem = msgspec.json.decode(body, type=Problem)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        problem = msgspec.convert(orjson.loads(body), Problem, strict=True)
+    except (orjson.JSONDecodeError, msgspec.ValidationError):
         return None
     code = problem.code or problem.type.rsplit("/", 1)[-1]
     return msgspec.structs.replace(problem, status=status, code=code)
@@ -277,6 +278,6 @@ def encode_request(
     if route.body is not None:
         # An operation either has the whole body in a field named `body`, or has the body's fields itself.
         content = values["body"] if route.has_body_field else select(route.body)
-        body = msgspec.json.encode(content)
+        body = orjson.dumps(msgspec.to_builtins(content))
     idempotency_key = key if route.writes else ""  # `writes` is true for the routes that need a key.
     return Request(route, path, body, session, idempotency_key)

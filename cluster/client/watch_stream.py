@@ -24,6 +24,7 @@ from dataclasses import dataclass
 
 import aiohttp
 import msgspec
+import orjson
 from yarl import URL
 
 from cluster.api.network.backoff import backoff_seconds
@@ -268,8 +269,8 @@ class WatchStream:
 
 def _message(data: str) -> WatchMessage:
     try:
-        return msgspec.json.decode(data, type=WatchMessage)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        return msgspec.convert(orjson.loads(data), WatchMessage, strict=True)
+    except (orjson.JSONDecodeError, msgspec.ValidationError) as error:
         raise EventStreamError("malformed event") from error
 
 

@@ -39,6 +39,7 @@ from functools import partial
 from typing import Any
 
 import msgspec
+import orjson
 from aiohttp import web
 from aiohttp.web_exceptions import HTTPException
 from msgspec.structs import asdict
@@ -426,7 +427,7 @@ class Dispatcher:
         document.update(self._service.envelope())
         if result.revision:  # A write reports the revision at which it was applied.
             document["revision"] = result.revision
-        return msgspec.json.encode(document)
+        return orjson.dumps(document)
 
     def _problem(self, problem: ProblemError) -> web.Response:
         headers = dict(_HEADERS)
@@ -438,7 +439,7 @@ class Dispatcher:
             headers["Allow"] = problem.allow
         return web.Response(
             status=problem.kind.status,
-            body=msgspec.json.encode(problem.document(self._service.envelope())),
+            body=orjson.dumps(problem.document(self._service.envelope())),
             content_type=PROBLEM_JSON,
             headers=headers,
         )

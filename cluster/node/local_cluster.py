@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
+import orjson
 
 from cluster.api.durable_files import write_durably
 from cluster.api.tasks import cancel_and_wait
@@ -224,7 +224,7 @@ class LocalCluster:
         line = await process.stdout.readline()
         if not line:
             raise _startup_failure(config, await process.wait())
-        node = msgspec.json.decode(line)
+        node = orjson.loads(line)
         self._watchers[config.node_id] = asyncio.create_task(self._watch(config.node_id, process))
         return RunningNode(**{**node, "data_dir": Path(node["data_dir"])})
 

@@ -27,7 +27,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-import msgspec
+import orjson
 
 from cluster.api import certificates
 from cluster.api.certificate_authority import utc_now
@@ -329,7 +329,7 @@ class _Credentials:
 
 
 def _print_ready(node: RunningNode) -> None:
-    sys.stdout.write(msgspec.json.encode(node.document()).decode() + "\n")
+    sys.stdout.write(orjson.dumps(node.document()).decode() + "\n")
     sys.stdout.flush()
 
 

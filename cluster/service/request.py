@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import msgspec
+import orjson
 from aiohttp import web
 
 from cluster.api import problems as kinds
@@ -91,7 +92,7 @@ class Request:
         digest = hashlib.sha256(self.route.name.encode())
         for name in sorted(self.params):
             digest.update(b"\0" + self.params[name].encode("utf-8", "surrogatepass"))
-        digest.update(b"\0\0" + msgspec.json.encode(body, order="sorted"))
+        digest.update(b"\0\0" + orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
         return digest.digest()
 
 

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 import msgspec
+import orjson
 from aiohttp import web
 
 from cluster.api.network.abort import abort
@@ -437,4 +438,4 @@ def _bad_body(error: Exception) -> _HttpError:
 
 
 def _json(status: int, body: object) -> web.Response:
-    return web.Response(status=status, body=msgspec.json.encode(body), content_type="application/json")
+    return web.Response(status=status, body=orjson.dumps(body), content_type="application/json")

@@ -25,6 +25,7 @@ from functools import partial
 from typing import Final
 
 import msgspec
+import orjson
 from aiohttp import web
 
 from peer.rpc.host import Host
@@ -168,7 +169,7 @@ class WebUiServer:
                 except TimeoutError:
                     await response.write(b": still there\n\n")
                 else:
-                    await response.write(b"data: %b\n\n" % msgspec.json.encode(changes))
+                    await response.write(b"data: %b\n\n" % orjson.dumps(changes, default=msgspec.to_builtins))
         except ConnectionError:
             return response  # The tab was closed.
         finally:

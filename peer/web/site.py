@@ -21,6 +21,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 import msgspec
+import orjson
 from aiohttp import web
 
 from cluster.api.network.server_log import server_log
@@ -138,14 +139,16 @@ def bearer_token(request: web.Request) -> str:
 
 async def json_body(request: web.Request) -> dict[str, Any]:
     """Return the request's body as a JSON object. Raises HTTPBadRequest for any other body."""
-    with contextlib.suppress(msgspec.DecodeError, UnicodeError, RecursionError):
-        return msgspec.json.decode(await request.read(), type=dict[str, Any])
+    with contextlib.suppress(orjson.JSONDecodeError):
+        body = orjson.loads(await request.read())
+        if isinstance(body, dict):
+            return body
     raise web.HTTPBadRequest(reason="The body is not a JSON object.")
 
 
 def json_response(document: object, status: int = 200) -> web.Response:
     return web.Response(
-        body=msgspec.json.encode(document),
+        body=orjson.dumps(document, default=msgspec.to_builtins),
         status=status,
         content_type="application/json",
     )

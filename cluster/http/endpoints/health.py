@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterable
 from functools import cache
 
-import msgspec
+import orjson
 from aiohttp import web
 from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -58,7 +58,7 @@ async def openapi(service: Service, request: Request, _: t.Openapi) -> web.Respo
 
 @cache
 def _document(version: str) -> bytes:
-    return msgspec.json.encode(document(version))
+    return orjson.dumps(document(version))
 
 
 class _ServiceMetrics(Collector):

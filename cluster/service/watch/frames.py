@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-import msgspec
+import orjson
 
 from cluster.service.watch.views import Scope, View, prefixes_of
 from state_machine.events import Change, Event
@@ -19,7 +19,7 @@ from state_machine.events import Change, Event
 def frame(revision: int, events: Iterable[Event]) -> bytes:
     """Encode the events of one revision as a server-sent event (WHATWG HTML, 9.2.5)."""
     document = {"revision": revision, "events": _documents(events)}
-    return b"id: %d\ndata: %b\n\n" % (revision, msgspec.json.encode(document))
+    return b"id: %d\ndata: %b\n\n" % (revision, orjson.dumps(document))
 
 
 def _ahead_frame(events: Iterable[Event]) -> bytes:
@@ -27,7 +27,7 @@ def _ahead_frame(events: Iterable[Event]) -> bytes:
 
     The frame has no id and revision 0, so the client's position is unchanged.
     """
-    return b"event: ahead\ndata: %b\n\n" % msgspec.json.encode(
+    return b"event: ahead\ndata: %b\n\n" % orjson.dumps(
         {"revision": 0, "events": [], "ahead": _documents(events)}
     )
 

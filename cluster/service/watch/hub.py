@@ -37,7 +37,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, Protocol
 
-import msgspec
+import orjson
 
 from cluster.api.tokens import SessionClaims
 from cluster.service.rate_limits import quota_owner_of
@@ -266,7 +266,7 @@ class WatchHub:
         self.cuts[reason] += 1
         document = {"revision": watcher.revision, "events": [], "reason": reason, "hint": _HINTS[reason]}
         try:
-            watcher.sink.write(b"event: end\ndata: %b\n\n" % msgspec.json.encode(document))
+            watcher.sink.write(b"event: end\ndata: %b\n\n" % orjson.dumps(document))
             watcher.sink.end()
             self._closing.add(watcher.sink)
         except Exception:

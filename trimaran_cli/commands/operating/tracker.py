@@ -18,7 +18,7 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
+import orjson
 from cyclopts import App, Parameter
 
 from cluster.node.config import NodeConfig, load_config
@@ -248,6 +248,6 @@ def _read_invite(file: str) -> str:
             f"Create one on the first node: {command_line('invite create', tracker=True)} > FILE",
         ) from error
     try:
-        return str(msgspec.json.decode(text)["link"])
-    except (msgspec.DecodeError, KeyError, TypeError):
+        return str(orjson.loads(text)["link"])
+    except (orjson.JSONDecodeError, KeyError, TypeError):
         return text
