@@ -10,7 +10,6 @@ Addresses from the DHT are untrusted, and the caller verifies them with a TLS ha
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 import socket
 from collections.abc import Callable, Sequence
@@ -26,8 +25,6 @@ from peer.send_links.discovery import Found
 from peer.send_links.keys import SendLinkKeys
 from peer.tracker.local_addresses import url_of
 
-log = logging.getLogger("trimaran.peer.dht")
-
 Address: TypeAlias = tuple[str, int]
 
 PUBLIC_NODES: Final = (
@@ -41,18 +38,24 @@ PEERS_PER_ANSWER_MAX: Final = 16  # Keeps one node from crowding out the peers t
 ANSWER_SECONDS: Final = 1.5
 PAUSE_SECONDS: Final = 2.0  # The pause after the first lookup. It doubles after each later lookup.
 PAUSE_SECONDS_MAX: Final = 300.0
+REACHABLE: Final = "The DHT is reachable."
+UNREACHABLE: Final = "Warning: no DHT node responds, so it cannot find peers. A firewall may block UDP."
 _DATAGRAM_BYTES_MAX: Final = 1500
 _ID_BYTES: Final = 20
 
 
 class Dht:
-    """Implements `DiscoveryMethod`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names."""
+    """Implements `DiscoveryMethod`. Each lookup starts at the bootstrap nodes `first_nodes`, which may be host names.
 
-    def __init__(self, first_nodes: Sequence[Address]) -> None:
+    `on_note` is told whether the DHT responds: after the first lookup, and whenever that changes.
+    """
+
+    def __init__(self, first_nodes: Sequence[Address], on_note: Callable[[str], None]) -> None:
         self._first_nodes = first_nodes
+        self._on_note = on_note
 
     async def visit(self, keys: SendLinkKeys, own_addresses: Callable[[], list[str]], found: Found) -> None:
-        pause_seconds = PAUSE_SECONDS
+        pause_seconds, last_note = PAUSE_SECONDS, ""
         while True:
             # Without an address of its own, this peer only looks up others.
             port = next((host_and_port(url)[1] for url in own_addresses()), 0)
@@ -64,8 +67,10 @@ class Dht:
                     for info_hash in keys.rendezvous_keys()
                 )
             )
-            if not any(counts):
-                log.warning("no DHT node responds; a firewall may be blocking UDP")
+            note = REACHABLE if any(counts) else UNREACHABLE
+            if note != last_note:
+                self._on_note(note)
+                last_note = note
             await asyncio.sleep(pause_seconds)
             pause_seconds = min(2 * pause_seconds, PAUSE_SECONDS_MAX)
 

@@ -107,10 +107,9 @@ def _places(
     elif lan:
         on_note(f"{no_zeroconf} Install it: {install_command('lan')}")
     if discovery.dht or dht:
-        places.append(
-            Dht([parse_host_port(node, "--dht-nodes") for node in discovery.dht_nodes] or PUBLIC_NODES)
-        )
-        on_note("Using the DHT to find peers. DHT nodes see this device's address, but not the file.")
+        nodes = [parse_host_port(node, "--dht-nodes") for node in discovery.dht_nodes]
+        places.append(Dht(nodes or PUBLIC_NODES, on_note))
+        on_note("Contacting the DHT to find peers. DHT nodes see this device's address, but not the file.")
     return places
 
 

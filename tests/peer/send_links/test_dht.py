@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from fastbencode import bdecode, bencode
 
-from peer.send_links.dht import Dht
+from peer.send_links.dht import REACHABLE, UNREACHABLE, Dht
 from peer.send_links.keys import SendLinkKeys
 from testkit.network_namespaces import Host
 from testkit.torrents import private_dht
@@ -52,8 +52,9 @@ async def test_one_peer_finds_the_port_that_another_announced(
     except OSError:
         pytest.skip("optional: this machine has no IPv6")
     found: list[str] = []
+    notes: list[str] = []
     with private_dht(Host("loopback", host), tmp_path / "dht.log") as (_, port):
-        dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)])
+        dht = Dht([liar.get_extra_info("sockname")[:2], (ip, port)], notes.append)
         visits = [
             asyncio.create_task(dht.visit(KEYS, lambda: ["https://laptop:7400"], lambda _: None)),
             asyncio.create_task(
@@ -61,11 +62,32 @@ async def test_one_peer_finds_the_port_that_another_announced(
             ),
             asyncio.create_task(dht.visit(KEYS, list, found.extend)),
         ]
-        await until(lambda: found, 30)
+        await until(lambda: found and REACHABLE in notes, 30)
         assert all([visit.cancel() for visit in visits])  # noqa: C419
     liar.close()
     assert set(found) == {f"https://{host}:7400"}
     assert not [record for record in caplog.records if record.exc_info]
+
+
+async def test_an_unreachable_dht_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peer.send_links.dht.ANSWER_SECONDS", 0.01)
+    monkeypatch.setattr("peer.send_links.dht.PAUSE_SECONDS", 0.0)
+    notes: list[str] = []
+    lookups: list[None] = []
+
+    def own_addresses() -> list[str]:
+        lookups.append(None)
+        return []
+
+    silent, _ = await asyncio.get_running_loop().create_datagram_endpoint(
+        asyncio.DatagramProtocol, local_addr=("127.0.0.1", 0)
+    )
+    dht = Dht([silent.get_extra_info("sockname")], notes.append)
+    visit = asyncio.create_task(dht.visit(KEYS, own_addresses, lambda _: None))
+    await until(lambda: len(lookups) > 3)
+    visit.cancel()
+    silent.close()
+    assert notes == [UNREACHABLE]
 
 
 def test_the_rendezvous_key_changes_daily_and_peers_meet_across_midnight() -> None:
