@@ -62,25 +62,6 @@ def without(mask: PieceSet, removed: PieceSet) -> PieceSet:
     return mask ^ (mask & removed)
 
 
-def density_map(mask: PieceSet, pieces: int, parts_max: int) -> str:
-    """Summarize a set as a string of at most `parts_max` digits, for a progress bar.
-
-    Each digit covers an equal range of pieces: 0 means none is in the set, 9 means all, and 1 to 8 mean some.
-    """
-    parts = min(pieces, parts_max)
-    digits = []
-    for part in range(parts):
-        start, end = part * pieces // parts, (part + 1) * pieces // parts
-        count = (mask >> start & full_mask(end - start)).bit_count()
-        if count == 0:
-            digits.append(0)
-        elif count == end - start:
-            digits.append(9)
-        else:
-            digits.append(min(8, 1 + count * 8 // (end - start)))
-    return "".join(map(str, digits))
-
-
 def to_wire(mask: PieceSet, pieces: int) -> bytes:
     """Encode a set as a bitmap of ceil(pieces / 8) bytes (BEP 3)."""
     return mask.to_bytes((pieces + 7) // 8, "little").translate(_REVERSED_BYTES)

@@ -183,7 +183,7 @@ class DownloadDriver:
         self.swarm.head_start.end()
         self._syncer = asyncio.create_task(self._sync_regularly())
         for connection in self.swarm.connections.values():
-            self.feed(ev.Connected(connection.peer_id, connection.have, connection.addresses))
+            self.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
         self._schedule_step()
 
     async def stop(self) -> None:

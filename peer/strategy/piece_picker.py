@@ -63,6 +63,10 @@ class PiecePicker:
         """Return the number of connected peers that have a piece."""
         return self._copies.of(index)
 
+    def unavailable(self) -> PieceSet:
+        """Return the free pieces that no connected peer has."""
+        return without(self.free, self._copies.at_least_one())
+
     def pick(self, among: PieceSet) -> int | None:
         """Return the rarest free piece of `among`, or None if none of them is free."""
         candidates = among & self.free

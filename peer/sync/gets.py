@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.tasks import finish_even_if_cancelled
 from cluster.client.errors import TrackerError
+from peer.download.snapshot import swarm_snapshot
 from peer.errors import path_as_utf8
 from peer.home.records import GetRequest, GroupKey, Selection
 from peer.paths import PathError, check_name
@@ -276,7 +277,7 @@ class Gets:
                 progress, state=State.COMPLETE, done_bytes=progress.size_bytes, reason_code="", message=""
             )
         if live.download is not None:
-            progress = live.download.progress()
+            progress = replace(live.download.progress(), swarm=swarm_snapshot(live.download.driver))
             if (
                 progress.message == NO_PEER_ONLINE
                 and live.copy.base is None

@@ -18,8 +18,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from peer.bitfield import density_map
 from peer.download.download import Download
+from peer.download.snapshot import swarm_snapshot
 from peer.errors import banned_error
 from peer.home.records import FolderConfig, GetRequest, ShareKey, ShareRequest, WorkingCopy
 from peer.home.state_db import StateDatabase
@@ -36,7 +36,6 @@ from trimaran.formatting import format_names
 from trimaran.hints import command_line
 from trimaran.reports import Conflict, SkippedShare, State, SyncFolder, SyncState, Transfer
 
-MAP_PARTS_MAX: Final = 100
 UNPUBLISHED_MAX: Final = 100
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
 NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
@@ -230,18 +229,17 @@ def _download_row(download: Download, path: str) -> Transfer:
         path=path,
         reason_code=progress.reason_code,
         reason=progress.message,
+        swarm=swarm_snapshot(driver),
     )
-    if driver is None:
-        return row
-    piece_map = density_map(driver.scheduler.have, driver.swarm.pieces, MAP_PARTS_MAX)
-    return _with_uploads(replace(row, piece_map=piece_map), driver.swarm)
+    return row if driver is None else _with_uploads(row, driver.swarm)
 
 
 def _queued_row(copy: WorkingCopy, request: ShareRequest) -> Transfer:
     code, reason = "share-pending", "not shared yet; queued until a tracker is reachable"
     if (error := request.error) is not None:
         code = error.code
-        reason = f"not shared (to cancel: `{command_line('unshare', errors.label(copy))}`). {error.message} {error.hint}"
+        cancel = command_line("unshare", errors.label(copy))
+        reason = f"not shared. {error.message} {error.hint} (to cancel: `{cancel}`)"
     row = _row(copy, None, State.WAITING, 0, reason)
     return replace(row, size_bytes=request.size_bytes, reason_code=code, is_source=True, is_removed=False)
 

@@ -62,13 +62,14 @@ class Tracker(Struct, frozen=True, kw_only=True):
     address: str
     role: str
     reachable: bool
-    applied: int  # The index of the last applied Raft log entry.
+    applied: int  # The index of the last applied Raft log entry. 0 if it is unknown.
     committed: int
 
 
 class Trackers(Struct, frozen=True, kw_only=True):
     quorum: bool  # Whether a majority is reachable, so that changes are possible.
     leader: str | None
+    term: int  # The Raft term, which increases with every election.
     version: str
     nodes: list[Tracker]
 

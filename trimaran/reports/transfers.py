@@ -76,6 +76,37 @@ class DownloadSource(Struct, frozen=True, kw_only=True):
     address: str = ""  # The first URL that the peer advertises.
 
 
+class PeerActivity(DownloadSource, frozen=True, kw_only=True):
+    """What one peer has contributed to a running download, and what it is sending now."""
+
+    is_connected: bool
+    available_pieces: int  # The pieces that the peer has. 0 while it is not connected.
+    requests: int  # Requests in flight.
+    rate_bytes_per_second: int
+
+
+class PieceState(StrEnum):
+    """A character of `SwarmSnapshot.states`."""
+
+    VERIFIED = "v"  # This includes pieces that the download does not need.
+    REQUESTED = "r"
+    MISSING = "m"
+
+
+class SwarmSnapshot(Struct, frozen=True, kw_only=True):
+    """The piece map and the peers of a running download.
+
+    `states` and `copies` have one character for each piece, in order. For more than 256 pieces they are an evenly
+    spaced sample, which prefers unavailable and requested pieces.
+    """
+
+    pieces: int
+    states: str  # `PieceState` values.
+    copies: str  # The number of connected peers that have the piece. 9 means nine or more.
+    peers: list[PeerActivity]  # Up to 8. Connected peers are preferred, and then those that sent the most.
+    omitted_peers: int = 0
+
+
 class Conflict(Struct, frozen=True, kw_only=True):
     """A conflict copy, or a path that is not synced, and why."""
 
@@ -142,8 +173,7 @@ class Transfer(Struct, frozen=True, kw_only=True):
     upload_bytes_per_second: int = 0
     # Describes whether other peers can reach this device. It is the same in all rows, and empty if unknown.
     reachability: str = ""
-    # For a running download, one digit for each segment of the file, from 0 (empty) to 9 (complete).
-    piece_map: str = ""
+    swarm: SwarmSnapshot | None = None  # Set while pieces are being fetched.
     version: int = 0
     has_new_version: bool = False  # Whether the group has a newer version than this device.
     is_source: bool = False  # Whether it was shared from this path.
@@ -173,6 +203,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     # Why a download waits: "no-peers", "unreachable", "banned", "missing-pieces", "busy", "token-rejected",
     # "token-expired", "wrong-pieces", "queued" or "directory-missing". `message` is the human-readable form.
     reason_code: str = ""
+    swarm: SwarmSnapshot | None = None  # Set while `get` or `receive` fetches pieces.
 
 
 OnProgress = Callable[[Progress], None]

@@ -17,6 +17,7 @@ import asyncio
 import os
 import time
 import zlib
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -25,6 +26,7 @@ from typing import Final
 from cluster.api import types as t
 from cluster.api.network.ports import free_port
 from cluster.api.tracker_health import describe_tracker_health
+from cluster.client.errors import TrackerError
 from peer.embedded_tracker.clones import set_aside_folder
 from peer.embedded_tracker.node import create_tracker, outside_url, reached_at, tracker_report
 from peer.errors import not_signed_in, translated_errors
@@ -58,6 +60,7 @@ from trimaran.settings import (
     uses_cluster_of_home,
 )
 
+LEADER_SECONDS_MAX: Final = 1.0  # After this, a follower's view of the cluster has to do.
 TRACKER_SECONDS_MAX: Final = 3.0
 BROWSER_SECONDS: Final = 120.0  # How long an idle daemon waits for a browser to open the web UI.
 FIRST_PEER_PORT: Final = 7300
@@ -281,7 +284,13 @@ def _unreachable_hint(home: Path) -> str:
 async def trackers(host: Host) -> t.StatusResponse:
     with translated_errors():
         async with host.trackers() as client:
-            return await client.within(TRACKER_SECONDS_MAX).status()
+            status = await client.within(TRACKER_SECONDS_MAX).status()
+            # Only the leader knows how far the other nodes have replicated the log.
+            leader = next((node for node in status.nodes if node.id == status.leader), None)
+            if leader is not None and leader.reachable and leader.id != status.node:
+                with suppress(TrackerError):
+                    return await client.within(LEADER_SECONDS_MAX).status(at=leader.address)
+            return status
 
 
 @handles(Client.ui)

@@ -127,7 +127,7 @@ async def test_the_manifest_of_a_withdrawn_version_does_not_recover_its_content(
         # A download has a piece map once it has reused all local content, and asks peers for the rest.
         await ben.until_transfers(
             lambda rows: (
-                any(row.version == 3 and row.piece_map for row in rows)
+                any(row.version == 3 and row.swarm for row in rows)
                 or (directory / "model/cfg").read_bytes() == b"secret"
             )
         )
