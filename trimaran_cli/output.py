@@ -20,8 +20,10 @@ import msgspec
 import orjson
 from rich.cells import cell_len
 
+from state_machine.schema.names import is_key_user
 from trimaran.errors import ErrorDocument, TrimaranError
 from trimaran.formatting import printable
+from trimaran.reports import DownloadSource, SwarmPeer
 
 from .common_options import CommonOptions
 
@@ -42,6 +44,16 @@ class Output:
     @classmethod
     def of(cls, common: CommonOptions) -> Output:
         return cls(json=common.json, quiet=common.quiet)
+
+    @property
+    def is_terminal(self) -> bool:
+        """Whether the results are displayed on a terminal, which can show live views."""
+        return sys.stdout.isatty() and not self.json
+
+    def clear_screen(self) -> None:
+        """On a terminal, make the next result replace the previous one."""
+        if self.is_terminal:
+            _write(b"\x1b[H\x1b[J")
 
     def result(self, document: object, text: Callable[[], None] | str) -> None:
         """Print the result: `document` with `--json`, and otherwise `text`, a line or a function that prints."""
@@ -100,6 +112,13 @@ class Output:
         hint = f"\n  {printable(error.hint)}" if error.hint else ""
         details = "".join(f"\n    {printable(line)}" for line in error.details)
         print(f"{label} {printable(error.message)}{outcome}{details}{hint}", file=sys.stderr, flush=True)
+
+
+def peer_label(peer: DownloadSource | SwarmPeer) -> str:
+    """Return a peer's display name. Many devices share an access key, so their labels include the device."""
+    if is_key_user(peer.user):
+        return f"{peer.user}/{peer.device or peer.peer_id[:12]}"
+    return peer.user or peer.peer_id[:12]
 
 
 def abridged(lines: list[str], count_max: int, hint: str) -> list[str]:

@@ -1,23 +1,27 @@
 """Live progress of transfers and hashing, on stderr.
 
-A terminal gets a progress bar for each file. Otherwise a line is printed when a download starts or stops waiting.
+A terminal gets a progress bar for each file, and the piece map and peers of the first running download.
+Otherwise a line is printed when a download starts or stops waiting.
 `--quiet` hides both, and `--json` hides the lines.
 """
 
 from __future__ import annotations
 
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from trimaran.formatting import format_count, printable
-from trimaran.reports import Progress, State
+from trimaran.reports import Progress, State, SwarmSnapshot
 
 from .output import Output
 
 if TYPE_CHECKING:
+    from rich.console import RenderableType
+    from rich.live import Live
     from rich.progress import Progress as Bars
     from rich.progress import TaskID
 
@@ -31,7 +35,10 @@ class ProgressDisplay:
         self._has_bars = sys.stderr.isatty() and not out.quiet
         self._waits = None if self._has_bars or out.json else _WaitNotes(out, clock)
         self._tasks: dict[tuple[str, str], TaskID] = {}
+        self._swarms: dict[tuple[str, str], SwarmSnapshot | None] = {}
         self._bars: Bars | None = None
+        self._live: Live | None = None  # Set while the bars are on the screen.
+        self._lock = threading.RLock()  # Guards `_live`. Concurrent downloads report from their own threads.
 
     def __enter__(self) -> ProgressDisplay:
         self.open()
@@ -40,9 +47,9 @@ class ProgressDisplay:
     def open(self) -> None:
         """Start with an empty set of bars. After `close`, this shows bars again but no more lines."""
         self._tasks.clear()
+        self._swarms.clear()
         if self._has_bars:
             from rich import progress  # noqa: PLC0415 - slow to load, and scripts need none of it
-            from rich.console import Console  # noqa: PLC0415
 
             self._bars = progress.Progress(
                 progress.TextColumn("{task.description}", markup=False),
@@ -51,10 +58,27 @@ class ProgressDisplay:
                 progress.TransferSpeedColumn(),
                 progress.TimeRemainingColumn(),
                 progress.TextColumn("{task.fields[status]}", markup=False),
-                console=Console(stderr=True),
-                transient=True,
             )
-            self._bars.start()
+            self._show()
+
+    def _show(self) -> None:
+        """Start a new live display. A restarted one would erase what was printed in the meantime."""
+        from rich.console import Console  # noqa: PLC0415
+        from rich.live import Live  # noqa: PLC0415
+
+        with self._lock:
+            if self._live is None and self._bars is not None:
+                self._live = Live(console=Console(stderr=True), transient=True, get_renderable=self._render)
+                self._live.start()
+
+    def _render(self) -> RenderableType:
+        """Return the current display. Rich calls this from its own thread."""
+        from rich.console import Group  # noqa: PLC0415
+
+        from .swarm_view import swarm_view  # noqa: PLC0415
+
+        swarms = [swarm for swarm in list(self._swarms.values()) if swarm is not None]
+        return Group(self._bars or "", *map(swarm_view, swarms[:1]))
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -62,31 +86,33 @@ class ProgressDisplay:
     def close(self) -> None:
         """Remove the bars from the terminal. Later updates are ignored."""
         self._waits = None
-        if self._bars is not None:
-            self._bars.stop()
+        with self.hidden():
             self._bars = None
 
     @contextmanager
     def hidden(self) -> Iterator[None]:
         """Hide the bars inside the `with` block, so that they do not overwrite what the caller prints."""
-        if self._bars is not None:
-            self._bars.stop()
-        try:
-            yield
-        finally:
-            if self._bars is not None and not self._bars.finished:
-                self._bars.start()
+        with self._lock:
+            if self._live is not None:
+                self._live.stop()
+                self._live = None
+            try:
+                yield
+            finally:
+                if self._bars is not None and not self._bars.finished:
+                    self._show()
 
     def update(self, progress: Progress) -> None:
         if self._waits is not None:
             self._waits.update(progress)
-        if self._bars is None:
+        if (bars := self._bars) is None:
             return
         key = progress.group, progress.name
+        self._swarms[key] = progress.swarm
         if key not in self._tasks:
-            self._tasks[key] = self._bars.add_task(printable(progress.name), status="")
-            self._bars.start()  # `hidden` leaves the display stopped if all earlier bars were finished.
-        self._bars.update(
+            self._tasks[key] = bars.add_task(printable(progress.name), status="")
+            self._show()  # `hidden` leaves the display stopped if all earlier bars were finished.
+        bars.update(
             self._tasks[key],
             total=progress.size_bytes or None,
             completed=progress.done_bytes,

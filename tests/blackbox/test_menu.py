@@ -175,6 +175,9 @@ def test_new_user_registers_and_shares_a_file(
 
     menu.choose("Show transfers")
     menu.expect("[C]")
+    menu.choose("Watch the transfers")
+    menu.expect("[C]")
+    menu.press_ctrl_c()
     menu.choose("List a group's files")
     menu.expect("1  menu-crew")
     menu.type("1")
@@ -365,6 +368,8 @@ def test_progress_on_a_terminal(cluster: Cluster, terminal: Callable[..., Termin
         )
         getting.expect("downloading")
         getting.expect("/12.0 MiB")
+        getting.expect("48 pieces")
+        getting.expect(ana.name)
         getting.press_ctrl_c()
         assert getting.exit_code() == 130
         assert "progress is kept" in getting.seen

@@ -25,6 +25,7 @@ class Nodes:
         self.ids = [f"n{number}" for number in range(1, count + 1)]
         self.reasons = reasons
         self.digests: dict[str, int] = {}
+        self.indexes: dict[str, int] = {}  # The applied and committed index of a node, by default 7.
 
     def within(self, seconds: float) -> Nodes:
         return self
@@ -42,8 +43,8 @@ class Nodes:
                 raft=f"{other_id}:7100",
                 role="leader" if other_id == "n1" else "follower",
                 reachable=other_id in answering,
-                applied=7 if other_id == node_id else 0,
-                committed=7 if other_id == node_id else 0,
+                applied=self.indexes.get(node_id, 7) if other_id == node_id else 0,
+                committed=self.indexes.get(node_id, 7) if other_id == node_id else 0,
             )
             for other_id in self.ids
         ]
@@ -75,8 +76,8 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
     status = await nodes.shown()
     print_status(Output(), status)
     rows = [line.split(maxsplit=6) for line in capsys.readouterr().out.splitlines()[-3:]]
-    assert rows[0][2:] == ["leader", "1.2", "7", "7", "ready"]
-    assert rows[1][2:] == ["follower", "1.2", "7", "7", "NOT READY: disk full"]
+    assert rows[0][2:] == ["leader", "1.2", "7", "0", "ready"]
+    assert rows[1][2:] == ["follower", "1.2", "7", "0", "NOT READY: disk full"]
     assert rows[2][2:] == ["unknown", "-", "-", "-", "NOT REACHABLE: no connection"]
 
     result = cast(Any, status_document(status))["nodes"]
@@ -90,6 +91,7 @@ async def test_each_node_reports_its_version_and_readiness(capsys: pytest.Captur
         "reachable": False,
         "applied": None,
         "committed": None,
+        "lag": None,
         "ready": False,
         "reason": "no connection",
         "version": None,
@@ -114,6 +116,12 @@ async def test_the_status_says_whether_one_more_node_may_fail(
     count: int, reasons: dict[str, str], expected: bool
 ) -> None:
     assert (await document(count, **reasons))["tolerates_one_failure"] is expected
+
+
+async def test_the_lag_is_relative_to_the_highest_commit_index() -> None:
+    nodes = Nodes(3, n3="down")
+    nodes.indexes["n2"] = 3
+    assert [node["lag"] for node in cast(Any, status_document(await nodes.shown()))["nodes"]] == [0, 4, None]
 
 
 async def test_a_leader_without_a_quorum_is_no_leader() -> None:

@@ -8,7 +8,7 @@ import sys
 import msgspec
 import pytest
 
-from trimaran.reports import State, Transfer
+from trimaran.reports import PeerActivity, State, SwarmSnapshot, Transfer
 from trimaran.rpc.files import Transfers
 from trimaran_cli.commands.files import transfer
 from trimaran_cli.commands.files.transfer import print_rows
@@ -94,6 +94,33 @@ def test_reasons_are_printed_below_and_rows_fit_the_terminal(
     folded = "".join(line[name:done].strip() for line in lines[1:-2])
     assert folded.replace(" ", "") == f"crew/{long}".replace(" ", ""), "a name stays whole"
     assert reasons == f"crew/{long}: {gone}\n"
+
+
+def test_only_a_terminal_shows_the_piece_map_and_the_peers(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peer = PeerActivity(
+        peer_id="p",
+        user="[red]ana\x1b",
+        bytes=9,
+        pieces=3,
+        is_connected=True,
+        available_pieces=4,
+        requests=2,
+        rate_bytes_per_second=2048,
+    )
+    swarm = SwarmSnapshot(pieces=5, states="vvrmm", copies="11120", peers=[peer])
+    rows = [msgspec.structs.replace(row("tree", "a", "", State.DOWNLOADING), swarm=swarm)]
+    print_rows(Output(), rows)
+    assert "11120" not in capsys.readouterr().out
+
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "dumb")
+    print_rows(Output(), rows)
+    lines = capsys.readouterr().out.splitlines()
+    assert "11120" in lines
+    assert lines[-3].endswith("0 copies 0%, 1 copy 66%, 2 copies 0%")
+    assert lines[-1].split() == ["[red]ana\\x1b", "80%", "2.0", "KiB/s", "3", "2"]
 
 
 def test_watching_prints_the_list_whenever_it_changes(

@@ -130,6 +130,7 @@ SIGNED_IN: tuple[Section, ...] = (
         "This device and the cluster",
         (
             Choice("Limit the bandwidth", _limits),
+            Choice("Watch the transfers, until Ctrl-C", lambda _: ["transfer", "list", "--watch"]),
             Choice("Show the cluster", lambda _: ["cluster", "status"]),
             Choice("Show the status", lambda _: ["status"]),
             Choice("Change my password", lambda _: ["passwd"]),

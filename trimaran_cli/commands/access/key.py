@@ -11,10 +11,9 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from state_machine.schema.names import is_key_user
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
-from trimaran.reports import AccessKey, DownloadSource, Impact, SwarmPeer
+from trimaran.reports import AccessKey, Impact
 from trimaran.values import parse_time
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import GroupName, Yes, check_name
@@ -122,10 +121,3 @@ def revoke(group: GroupName, name: KeyName, /, *, yes: Yes = False, common: Comm
         in_use = [key for key in impact.keys if key.name == name and key.running and not key.is_expired]
         with revoking_keys(out, in_use, yes=yes):
             out.result(client.keys.revoke(group, name), f"The key {name} of {group} no longer works.")
-
-
-def peer_label(peer: DownloadSource | SwarmPeer) -> str:
-    """Return a peer's display name. Many devices share an access key, so their labels include the device."""
-    if is_key_user(peer.user):
-        return f"{peer.user}/{peer.device or peer.peer_id[:12]}"
-    return peer.user or peer.peer_id[:12]

@@ -24,11 +24,10 @@ from trimaran.hints import command_line
 from trimaran.reports import Discovery, DownloadOptions, DownloadResult
 from trimaran.values import Source, parse_path_in_group, parse_rate, pattern_of, source_of
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.access.key import peer_label
 from trimaran_cli.commands.common.arguments import DownloadLimit, LocalPath, check_name
 from trimaran_cli.commands.common.discovery import NO_DISCOVERY_OPTIONS, DiscoveryOptions
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output
+from trimaran_cli.output import Output, peer_label
 from trimaran_cli.progress import ProgressDisplay
 
 from .cat import STDOUT, write_to_stdout

@@ -19,10 +19,9 @@ from trimaran.formatting import format_count, format_size, format_time
 from trimaran.hints import command_line
 from trimaran.reports import CopyCount, Device, FileInfo
 from trimaran_cli.client import CommandClient
-from trimaran_cli.commands.access.key import peer_label
 from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
-from trimaran_cli.output import Output, abridged
+from trimaran_cli.output import Output, abridged, peer_label
 
 HOLDERS_SHOWN_MAX = 30
 

@@ -8,7 +8,6 @@ marks a copy that was shared from its path rather than downloaded. The docstring
 
 from __future__ import annotations
 
-import sys
 import time
 from collections import Counter
 from contextlib import suppress
@@ -29,7 +28,7 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
 WATCH_SECONDS = 1.0
-CLEAR_SCREEN = "\x1b[H\x1b[J"
+SWARMS_MAX = 2  # More piece maps would push the list off the screen.
 _LEGEND = {"[C]": "C: complete, and seeded while the daemon runs.", "[D]": "D: in progress."}
 _RUNNING = frozenset({State.HASHING, State.DOWNLOADING, State.VERIFYING})
 
@@ -46,7 +45,7 @@ def list_transfers(
     """List the downloads and shares of this device.
 
     [D] is downloading. [C] is complete, and is served while the daemon runs. The reason for any other state is printed below
-    the list.
+    the list. A terminal also shows the piece maps and peers of the fastest downloads.
 
     For example:
 
@@ -63,8 +62,7 @@ def list_transfers(
             with CommandClient(common) as client:
                 rows = client.transfers.list()
             if rows != printed:
-                if sys.stdout.isatty() and not out.json:
-                    print(CLEAR_SCREEN, end="")
+                out.clear_screen()
                 out.result(rows, partial(print_rows, out, rows))
                 printed = rows
             time.sleep(WATCH_SECONDS)
@@ -166,6 +164,20 @@ def print_rows(out: Output, rows: list[Transfer]) -> None:
             f"Some files have several versions. To see which one the group has: {command_line('ls', 'GROUP/NAME', peers=True)}",
         )
         out.table(("VERSION", "PATH"), [(name_of(row), row.path) for row in repeated], empty="")
+    if out.is_terminal:
+        _print_swarms(out, rows)
+
+
+def _print_swarms(out: Output, rows: list[Transfer]) -> None:
+    from rich.console import Console  # noqa: PLC0415 - slow to load, and scripts need none of it
+
+    from trimaran_cli.swarm_view import swarm_view  # noqa: PLC0415
+
+    fastest = sorted(rows, key=lambda row: (row.swarm is None, -row.rate_bytes_per_second))[:SWARMS_MAX]
+    for row in rows:
+        if row.swarm is not None and row in fastest:
+            out.lines("", f"{row.group}/{row.name}")
+            Console().print(swarm_view(row.swarm))
 
 
 def new_version_line(row: Transfer) -> str:

@@ -65,7 +65,7 @@ async def status(
 ) -> int:
     """Show the quorum, the leader and every node, and whether the cluster tolerates another failure.
 
-    You need not be logged in. The exit code is 6 if there is no quorum.
+    LAG is the number of committed log entries that a node has yet to apply. You need not be logged in. The exit code is 6 if there is no quorum.
 
     For example:
 
@@ -84,14 +84,18 @@ async def status(
                 if not printed:  # An outage ends the command only on the first poll.
                     raise _explain_outage(error) from None
                 if last_seen != error.code:
+                    out.clear_screen()
                     out.note(f"No node is reachable: {error.message}")
                 last_seen = error.code
             else:
                 nodes = [(node.view.id, node.role, node.unready_reason) for node in current.nodes]
                 seen = current.has_quorum, current.leader, current.latest.term, nodes
-                if seen != last_seen:
+                # A terminal is redrawn in place, so it can also follow the log indexes.
+                if seen != last_seen or out.is_terminal:
+                    if watch:
+                        out.clear_screen()
                     out.result(status_document(current), functools.partial(print_status, out, current))
-                    printed += 1
+                printed += seen != last_seen
                 last_seen = seen
                 # The default `count` of 0 is never reached, so the watch runs until Ctrl-C.
                 if not watch or printed == count:

@@ -70,6 +70,12 @@ class ClusterStatus:
         majority = len(self.voters) // 2 + 1
         return self.has_quorum and ready - 1 >= majority
 
+    def lag_of(self, node: NodeStatus) -> int | None:
+        """Return how many committed log entries a node has yet to apply, or None if it is unreachable."""
+        if not node.is_reachable:
+            return None
+        return max(other.view.committed for other in self.nodes if other.is_reachable) - node.view.applied
+
 
 async def fetch_status(client: TrackerClient, *, node_seconds_max: float) -> ClusterStatus:
     """Get the membership from one node, and then each node's status from that node.
@@ -140,7 +146,7 @@ def status_document(status: ClusterStatus) -> dict[str, object]:
         "leader": status.leader,
         "term": latest.term,
         "revision": latest.revision,
-        "nodes": [_node_document(node) for node in status.nodes],
+        "nodes": [_node_document(node, status.lag_of(node)) for node in status.nodes],
         "node": latest.node,
         "cluster_id": latest.cluster_id,
         "version": latest.version,
@@ -148,7 +154,7 @@ def status_document(status: ClusterStatus) -> dict[str, object]:
     }
 
 
-def _node_document(node: NodeStatus) -> dict[str, object]:
+def _node_document(node: NodeStatus, lag: int | None) -> dict[str, object]:
     """Return a node's `--json` form. The log indexes of an unreachable node are stale, so they are null."""
     view = node.view
     return {
@@ -159,6 +165,7 @@ def _node_document(node: NodeStatus) -> dict[str, object]:
         "reachable": node.is_reachable,
         "applied": view.applied if node.is_reachable else None,
         "committed": view.committed if node.is_reachable else None,
+        "lag": lag,
         "ready": not node.unready_reason,
         "reason": node.unready_reason,
         "version": node.version,
@@ -181,17 +188,17 @@ def print_status(out: Output, status: ClusterStatus) -> None:
         names = ", ".join(status.different)
         out.lines(f"{names} does NOT hold the same data as the other nodes. {REPLACE}")
     out.table(
-        ("NODE", "ADDRESS", "ROLE", "VERSION", "APPLIED", "COMMITTED", "STATE"),
-        [_node_row(node) for node in status.nodes],
+        ("NODE", "ADDRESS", "ROLE", "VERSION", "APPLIED", "LAG", "STATE"),
+        [_node_row(node, status.lag_of(node)) for node in status.nodes],
         empty="The cluster has no nodes.",
     )
 
 
-def _node_row(node: NodeStatus) -> tuple[object, ...]:
+def _node_row(node: NodeStatus, lag: int | None) -> tuple[object, ...]:
     view = node.view
     if not node.is_reachable:
         return view.id, view.address, "unknown", "-", "-", "-", _state(node)
-    return view.id, view.address, view.role, node.version, view.applied, view.committed, _state(node)
+    return view.id, view.address, view.role, node.version, view.applied, lag, _state(node)
 
 
 def _state(node: NodeStatus) -> str:
