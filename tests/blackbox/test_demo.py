@@ -46,11 +46,13 @@ def test_demo_verifies_the_copy_and_cleans_up(tmp_path: Path) -> None:
     assert result["sha256_source"] == result["sha256_copy"] == hashlib.sha256(source.read_bytes()).hexdigest()
     assert result["leader_killed"] != result["new_leader"]
     assert result["seeder_killed"] == "ben"
-    assert {download["user"] for download in result["sources"]} == {"ana", "ben"}
+    assert {download["user"] for download in result["sources"]} == {"ana", "ben", "dan"}
+    assert "\x1b" not in narration, "output without a terminal stays plain"
+    assert "IN FLIGHT" not in narration
     assert isinstance(result["rejected_after_kick_seconds"], float)
     assert result["got_after_sharer_was_lost"] is True
     pids = [int(pid) for pid in re.findall(r"process (\d+)", narration)]
-    assert len(pids) == 6
+    assert len(pids) == 7
     assert all(has_exited(pid) for pid in pids)
     assert list((tmp_path / "t").iterdir()) == []
     assert source.exists()
@@ -73,7 +75,7 @@ def test_ctrl_c_stops_everything_it_started(tmp_path: Path) -> None:
     rest, errors = running.communicate(timeout=60)
     assert running.returncode == 130, (narration + rest, errors)
     pids = [int(pid) for pid in re.findall(r"process (\d+)", narration)]
-    assert len(pids) == 6
+    assert len(pids) == 7
     wait_for(lambda: all(has_exited(pid) for pid in pids), "all processes to end", seconds=10)
     assert list((tmp_path / "t").iterdir()) == []
 

@@ -29,7 +29,7 @@ async def demo(
 ) -> int:
     """Watch a download survive the loss of a tracker and a seeder, on this device.
 
-    The demo starts three trackers and three peers in a temporary folder, shares a file, and compares the copy with
+    The demo starts three trackers and four peers in a temporary folder, shows the piece map of a download, and compares the copy with
     the original. It then destroys a sharer's device, and downloads that user's file from a replica. Finally it stops
     all processes and removes the folder.
 

@@ -1,1 +1,1 @@
-"""The demo: a local cluster and three peers share a file while a tracker and a seeder are killed."""
+"""The demo: a local cluster and four peers share a file while a tracker and a seeder are killed."""

@@ -11,20 +11,23 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from trimaran.reports import Progress
+from trimaran.reports import Progress, SwarmSnapshot
+from trimaran_cli.progress import ProgressDisplay
 
 from .narrator import Narrator
 from .network import Network
 
-LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.60  # These are fractions of the download.
+LEADER_DIES_AT, SEEDER_DIES_AT = 0.30, 0.55  # These are fractions of the download.
 
 
 class FaultInjector:
     """Triggers each kill once the download reaches its threshold. Use it only on the event loop's thread."""
 
-    def __init__(self, network: Network, narrator: Narrator) -> None:
+    def __init__(self, network: Network, narrator: Narrator, display: ProgressDisplay) -> None:
         self._network = network
         self._narrator = narrator
+        self._display = display
+        self._swarm: SwarmSnapshot | None = None  # The latest one.
         # The kills that have not started yet, in ascending order of their fractions.
         self._planned: list[tuple[float, Callable[[], Awaitable[None]]]] = [
             (LEADER_DIES_AT, self._kill_leader),
@@ -37,6 +40,7 @@ class FaultInjector:
         """Start the kills that are due at this progress of the download."""
         if progress.size_bytes <= 0:  # The size is not known yet.
             return
+        self._swarm = progress.swarm or self._swarm
         while self._planned:
             fraction, kill = self._planned[0]
             if progress.done_bytes < fraction * progress.size_bytes:
@@ -48,23 +52,33 @@ class FaultInjector:
         """Wait until all started kills are done and reported."""
         await asyncio.gather(*self._tasks)
         if self._planned:
-            self._narrator.tell("The file was complete before all processes were killed.", style="yellow")
+            self._tell("The file was complete before all processes were killed.", style="yellow")
 
     def cancel(self) -> None:
         for task in self._tasks:
             task.cancel()
 
+    def _tell(self, line: str, *, style: str = "", swarm: SwarmSnapshot | None = None) -> None:
+        """Print a line, and optionally a still of the swarm, above the live view."""
+        with self._display.hidden():
+            self._narrator.tell(line, style=style)
+            if swarm is not None:
+                self._narrator.show(swarm)
+
     async def _kill_leader(self) -> None:
         old_leader = await self._network.kill_leader()
         killed_at = time.monotonic()
         self.report["leader_killed"] = old_leader
-        self._narrator.tell(f"kill -9 of {old_leader}, the leader. The download continues.", style="red")
-        new_leader = await self._network.new_leader(old_leader)
+        self._tell(f"kill -9 of {old_leader}, the leader. The download continues.", style="red")
+        status = await self._network.wait_for_election(old_leader)
         seconds = time.monotonic() - killed_at
-        self.report |= {"new_leader": new_leader, "new_leader_seconds": seconds}
-        self._narrator.tell(f"After {seconds:.1f} s {new_leader} is the new leader.", style="green")
+        self.report |= {"new_leader": status.leader, "new_leader_seconds": seconds}
+        self._tell(
+            f"After {seconds:.1f} s {status.leader} is the new leader, in term {status.term}.", style="green"
+        )
 
     async def _kill_seeder(self) -> None:
+        self._tell("cho fetches the rarest pieces first: those that dan lacks.", swarm=self._swarm)
         self._network.kill_peer("ben")
         self.report["seeder_killed"] = "ben"
-        self._narrator.tell("kill -9 of ben's peer, a seeder. ana's peer serves the rest.", style="red")
+        self._tell("kill -9 of ben's peer, a seeder. Every piece loses a copy.", style="red")

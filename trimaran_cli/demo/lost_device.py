@@ -24,7 +24,7 @@ async def destroy_sharing_device(network: Network, narrator: Narrator) -> bool:
     """Run the step, and return whether cho's download equals the file that ana shared."""
     file = network.folder / "ana" / "work" / "film.mkv"
     file.parent.mkdir()
-    await asyncio.gather(network.start_peer("dan"), asyncio.to_thread(make_random_file, file, FILE_BYTES))
+    await asyncio.to_thread(make_random_file, file, FILE_BYTES)
     sha256 = await asyncio.to_thread(sha256_of, file)
     await network.create_group(GROUP, "ana", ("cho", "dan"))
     # An admin's replica counts without an approval.

@@ -7,10 +7,13 @@ import time
 from pathlib import Path
 
 from rich.console import Console
+from rich.padding import Padding
 from rich.text import Text
 
 from trimaran.formatting import printable
+from trimaran.reports import SwarmSnapshot
 from trimaran_cli.output import Output
+from trimaran_cli.swarm_view import swarm_view
 
 
 class Narrator:
@@ -34,6 +37,11 @@ class Narrator:
         self._console.print(Text(time_stamp, "bright_black").append(first, style), soft_wrap=True)
         for line in others:
             self._console.print(Text(" " * len(time_stamp) + line), soft_wrap=True)
+
+    def show(self, swarm: SwarmSnapshot) -> None:
+        """Print a download's piece map and peers. Output that is neither a terminal nor recorded stays plain."""
+        if self._console.is_terminal or self._console.record:
+            self._console.print(Padding(swarm_view(swarm), (1, 0, 1, 9), expand=False))
 
     def finish(self, *, is_equal: bool) -> None:
         """Print the result of the demo."""

@@ -108,15 +108,15 @@ class Network:
         os.kill(node["pid"], signal.SIGKILL)
         return str(node["id"])
 
-    async def new_leader(self, old_leader: str) -> str:
-        """Wait until the other nodes have elected a leader."""
+    async def wait_for_election(self, old_leader: str) -> Trackers:
+        """Wait until the other nodes have elected a leader, and return the cluster's status."""
         with suppress(TimeoutError):
             async with asyncio.timeout(ELECTION_SECONDS_MAX):
                 while True:
                     with suppress(TrimaranError):
                         status = await self.status()
                         if status.quorum and status.leader not in (None, old_leader):
-                            return str(status.leader)
+                            return status
                     await asyncio.sleep(0.1)
         raise UnavailableError(
             f"The trackers elected no new leader within {ELECTION_SECONDS_MAX:.0f} s.",

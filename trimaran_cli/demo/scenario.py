@@ -1,5 +1,7 @@
 """The demo's scenario: cho downloads a file from ana and ben, while a tracker and a seeder are killed.
 
+dan has only a part of the file, so some pieces are rarer than others.
+
 Trackers are the Raft-replicated servers that store accounts, groups and file lists. Two more steps follow:
 cho is removed from the group during a download, and a file survives the loss of its sharer on a replica.
 """
@@ -7,6 +9,8 @@ cho is removed from the group during a download, and a file survives the loss of
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,8 +29,10 @@ from .network import Network
 from .revocation import remove_member_during_download
 
 GROUP = "crew"
-USERS = ("ana", "ben", "cho")
+USERS = ("ana", "ben", "cho", "dan")
 DOWNLOAD_SECONDS = 9.0
+PARTIAL_FRACTION = 0.3  # How much of the file dan has when cho begins.
+RATE_MIN = 64 << 10  # Bytes per second.
 
 
 @dataclass
@@ -44,7 +50,8 @@ class Scenario:
         await self._start_peers()
         await self._create_group()
         size_bytes = await self._share(file)
-        report, killed = await self._download(file.name, size_bytes)
+        async with self._slow_leecher(file.name, size_bytes):
+            report, killed = await self._download(file.name, size_bytes)
         sha256_source, sha256_copy = await self._compare(file, Path(report.path))
         revocation_seconds = await remove_member_during_download(self.network, self.narrator, GROUP)
         # `is_kept` is None if the step is skipped, which does not count as a failure.
@@ -76,7 +83,7 @@ class Scenario:
         await self.network.start_trackers()
         status = await self.network.status()
         self.narrator.tell(
-            f"Three trackers run on this device. Their leader is {status.leader}.",
+            f"Three trackers run on this device. Their leader is {status.leader}, in term {status.term}.",
             *(f"{node['id']}  {node['http']}  process {node['pid']}" for node in self.network.nodes),
         )
 
@@ -84,13 +91,13 @@ class Scenario:
         await asyncio.gather(*(self.network.start_peer(user) for user in USERS))
         peers = [(user, self.network.peers[user]) for user in USERS]
         self.narrator.tell(
-            "Three users run a peer each.",
+            "Four users run a peer each.",
             *(f"{user}  {peer.listen}  process {peer.pid}" for user, peer in peers),
         )
 
     async def _create_group(self) -> None:
         await self.network.create_group(GROUP, "ana", USERS[1:])
-        self.narrator.tell(f"ana created the group {GROUP}, and accepted ben and cho as members.")
+        self.narrator.tell(f"ana created the group {GROUP}, and accepted ben, cho and dan as members.")
 
     async def _share(self, file: Path) -> int:
         """Share the file from two peers. Returns its size."""
@@ -100,12 +107,39 @@ class Scenario:
         self.narrator.tell(f"ana and ben share {file.name}, {format_size(size_bytes)}.")
         return size_bytes
 
+    @asynccontextmanager
+    async def _slow_leecher(self, name: str, size_bytes: int) -> AsyncIterator[None]:
+        """Inside the block, dan has a part of the file, and downloads and uploads very slowly."""
+        network, has_part = self.network, asyncio.Event()
+
+        def on_progress(progress: Progress) -> None:
+            if progress.done_bytes >= PARTIAL_FRACTION * size_bytes:
+                has_part.set()
+
+        async def limit(rate: int) -> None:
+            await network.call(
+                "dan", lambda dan: dan.limits(up_bytes_per_second=rate, down_bytes_per_second=rate)
+            )
+
+        await limit(max(RATE_MIN, size_bytes // 4))
+        download = asyncio.create_task(network.get("dan", GROUP, name, on_progress, bytes_per_second=0))
+        download.add_done_callback(lambda _: has_part.set())
+        try:
+            await has_part.wait()
+            await limit(max(RATE_MIN, size_bytes // 100))
+            self.narrator.tell("dan has downloaded a part of it, and now has a slow connection.")
+            yield
+            await limit(0)
+            await download
+        finally:
+            download.cancel()
+
     async def _download(self, name: str, size_bytes: int) -> tuple[DownloadResult, dict[str, Any]]:
         """Download the file as cho. Return the result, and a record of the killed processes."""
-        bytes_per_second = max(1 << 16, int(size_bytes / DOWNLOAD_SECONDS))
+        bytes_per_second = max(RATE_MIN, int(size_bytes / DOWNLOAD_SECONDS))
         self.narrator.tell(f"cho downloads it at {format_rate(bytes_per_second)}, slowly enough to watch.")
-        kills = FaultInjector(self.network, self.narrator)
         with ProgressDisplay(self.out) as display:
+            kills = FaultInjector(self.network, self.narrator, display)
 
             def on_progress(progress: Progress) -> None:
                 display.update(progress)
