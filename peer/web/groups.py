@@ -41,7 +41,7 @@ from state_machine.schema.names import is_key_user
 from trimaran.errors import DeniedError, ErrorDocument, NotFoundError, TrimaranError
 from trimaran.reports import Change, Trackers
 
-STATUS_SECONDS: Final = 5.0  # The polling interval for the cluster status.
+STATUS_SECONDS: Final = 2.0  # The polling interval for the cluster status, short enough to follow a failover.
 RETRY_SECONDS: Final = 0.5
 RETRY_SECONDS_MAX: Final = 5.0
 # The debounce delay collects a burst of events into one batch. The throttle is the pause after each

@@ -9,6 +9,7 @@ import { html, useMemo, useState } from "/preact.js";
 import { ApiError } from "/api.js";
 import { ErrorNote, Icon, SafeName, showToast } from "/components.js";
 import { NAMES_SHOWN, pluralize } from "/format.js";
+import { FileTable } from "/gallery.js";
 import { runJob, runSingleJob } from "/jobs.js";
 import { folderRoute, withSearch } from "/routes.js";
 import {
@@ -23,7 +24,7 @@ import {
   startDownload,
 } from "/rows.js";
 import { itemOfShare, sortItems, useFolder, useSearch } from "/sources.js";
-import { MARKED_MAX, Table, arraySource, useSelection } from "/table.js";
+import { MARKED_MAX, arraySource, useSelection } from "/table.js";
 
 const PATTERN_BYTES_MAX = 60_000; // The daemon accepts request bodies of up to 64 KiB.
 
@@ -56,7 +57,7 @@ function SelectionBar({ selection, onGet, onRemove, children }) {
 const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2>${children}</div>`;
 
 /** The top level of a group. A search also covers the contents of its shared folders. */
-export function Shares({ group, files, localOf, search, order, onOrder, onOpen }) {
+export function Shares({ group, files, localOf, search, order, onOrder, onOpen, sourceRef }) {
   const shares = useMemo(() => files.map(itemOfShare), [files]);
   // Search local folders first, because their manifests need no fetch. Then search the newest first.
   const folders = useMemo(
@@ -105,7 +106,7 @@ export function Shares({ group, files, localOf, search, order, onOrder, onOpen }
     return runJob("Removing", selectedShares, removeShare);
   };
   const isComplete = !nested.pending && !nested.unsearched && !nested.failed.length;
-  return html`<${Table} label=${`Files of ${group.name}`} source=${source} columns=${COLUMNS} order=${order} onOrder=${onOrder}
+  return html`<${FileTable} sourceRef=${sourceRef} label=${`Files of ${group.name}`} source=${source} columns=${COLUMNS} order=${order} onOrder=${onOrder}
     selection=${selection}
       cells=${(item) => html`<${Cells} item=${item} local=${localOf(item.file)} group=${group} onOpen=${onOpen}/>`}>
       ${!items.length && search && !nested.pending && html`<${Empty} title=${isComplete ? "No matching files" : "Nothing found so far"}/>`}
@@ -160,7 +161,17 @@ function patternOfAll(path, search) {
 }
 
 /** A folder inside the current version of the share `file`. `path` lists the folder names below the share. */
-export function Folder({ group, file, path, localOf, search, order: wantedOrder, onOrder, onOpen }) {
+export function Folder({
+  group,
+  file,
+  path,
+  localOf,
+  search,
+  order: wantedOrder,
+  onOrder,
+  onOpen,
+  sourceRef,
+}) {
   const local = localOf(file);
   const status = shareStatus(file, local);
   const [tries, setTries] = useState(0);
@@ -200,7 +211,7 @@ export function Folder({ group, file, path, localOf, search, order: wantedOrder,
     html`<${ErrorNote} error=${source.error}>
     <button onClick=${() => setTries(tries + 1)}>Try again</button><//>`
   }
-    <${Table} label=${`Files in ${path.at(-1) ?? file.name}`} source=${source} order=${order} onOrder=${onOrder} selection=${selection}
+    <${FileTable} sourceRef=${sourceRef} label=${`Files in ${path.at(-1) ?? file.name}`} source=${source} order=${order} onOrder=${onOrder} selection=${selection}
       columns=${COLUMNS.map((column) => ({ ...column, sorts: column.sorts && column.name !== "copies" }))}
       cells=${(item) => html`<${Cells} item=${{ ...item, file }} local=${local} group=${group} onOpen=${onOpen}/>`}>
       ${placeholder()}<//>

@@ -16,6 +16,7 @@ const ICON_PATHS = {
   code: "M5.5 4.5 2 8l3.5 3.5M10.5 4.5 14 8l-3.5 3.5",
   dots: "M3 8h.01M8 8h.01M13 8h.01",
   close: "m4 4 8 8M12 4l-8 8",
+  left: "m10 4-4 4 4 4",
   right: "m6 4 4 4-4 4",
   search: "M7 11.5a4.5 4.5 0 1 0 0-9 4.5 4.5 0 0 0 0 9zM10.5 10.5l3 3",
   warning: "M8 2.3 14.3 13.3H1.7zM8 6.5v3M8 11.4h.01",
@@ -68,11 +69,17 @@ export function iconOf({ name, kind }) {
 export const SafeName = ({ children }) =>
   html`<bdi>${children.replace(/[\u202a-\u202e\u2066-\u2069]/g, "\ufffd")}</bdi>`;
 
-/** Wrap the commands in a message, such as "trimaran login USER", in <code> elements. */
+/** Wrap the commands in a message, such as "trimaran login USER", in <code> elements instead of backticks. */
 export const highlightCommands = (text) =>
   text
-    .split(/(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)/u)
+    .split(/`?(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)`?/u)
     .map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
+/**
+ * Cut a message before its first clause that suggests a command, as in "…; to download it: trimaran get …".
+ * Use it where the web UI has a button instead, or has no room for a command.
+ */
+export const withoutCommands = (text) => text.replace(/(?:[.;] | \()[^.;(]*: `?trimaran .*/s, "");
 
 /** Displays an error with its details and hint. Notices and confirmation prompts get a milder style. */
 export function ErrorNote({ error, onClose, children }) {
@@ -178,8 +185,8 @@ function MenuItems({ label, items, button, onClose }) {
   )}</div>`;
 }
 
-/** A modal dialog that is open while it is rendered. Put its buttons last, in `<div class="buttons">`. */
-export function Dialog({ title, onClose, wide, children }) {
+/** A modal dialog that is open while it is rendered. Put its buttons last, in `<div class="buttons">`. `tools` go in the title bar. */
+export function Dialog({ title, onClose, wide, tools, children }) {
   const dialog = useRef();
   useLayoutEffect(() => {
     const element = dialog.current;
@@ -189,7 +196,7 @@ export function Dialog({ title, onClose, wide, children }) {
   // The browser fires "close" on Escape. Ignore the event that the cleanup above causes after unmounting.
   const handleClose = (event) => event.target.isConnected && onClose();
   return html`<dialog ref=${dialog} class=${wide ? "wide" : ""} aria-label=${title} onClose=${handleClose}>
-    <div class="dialog-title"><h2><bdi>${title}</bdi></h2>
+    <div class="dialog-title"><h2><bdi>${title}</bdi></h2>${tools}
       <button type="button" class="plain" aria-label="Close" onClick=${() => onClose()}><${Icon} name="close"/></button></div>
     <div class="dialog-body">${children}</div></dialog>`;
 }

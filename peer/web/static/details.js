@@ -7,13 +7,22 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import { Dialog, ErrorNote, highlightCommands, showPrompt, showToast, useAction } from "/components.js";
+import {
+  Dialog,
+  ErrorNote,
+  highlightCommands,
+  showPrompt,
+  showToast,
+  useAction,
+  withoutCommands,
+} from "/components.js";
 import { formatSize, formatTime, pluralize } from "/format.js";
 import { Preview } from "/preview.js";
 import { useQuery } from "/queries.js";
 import { shareRef, versionRef } from "/routes.js";
 import { patternOf, startDownload } from "/rows.js";
 import { hasChanges, shareChanges } from "/sharing.js";
+import { Swarm } from "/swarm.js";
 import { showInFolder } from "/trash.js";
 
 const NAMES_MAX = 6;
@@ -28,23 +37,29 @@ const Fact = ({ label, children }) => html`<div><dt class="quiet">${label}</dt><
 
 /**
  * The dialog. `file` is the share, `entry` is a file inside a shared folder or null for the share itself,
- * and `row` is the share's transfer row, if it has one.
+ * and `row` is the share's transfer row, if it has one. `tools` go in the title bar.
  */
-export function Details({ group, file, entry, row, me, onClose }) {
+export function Details({ tools, ...props }) {
+  const { file, entry, onClose } = props;
+  const name = entry?.path.split("/").pop() || file.name;
+  // Another file gets a new body in the same dialog, so that the focus stays on the button that chose it.
+  return html`<${Dialog} wide title=${name} tools=${tools} onClose=${onClose}>
+    <${DetailsBody} key=${`${file.name}/${entry?.path}`} name=${name} ...${props}/><//>`;
+}
+
+function DetailsBody({ group, file, entry, name, row, me, onClose }) {
   const [old, setOld] = useState(null); // The earlier version that is being previewed.
   const path = entry?.path || "";
-  const name = path.split("/").pop() || file.name;
   const version = old || file;
   const shared = versionRef(version, path);
   const { data: found, error: statError } = useQuery(path && "files.stat", { shared }, null, 0);
   const shown = (path && (found || entry)) || version;
   const isGone = statError?.code === "no-such-path";
-  return html`<${Dialog} wide title=${name} onClose=${onClose}>
-    ${
-      old &&
-      html`<div class="note waiting" role="status"><span class="grow">You are viewing version ${old.version}.</span>
+  return html`${
+    old &&
+    html`<div class="note waiting" role="status"><span class="grow">You are viewing version ${old.version}.</span>
       <button class="small" onClick=${() => setOld(null)}>Back to the current version</button></div>`
-    }
+  }
     ${
       isGone
         ? html`<p class="quiet" role="status">Version ${version.version} of ${file.name} does not have ${path}.</p>`
@@ -62,9 +77,9 @@ export function Details({ group, file, entry, row, me, onClose }) {
       ${!old && html`<${Copies} file=${file} row=${row}/><${Rollout} file=${file}/>`}
     </dl>
     ${!old && !isGone && html`<${LocalStatus} group=${group} file=${file} entry=${path && entry} row=${row} onClose=${onClose}/>`}
+    ${!old && row?.swarm && html`<${Swarm} swarm=${row.swarm}/>`}
     <${Versions} file=${file} path=${path} me=${me} old=${old}
-      onPreview=${(entry || file).kind === "file" && setOld}/>
-  <//>`;
+      onPreview=${(entry || file).kind === "file" && setOld}/>`;
 }
 
 /** The devices that have a complete copy of the current version. */
@@ -151,7 +166,7 @@ function LocalStatus({ group, file, entry, row, onClose }) {
       ${hasChanges(group, file, row) && html`<button onClick=${share}>Share my changes</button>`}
       ${isHere && html`<button onClick=${() => showInFolder(file.group, file.name, path)}>Show in folder</button>`}
       <span class="quiet" role="status">${status}</span></div>
-    ${row?.reason && html`<p class="quiet path">${highlightCommands(row.reason)}</p>`}
+    ${row?.reason && html`<p class="quiet path">${highlightCommands(isOld ? withoutCommands(row.reason) : row.reason)}</p>`}
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}`;
 }
 

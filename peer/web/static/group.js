@@ -20,6 +20,7 @@ import {
 } from "/components.js";
 import { Details } from "/details.js";
 import { formatList, pluralize, shellQuote } from "/format.js";
+import { Stepper } from "/gallery.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
 import { People } from "/people.js";
@@ -47,6 +48,7 @@ export function Group({ group, files, rows, problems, localOf, synced, route, me
   const [dialog, setDialog] = useState("");
   const [opened, setOpened] = useState(null);
   const picker = useRef();
+  const sourceRef = useRef();
   const [order, setOrder] = useState({ sort: "name", descending: false });
   useEffect(() => setOpened(null), [route]);
   if (!group.role) {
@@ -67,6 +69,7 @@ export function Group({ group, files, rows, problems, localOf, synced, route, me
     order,
     onOrder: setOrder,
     onOpen: setOpened,
+    sourceRef,
   };
   const fileList = () => {
     if (!path.length) {
@@ -113,7 +116,8 @@ export function Group({ group, files, rows, problems, localOf, synced, route, me
     ${tabContent()}
     ${
       openedFile &&
-      html`<${Details} key=${opened.key} group=${group} file=${openedFile} entry=${opened.entry}
+      html`<${Details} group=${group} file=${openedFile} entry=${opened.entry}
+      tools=${opened.kind === "file" && sourceRef.current?.total > 1 && html`<${Stepper} item=${opened} sourceRef=${sourceRef} onOpen=${setOpened}/>`}
       row=${rows.get(openedFile.name)}
       me=${me} onClose=${() => setOpened(null)}/>`
     }

@@ -9,7 +9,7 @@ import { ErrorNote } from "/components.js";
 import { formatSize } from "/format.js";
 
 const TEXT_BYTES_MAX = 256 << 10;
-const PICTURE_BYTES_MAX = 20 << 20; // A larger image is loaded only on request.
+export const PICTURE_BYTES_MAX = 20 << 20; // A larger image is loaded only on request.
 const INTERRUPTED = { message: "The preview was interrupted.", hint: "Try again." };
 
 const Placeholder = ({ children }) => html`<div class="sentence quiet" role="status">${children}</div>`;

@@ -10,16 +10,8 @@
 
 import { html } from "/preact.js";
 import { callAction } from "/api.js";
-import { Icon, Menu, SafeName, iconOf, showPrompt, showToast } from "/components.js";
-import {
-  formatDate,
-  formatList,
-  formatRate,
-  formatSize,
-  formatTime,
-  formatTimeLeft,
-  pluralize,
-} from "/format.js";
+import { Icon, Menu, SafeName, iconOf, showPrompt, showToast, withoutCommands } from "/components.js";
+import { formatList, formatRate, formatSize, formatTime, formatTimeLeft, pluralize } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { createPublicLink } from "/links.js";
 import { canWrite } from "/roles.js";
@@ -28,7 +20,7 @@ import { hasChanges, shareChanges } from "/sharing.js";
 import { showInFolder } from "/trash.js";
 
 const HERE = { isHere: true };
-const attention = (text, fields) => ({ tone: "waiting", text, ...fields });
+const attention = (text, fields) => ({ tone: "waiting", text: withoutCommands(text), ...fields });
 
 /**
  * Derive the display status of a share. All fields of the result are optional:
@@ -116,7 +108,7 @@ export function shareStatus(file, { row, copy, start, problem, failure }) {
     case "missing":
       return attention("Missing from this device", { get: "Download" });
     case "failed":
-      return { tone: "bad", text: `Stopped: ${row.reason}`, isActive: true };
+      return { tone: "bad", text: `Stopped: ${withoutCommands(row.reason)}`, isActive: true };
     default:
       return attention(row.reason ? `Waiting at ${percent}: ${row.reason}` : `${percent} · ${row.state}`, {
         part,
@@ -314,8 +306,8 @@ export function Cells({ item, local, group, onOpen }) {
         html`<span class=${`state ${status.tone ?? ""}`} title=${status.why || status.text}>
         ${status.text || uploading}</span>`
       }</div></td>
-    <td class="column-modified" title=${item.modified && `${formatTime(item.modified)}${entry ? "" : `, by ${file.shared_by}`}`}>
-      ${item.modified && formatDate(item.modified)}</td>
+    <td class="column-modified" title=${item.modified && !entry ? `Shared by ${file.shared_by}` : null}>
+      ${item.modified && formatTime(item.modified)}</td>
     <td class="column-size">${item.kind !== "link" && formatSize(item.size)}</td>
     <td class="column-copies">${file?.copies && html`<${Copies} ...${file.copies} isMarked=${!entry}/>`}</td>
     <td class="column-here">${localIndicator()}</td>

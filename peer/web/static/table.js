@@ -9,7 +9,9 @@ import { Icon, showToast } from "/components.js";
 import { pluralize } from "/format.js";
 
 const ROW_PX = 36; // Must match the row height in the stylesheet.
-const SPARE_ROWS = 8; // Rendered above and below the visible rows.
+const TILE_PX = 192; // The height of a tile in the stylesheet.
+const TILE_WIDTH_PX_MIN = 164;
+const SPARE_PX = 288; // Rendered above and below the visible rows.
 const HEIGHT_PX_MAX = 8_000_000; // Browsers limit element heights, so longer lists are scaled.
 const LOAD_DELAY_MS = 40; // Rows that only scroll past are not loaded.
 
@@ -75,30 +77,37 @@ export function useSelection(source, markedMax) {
 /**
  * `columns` are {name, text, sorts, isUnseen}, and `order` is {sort, descending}. `cells(item)` renders a
  * row's cells after the checkbox, and must include a focusable `.name` element. Without `selection` there
- * are no checkboxes.
+ * are no checkboxes. With `thumbnail(item)`, which renders one more cell, the rows are tiles in a grid.
  */
-export function Table({ label, source, columns, order, onOrder, selection, cells, children }) {
+export function Table({ label, source, columns, order, onOrder, selection, cells, thumbnail, children }) {
   const scroller = useRef();
   const pendingFocus = useRef(null); // The index of the row to focus once it is rendered.
-  const [{ top, height }, setView] = useState({ top: 0, height: innerHeight });
+  const [{ top, width, height }, setView] = useState({ top: 0, width: innerWidth, height: innerHeight });
   const measure = () =>
     scroller.current &&
-    setView({ top: scroller.current.scrollTop, height: scroller.current.clientHeight - ROW_PX });
+    setView({
+      top: scroller.current.scrollTop,
+      width: scroller.current.clientWidth,
+      height: scroller.current.clientHeight - ROW_PX,
+    });
   useEffect(() => {
     const observer = new ResizeObserver(measure);
     observer.observe(scroller.current);
     return () => observer.disconnect();
   }, []);
 
-  const fullPx = source.total * ROW_PX;
+  // A line is one row of the list, or the tiles that are side by side in the grid.
+  const linePx = thumbnail ? TILE_PX : ROW_PX;
+  const perLine = thumbnail ? Math.max(1, Math.floor(width / TILE_WIDTH_PX_MIN)) : 1;
+  const fullPx = Math.ceil(source.total / perLine) * linePx;
   const shownPx = Math.min(fullPx, HEIGHT_PX_MAX);
   // `scale` converts a scroll offset to an offset in the full list. It is 1 unless the height is capped.
   const scale = fullPx > shownPx ? (fullPx - height) / (shownPx - height) : 1;
   const scrolled = Math.max(0, Math.min(top, shownPx - height));
-  const first = Math.max(0, Math.floor((scrolled * scale) / ROW_PX) - SPARE_ROWS);
-  const end = Math.min(source.total, Math.ceil((scrolled * scale + height) / ROW_PX) + SPARE_ROWS);
-  const abovePx = Math.max(0, first * ROW_PX - scrolled * (scale - 1));
-  const belowPx = shownPx - abovePx - (end - first) * ROW_PX;
+  const first = Math.max(0, Math.floor((scrolled * scale - SPARE_PX) / linePx)) * perLine;
+  const end = Math.min(source.total, Math.ceil((scrolled * scale + height + SPARE_PX) / linePx) * perLine);
+  const abovePx = Math.max(0, (first / perLine) * linePx - scrolled * (scale - 1));
+  const belowPx = shownPx - abovePx - Math.ceil((end - first) / perLine) * linePx;
   useEffect(() => {
     const timer = setTimeout(() => source.load(first, end), LOAD_DELAY_MS);
     return () => clearTimeout(timer);
@@ -117,17 +126,18 @@ export function Table({ label, source, columns, order, onOrder, selection, cells
 
   const goTo = (index) => {
     pendingFocus.current = Math.max(0, Math.min(index, source.total - 1));
-    const rowPx = pendingFocus.current * ROW_PX;
-    scroller.current.scrollTop = Math.min(rowPx, Math.max(scrolled * scale, rowPx + ROW_PX - height)) / scale;
+    const rowPx = Math.floor(pendingFocus.current / perLine) * linePx;
+    scroller.current.scrollTop = Math.min(rowPx, Math.max(scrolled * scale, rowPx + linePx - height)) / scale;
     measure();
   };
   const handleKey = (event) => {
     const row = event.target.closest("tbody tr");
     const index = pendingFocus.current ?? (row ? row.getAttribute("aria-rowindex") - 2 : -1);
-    const page = Math.floor(height / ROW_PX);
+    const page = Math.floor(height / linePx) * perLine;
     const next = {
-      ArrowDown: index + 1,
-      ArrowUp: index - 1,
+      ...(thumbnail && { ArrowRight: index + 1, ArrowLeft: index - 1 }),
+      ArrowDown: index < 0 ? 0 : index + perLine,
+      ArrowUp: index - perLine,
       PageDown: index + page,
       PageUp: index - page,
       Home: 0,
@@ -162,13 +172,13 @@ export function Table({ label, source, columns, order, onOrder, selection, cells
         selection &&
         html`<td class="check"><input type="checkbox" aria-label=${`Select ${item.name}`} checked=${isChosen}
         onClick=${(event) => selection.toggle(index, event.shiftKey)}/></td>`
-      }${cells(item)}</tr>`;
+      }${thumbnail?.(item)}${cells(item)}</tr>`;
   };
   const rows = Array.from({ length: end - first }, (_, offset) => row(first + offset));
   return html`<div class="scroller" ref=${scroller} onScroll=${measure} onKeyDown=${handleKey}>
     ${
       source.total > 0 &&
-      html`<table class="list files" aria-label=${label} aria-rowcount=${source.total + 1}>
+      html`<table class=${`list files ${thumbnail ? "grid" : ""}`} style=${{ "--tiles": perLine }} aria-label=${label} aria-rowcount=${source.total + 1}>
       <thead><tr aria-rowindex="1">${
         selection &&
         html`<td class="check"><input type="checkbox" aria-label="Select all"

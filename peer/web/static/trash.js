@@ -16,6 +16,7 @@ import {
   showPrompt,
   showToast,
   useAction,
+  withoutCommands,
 } from "/components.js";
 import { formatDate, formatSize, formatTime, pluralize } from "/format.js";
 import { useQuery } from "/queries.js";
@@ -202,7 +203,7 @@ function Conflict({ group, name, path, why, remedy, is_here }) {
   return html`<li class="row"><span class="grow"><strong><bdi>${path}</bdi></strong>: ${
     remedy === "choose"
       ? "a conflict copy. The file was modified on two devices at once, and the one that you discard goes to the trash."
-      : highlightCommands(why)
+      : highlightCommands(remedy ? withoutCommands(why) : why)
   }</span>
     <span class="buttons">${
       remedy === "choose" &&

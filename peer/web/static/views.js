@@ -6,11 +6,12 @@
 
 import { html, useState } from "/preact.js";
 import { callAction, withHints } from "/api.js";
-import { ErrorNote, showPrompt, useAction } from "/components.js";
+import { ErrorNote, SafeName, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
 import { COLUMNS, Cells } from "/rows.js";
+import { Swarm } from "/swarm.js";
 import { Table, arraySource } from "/table.js";
 
 /** The sort order of transfer states, with active transfers first. */
@@ -60,11 +61,18 @@ export function Transfers({ rows, groups, fileOf, localOf, me }) {
     })
     .sort(compareTransfers);
   const opened = items.find((item) => item.key === openedKey && item.file);
+  const running = !opened && items.find((item) => item.row.swarm);
   const cells = (item) => {
     return html`<${Cells} item=${item} local=${localOf(item.row, item.row)} group=${groups.get(item.row.group)}
     onOpen=${() => setOpenedKey(item.key)}/>`;
   };
-  return html`<div class="title"><h1>Transfers</h1></div><div class="browser">
+  return html`<div class="title"><h1>Transfers</h1></div>
+    ${
+      running &&
+      html`<section class="card"><h2>Downloading <${SafeName}>${running.name}<//></h2>
+      <${Swarm} swarm=${running.row.swarm}/></section>`
+    }
+    <div class="browser">
     <${Table} label="Transfers" source=${arraySource(items)} columns=${COLUMNS} cells=${cells}>
       ${
         !items.length &&
@@ -78,18 +86,26 @@ export function Transfers({ rows, groups, fileOf, localOf, me }) {
     }`;
 }
 
-function nodeStatus(node) {
+function nodeStatus(node, leader) {
   if (!node.reachable) {
     return "Offline";
   }
-  const behind = node.committed - node.applied;
-  const status = node.role === "leader" ? "Online (leader)" : "Online";
-  return behind > 100 ? `${status}, ${behind} entries behind` : status;
+  if (node === leader) {
+    return "Leader";
+  }
+  return { learner: "Joining", candidate: "Candidate" }[node.role] ?? "Follower";
 }
+
+/** The committed log entries that a node has yet to apply. An index of 0 is unknown. */
+const replicationLag = (node, leader) =>
+  leader?.committed && node.applied
+    ? pluralize(Math.max(0, leader.committed - node.applied), "entry", "entries")
+    : "–";
 
 export function Trackers({ trackers }) {
   const nodes = trackers?.nodes ?? [];
   const reached = nodes.filter((node) => node.reachable).length;
+  const leader = trackers?.quorum && nodes.find((node) => node.id === trackers.leader && node.reachable);
   const summary = `${reached} of ${pluralize(nodes.length, "tracker")} online.`;
   return html`<div class="title"><h1>Trackers</h1></div>
     <p class="quiet">Trackers store group membership and file metadata.
@@ -99,11 +115,13 @@ export function Trackers({ trackers }) {
     ${
       nodes.length > 0 &&
       html`<section class="card">
-      <p>${summary} ${!trackers.quorum && "There is no quorum, so changes must wait until a majority is online. Downloads continue."}</p>
-      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th></tr></thead>
+      <p role="status">${summary} ${leader ? `${leader.id} leads term ${trackers.term}.` : `Term ${trackers.term} has no leader.`}
+        ${" "}${!trackers.quorum && "There is no quorum, so changes must wait until a majority is online. Downloads continue."}</p>
+      <table class="list"><thead><tr><th>Tracker</th><th class="wide-only">Address</th><th>Status</th><th class="number" title="Committed log entries that the tracker has yet to apply">Lag</th></tr></thead>
         <tbody>${nodes.map((node) => {
           return html`<tr key=${node.id}><td>${node.id}</td><td class="quiet wide-only">${node.address}</td>
-          <td class=${`state ${node.reachable ? "" : "bad"}`}>${nodeStatus(node)}</td></tr>`;
+          <td class=${`state ${node.reachable ? "" : "bad"}`}>${nodeStatus(node, leader)}</td>
+          <td class="number">${replicationLag(node, leader)}</td></tr>`;
         })}</tbody></table></section>`
     }`;
 }

@@ -396,6 +396,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     await page.get_by_label("Search", exact=True).fill("")
     await button(page, "route.gpx").wait_for()
     await page.get_by_role("link", name="many").click()
+    await button(page, "List").click()
     await button(page, "f000000.jpg").press("End")
     await page.locator(".name:focus", has_text="f099999.jpg").wait_for()
     await page.locator(".scroller").evaluate("(list) => { list.scrollTop = 50_000 * 36; }")
