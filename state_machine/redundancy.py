@@ -10,7 +10,7 @@ out nor offline for long. A version is *weak* if online replicas store it on few
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final, NamedTuple
@@ -18,16 +18,28 @@ from typing import Final, NamedTuple
 from . import limits
 from .copies import CopyCounter
 from .rules.content.removed_files import may_see
+from .schema.invites import TrackerGrant
 from .schema.timestamps import rfc3339
-from .schema.views import DeviceView, RemovedView, ReplicaView, WeakVersion
+from .schema.views import DeviceView, RemovedView, ReplicaView, TrackerState, WeakVersion
 from .state.rows import File, RemovedFile, replica_key
 from .state.state import State
 
 NAMES_SHOWN_MAX: Final = 5
 
 
-def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[ReplicaView]:
-    """Return a view of each replica of the group, including pending replicas."""
+def replica_views(
+    state: State, copy_counter: CopyCounter, group: str, node_ids: Container[str], now_ms: int
+) -> list[ReplicaView]:
+    """Return a view of each replica of the group, including pending replicas. `node_ids` are the cluster's members."""
+
+    def tracker_state(peer_id: str, request: str) -> TrackerState:
+        if copy_counter.peer(peer_id).node_id in node_ids:
+            return "member"
+        invite = state.valid_invite(TrackerGrant, "", request, now_ms)
+        if invite is not None and invite.grant.peer_id == peer_id:
+            return "approved"
+        return "requested" if request else ""
+
     return [
         ReplicaView(
             **copy_counter.device_fields(peer_id),
@@ -35,6 +47,8 @@ def replica_views(state: State, copy_counter: CopyCounter, group: str) -> list[R
             counts=peer_id in copy_counter.replicas,
             full=replica.is_full,
             files=len(state.claims.rows(replica_key(group, peer_id))),
+            tracker=tracker_state(peer_id, replica.tracker_request),
+            tracker_request=replica.tracker_request,
         )
         for peer_id, replica in state.replicas.rows(group).items()
     ]

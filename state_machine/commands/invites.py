@@ -81,13 +81,18 @@ class RegisterWithInvite(Command, tag="user.register_with_invite"):
 
 
 class RecoverUser(Command, tag="user.recover"):
-    """Recover an account as an operator: revoke its passwords, sessions and tokens, and create a device invite."""
+    """Recover an account as an operator: revoke its passwords, sessions and tokens, and create a device invite.
+
+    With `peer_id`, that device is removed instead, and the other devices keep their own passwords.
+    """
 
     user: str
     secret_hash: str
     expires_ms: Milliseconds
     at_ms: Milliseconds
     token_expiry_ms: Milliseconds
+    peer_id: str = ""
+    session_expiry_ms: Milliseconds = 0  # When all sessions issued so far will have expired.
 
 
 class RedeemDeviceInvite(Command, tag="device.add"):

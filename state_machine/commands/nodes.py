@@ -60,7 +60,7 @@ class ForgetNode(Command, tag="node.forget"):
 class ClaimTracker(Command, tag="node.claim"):
     """Record that a node runs on a user's device, which makes the user a tracker owner.
 
-    Only the first claim for a node has an effect. The cluster's first claim makes registration invite-only,
+    Only the first claim for a node sets its owner. The cluster's first claim makes registration invite-only,
     unless an operator has set a policy.
     """
 
@@ -68,6 +68,7 @@ class ClaimTracker(Command, tag="node.claim"):
     user: str
     is_founder: bool  # This node created the cluster.
     invite_hash: str | None  # The account invite with which the user registers at the first start.
+    peer_id: str = ""  # The device on which the node runs.
 
 
 class PutOperator(Command, tag="operator.put"):

@@ -25,12 +25,17 @@ from .base import Command
 
 @Route("PUT", "/v1/groups/{group}/replicas/{peer_id}", own_peer=True)
 class PutReplica(Command, Operation[Done], tag="replica.put"):
-    """Make the caller's peer a replica. Unless the caller is an admin, it is pending until an admin accepts it."""
+    """Make the caller's peer a replica. Unless the caller is an admin, it is pending until an admin accepts it.
+
+    With `tracker_request`, the device also asks to run a tracker. The value is the SHA-256 of a secret that only
+    the device knows. It grants nothing until an operator creates a tracker invite with that hash.
+    """
 
     group: str
     peer_id: Annotated[str, InRequest(PeerId)]
     actor: str = ""
     at_ms: Milliseconds = 0
+    tracker_request: Annotated[str, Meta(max_length=64)] = ""
 
 
 @Route("PUT", "/v1/groups/{group}/replicas/{peer_id}/accepted")

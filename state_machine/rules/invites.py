@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from state_machine import limits
-from state_machine.commands import CreateInvite, RecoverUser, RevokeAllInvites, RevokeInvite
+from state_machine.commands import CreateInvite, RecoverUser, RemovePeer, RevokeAllInvites, RevokeInvite
 from state_machine.draft import Draft
 from state_machine.errors import Error, RuleError
 from state_machine.schema.invites import (
@@ -42,11 +42,11 @@ from state_machine.state.rows import NO_PASSWORD, Member, Role
 from state_machine.state.state import State
 
 from .audit_log import log_action
-from .devices.peers import find_own_peer
+from .devices.peers import find_own_peer, remove_peer
 from .operators import is_listed
 from .permissions import drop_invites, drop_request, require_admin
 from .registry import rule
-from .swarms import lock_out_peers
+from .swarms import emit_replicas_changed, lock_out_peers
 from .users import find_user, replace_password
 from .validation import check_hash, check_limit
 
@@ -116,7 +116,23 @@ def create_invite(state: State, command: CreateInvite, draft: Draft) -> Any:
             _add_key_member(state, draft, invite)
         case DeviceGrant():
             invite = _prepare_device_invite(state, draft, invite, command)
+        case TrackerGrant(peer_id=peer_id) if peer_id:
+            _announce_approval(state, draft, peer_id, command.secret_hash)
     return _store(state, invite)
+
+
+def _announce_approval(state: State, draft: Draft, peer_id: str, secret_hash: str) -> None:
+    """Tell a device that it may join the cluster. Raises `RuleError` unless it has asked with this hash."""
+    groups = [
+        group
+        for group in sorted(state.role_groups_by_peer.get(peer_id, ()))
+        if (replica := state.replicas.get(group, peer_id)) and replica.tracker_request == secret_hash
+    ]
+    if not groups or (peer := state.peers.get(peer_id)) is None:
+        raise RuleError(Error.INVITE_INVALID)
+    draft.emit("peer.tracker_approved", f"/users/{peer.user}/peers/{peer_id}", {})
+    for group in groups:
+        emit_replicas_changed(draft, group)
 
 
 def _store(state: State, invite: Invite[AnyGrant]) -> Any:
@@ -182,12 +198,15 @@ def _prepare_device_invite(
 
 @rule
 def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
-    """Revoke all credentials of an account, and return a device invite with which its user gets back in."""
+    """Revoke the credentials of an account or of one device, and return a device invite with which its user gets back in."""
     user = find_user(state, command.user)
     if user.is_disabled:
         raise RuleError(Error.USER_DISABLED, user=command.user)
-    replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
-    lock_out_peers(state, command.user, command.at_ms)
+    if command.peer_id:
+        _remove_lost_peer(state, draft, command)
+    else:
+        replace_password(state, draft, command.user, user, NO_PASSWORD, command.token_expiry_ms)
+        lock_out_peers(state, command.user, command.at_ms)
     grant = DeviceGrant(command.user)
     invite = Invite(
         command.secret_hash,
@@ -198,6 +217,19 @@ def recover_user(state: State, command: RecoverUser, draft: Draft) -> Any:
         revision=draft.revision,
     )
     return _store(state, invite)
+
+
+def _remove_lost_peer(state: State, draft: Draft, command: RecoverUser) -> None:
+    """Remove a device as its user would, and revoke every password that it may store."""
+    peer_id = command.peer_id
+    peer = find_own_peer(state, peer_id, command.user)
+    if not peer.password_hash:
+        # The device logged in with the account's password. A user's only device stores it without ever having said so.
+        state.peers.put(peer_id, replace(peer, keeps_account_password=True))
+    removal = RemovePeer(
+        peer_id, command.user, command.at_ms, command.session_expiry_ms, command.token_expiry_ms
+    )
+    remove_peer(state, removal, draft)
 
 
 @rule

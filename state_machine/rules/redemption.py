@@ -151,6 +151,12 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
         raise RuleError(Error.INVITE_INVALID)
     if grant.only_for is not None and grant.only_for != (node.node_id, node.raft):
         raise RuleError(Error.INVITE_FOR_OTHER_NODE, node=grant.only_for[0], address=grant.only_for[1])
+    if grant.peer_id:
+        peer = state.peers.get(grant.peer_id)
+        if peer is None or peer.is_locked_out or command.account is not None:
+            raise RuleError(Error.INVITE_INVALID)
+        # The device has the CA's key from now on, even if its node never starts.
+        state.peers.put(grant.peer_id, replace(peer, node_id=node.node_id))
     # `account` is the name and password hash of a new user. A repeated redemption does not create it again.
     if grant.used_by is None and command.account is not None:
         check_new_user(state, *command.account)

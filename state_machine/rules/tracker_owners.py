@@ -31,6 +31,9 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
 
     An owner without an account gets an account invite that never expires, in order to register.
     """
+    # A founder's device logs in only after the first claim, so the node repeats the claim to record it.
+    if (peer := state.peers.get(command.peer_id)) is not None:
+        state.peers.put(command.peer_id, replace(peer, node_id=command.node_id))
     if command.node_id in state.tracker_owners:
         return
     # "open" is also the default, so only the operator audit log shows that someone has chosen it. The action

@@ -139,6 +139,8 @@ class TrackerGrant(Grant, frozen=True, gc=False, tag="tracker"):
     only_for: tuple[str, str] | None = None
     # The node that has redeemed the invite, but is not yet a cluster member.
     used_by: InvitedNode | None = None
+    # Set if the invite approves the request of a device. It is void once that device is removed or locked out.
+    peer_id: str = ""
 
 
 AnyGrant = GroupGrant | KeyGrant | DeviceGrant | AccountGrant | TrackerGrant

@@ -61,6 +61,7 @@ class OwnPeerView(Struct, frozen=True, kw_only=True):
         None  # The id of the peer that invited this device, or that invited `added_through`.
     )
     added_through: str | None = None  # The name of the inviting device, if that device has been removed.
+    node_id: str = ""  # The tracker that the device runs or has run, or "".
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):
@@ -109,6 +110,9 @@ class HolderView(DeviceView, frozen=True, kw_only=True):
     kept: bool
 
 
+TrackerState = Literal["", "requested", "approved", "member"]
+
+
 class ReplicaView(DeviceView, frozen=True, kw_only=True):
     """A replica of a group.
 
@@ -120,6 +124,9 @@ class ReplicaView(DeviceView, frozen=True, kw_only=True):
     counts: bool
     full: bool  # The replica has reached its quota.
     files: int  # The number of files that are assigned to the replica.
+    # Whether the device has asked to run a tracker, may now join the cluster, or is a member of it.
+    tracker: TrackerState = ""
+    tracker_request: str = ""  # The hash with which an operator approves the request.
 
 
 class SyncStatusView(DeviceView, frozen=True, kw_only=True):

@@ -55,9 +55,13 @@ class DeviceGrantBody(Body, frozen=True, kw_only=True, tag="device"):
 
 
 class TrackerGrantBody(Body, frozen=True, kw_only=True, tag="tracker"):
-    """Lets one node join the cluster. `only_for` restricts the invite to a node id and a Raft address."""
+    """Lets one node join the cluster. `only_for` restricts the invite to a node id and a Raft address.
+
+    With `peer_id`, the invite approves that device's request to run a tracker, and must have the request's hash.
+    """
 
     only_for: tuple[NodeId, Address] | None = None
+    peer_id: PeerId | None = None
 
 
 class InviteView(Struct, frozen=True, kw_only=True):
@@ -150,11 +154,15 @@ class RevokeClusterInvite(Operation[InvitesRevokedResponse]):
 
 @Route("POST", "/v1/cluster/users/{user}/recovery", Access.OPERATOR)
 class RecoverUser(Operation[InviteResponse]):
-    """Revoke all passwords and sessions of a user, and create a device invite in their place."""
+    """Revoke all passwords and sessions of a user, and create a device invite in their place.
+
+    With `peer_id`, remove only that device. The account's password is revoked if the device has none of its own.
+    """
 
     user: str
     secret_hash: Sha256
     valid_seconds: _Lifetime = None
+    peer_id: PeerId | None = None
 
 
 # --- redeeming ----------------------------------------------------------------------------------

@@ -46,7 +46,7 @@ _Result = TypeVar("_Result")
 LOCAL_PROGRAM = Operator("a program on this machine", key="")
 # The body fields that are copied to the audit log, in addition to all path parameters. The names apply to
 # every operator route, and the log is replicated, so never add a field that can contain a secret.
-_LOGGED_FIELDS = ("id", "to", "registration", "name", "value")
+_LOGGED_FIELDS = ("id", "to", "registration", "name", "value", "peer_id")
 
 
 async def check_operator(service: Service, request: Request) -> Operator:
@@ -151,6 +151,8 @@ async def _record_request(service: Service, request: Request) -> int:
         parameters = {"invite_type": grant["type"], "invite_id": invite_id(fields["secret_hash"])}
         if grant.get("only_for"):
             parameters["id"] = grant["only_for"][0]
+        if grant.get("peer_id"):
+            parameters["peer_id"] = grant["peer_id"]
     operator, address = request.operator, plain_address(request.http_request.remote or "")
     log.info("operator %s at %s: %s %s", operator.name, address, name, " ".join(parameters.values()))
     command = RecordOperatorAction(operator.key, operator.name, address, name, parameters, service.wall_ms())

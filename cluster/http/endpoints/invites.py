@@ -20,7 +20,7 @@ from cluster.api import problems as kinds
 from cluster.api import types as t
 from cluster.api.invite_links import hash_of
 from cluster.http.endpoints.redemption import cluster_authority
-from cluster.http.endpoints.users import check_password
+from cluster.http.endpoints.users import check_password, last_session_expiry_ms
 from cluster.http.handlers import execute_command, handler
 from cluster.http.pagination import paginate
 from cluster.service.access import require_own_peer
@@ -102,7 +102,7 @@ async def create_cluster_invite(
             raise ProblemError(kinds.CONFLICT, f"The cluster already has a node {only_for[0]}.", field="id")
         with cluster_authority(service) as authority:
             # The pin ties the invite to this node's CA, so that it cannot release the key of a later CA.
-            grant = TrackerGrant(await authority.signing_pin(), only_for)
+            grant = TrackerGrant(await authority.signing_pin(), only_for, peer_id=args.grant.peer_id or "")
     else:
         grant = args.grant
     now_ms, operator = service.wall_ms(), request.operator
@@ -115,10 +115,18 @@ async def create_cluster_invite(
 
 @handler
 async def recover_user(service: Service, request: Request, args: t.RecoverUser) -> t.InviteResponse:
-    """Revoke all credentials of an account, as an operator, and create a device invite for its user."""
+    """Revoke the credentials of an account or of one device, as an operator, and create a device invite for its user."""
     now_ms = service.wall_ms()
     expires_ms = expiry_ms(DeviceGrant(args.user), now_ms, args.valid_seconds)
-    command = c.RecoverUser(args.user, args.secret_hash, expires_ms, now_ms, service.token_expiry_ms())
+    command = c.RecoverUser(
+        args.user,
+        args.secret_hash,
+        expires_ms,
+        now_ms,
+        service.token_expiry_ms(),
+        args.peer_id or "",
+        last_session_expiry_ms(service, args.user),
+    )
     return _created(service, await service.write(request, command))
 
 

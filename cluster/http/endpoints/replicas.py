@@ -103,7 +103,9 @@ async def count_last_copies(
 async def list_replicas(service: Service, request: Request, args: t.ListReplicas) -> t.ReplicasResponse:
     """List the group's replicas. `copies` is the replication factor, and `wanted` is the achievable part."""
     copy_counter = service.copy_counter(args.group)
-    replicas = redundancy.replica_views(service.machine.state, copy_counter, args.group)
+    replicas = redundancy.replica_views(
+        service.machine.state, copy_counter, args.group, service.members(), service.wall_ms()
+    )
     return t.ReplicasResponse(copies=copy_counter.setting, wanted=copy_counter.wanted, replicas=replicas)
 
 

@@ -1,0 +1,57 @@
+"""A device's request to run a tracker, an operator's approval, and the removal of a lost device."""
+
+from __future__ import annotations
+
+import pytest
+from test_state_permissions import World
+
+from state_machine import commands as c
+from state_machine import queries
+from state_machine.errors import Error
+from state_machine.schema.invites import DeviceGrant, InvitedNode, Issuer, TrackerGrant
+from state_machine.state.rows import NO_PASSWORD
+
+REQUEST, RECOVERY = "a" * 64, "b" * 64
+JOIN = c.RedeemTrackerInvite(REQUEST, "pin", InvitedNode("n2", "h:1", "https://h:2", "key"), None, "", 9)
+
+
+def approval(peer_id: str) -> c.CreateInvite:
+    return c.CreateInvite(TrackerGrant("pin", peer_id=peer_id), REQUEST, 99, "", 9, Issuer("operator"))
+
+
+@pytest.fixture
+def world() -> World:
+    world = World()
+    world.ok(c.PutReplica("g", world.peer["mem"], "mem", 9, REQUEST))
+    return world
+
+
+def test_only_an_operator_makes_a_request_redeemable(world: World) -> None:
+    world.ok(c.AcceptReplica("g", world.peer["mem"], "own", 9))
+    assert world.no(JOIN).error is Error.INVITE_INVALID
+    by_owner = c.CreateInvite(TrackerGrant("pin", peer_id=world.peer["mem"]), REQUEST, 99, "own", 9)
+    assert world.no(by_owner).error is Error.OPERATOR_NOT_LISTED
+    assert world.no(approval(world.peer["two"])).error is Error.INVITE_INVALID  # That device has not asked.
+    world.ok(approval(world.peer["mem"]))
+    world.ok(JOIN)
+    assert [view.node_id for _, view in queries.own_peers(world.state, "mem", "")] == ["n2"]
+
+
+@pytest.mark.parametrize("loss", ["removed", "lost", "disabled"])
+def test_an_approval_is_void_once_its_device_is_locked_out(world: World, loss: str) -> None:
+    peer_id = world.peer["mem"]
+    world.ok(approval(peer_id))
+    commands: dict[str, c.AnyCommand] = {
+        "removed": c.RemovePeer(peer_id, "mem", 9, 99, 99),
+        "lost": c.RecoverUser("mem", RECOVERY, 99, 9, 99, peer_id, 99),
+        "disabled": c.DisableUser("mem"),
+    }
+    world.ok(commands[loss])
+    assert world.no(JOIN).error is Error.INVITE_INVALID
+
+
+def test_a_lost_only_device_loses_the_account_password_and_its_replica(world: World) -> None:
+    world.ok(c.RecoverUser("mem", RECOVERY, 99, 9, 99, world.peer["mem"], 99))
+    assert queries.password_hash(world.state, "mem") == NO_PASSWORD
+    assert world.state.replicas.get("g", world.peer["mem"]) is None
+    assert list(world.state.invites_of(DeviceGrant, "mem")) == [RECOVERY]
