@@ -541,9 +541,13 @@ class Client(RpcNamespace):
     ) -> r.Limits:
         """Return the settings `limit_upload` and `limit_download` as numbers, after changing those that are not None."""
 
-    @rpc()
     def ui(self) -> str:
         """Return a single-use URL that opens the web UI in a browser on this device."""
+        return self._ui(None)
+
+    @rpc()
+    def _ui(self, operator_until: float | None) -> str:
+        """Like `ui`, but the tab may act as an operator only until this Unix time, if one is given."""
 
     @rpc()
     def _keep_serving(self) -> None:

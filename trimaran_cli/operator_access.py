@@ -20,13 +20,13 @@ from typing import Any
 
 from cluster.api import certificates
 from cluster.api.durable_files import write_durably
-from cluster.api.types import CreateOperator, OperatorResponse
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from cluster.node.config import load_config
 from cluster.node.data_folder import DataFolder
 from cluster.node.errors import ConfigError
 from peer.embedded_tracker.node import FOLDER_NOTE
+from peer.embedded_tracker.operator import issue_operator_certificate
 from peer.home.account import tracker_client
 from trimaran.errors import DeniedError, usage_error
 from trimaran.formatting import format_time
@@ -52,49 +52,13 @@ async def operator_client(common: CommonOptions, folder: str) -> AsyncIterator[T
     data_dir = operator_folder(common, folder)
     is_of_home = not folder and data_dir == tracker_folder(common.home_folder).absolute()
     if is_of_home and has_tracker(common.home_folder) and not DataFolder(data_dir).operator.exists():
-        await issue_operator_certificate(common, data_dir, login_name(), None)
+        await issue_operator_certificate(with_cluster_of(common, data_dir), data_dir, login_name(), None)
     common = with_cluster_of(common, data_dir)
     certificate = _certificate(common, data_dir)
     async with tracker_client(common, certificate=certificate) as client:
         if certificate is not None:
             await _renew_if_due(common, client, *certificate)
         yield client
-
-
-async def issue_operator_certificate(
-    common: CommonOptions, node_folder: Path, name: str, output: Path | None
-) -> OperatorResponse:
-    """Issue an operator certificate, authorized by the member node in `node_folder`.
-
-    The certificate and a new key are written to `output`, or else to the node's directory.
-    """
-    config = load_config(node_folder, environment={})
-    if config.insecure:
-        raise usage_error(
-            "This cluster has no certificates: every program on a node's machine is an operator."
-        )
-    node = config.folder
-    folder = output or node.operator.parent
-    if output is not None and (output / node.operator.name).exists():
-        raise usage_error(
-            f"{output} already has an operator's certificate.", "Name a new folder with --output."
-        )
-    key = certificates.new_key()
-    # `node_id` names the node that stores the key, so that removing the node revokes the operator.
-    operation = CreateOperator(
-        name=name, csr_pem=certificates.make_request(key, name), node_id="" if output else config.node_id
-    )
-    common = with_cluster_of(common, node_folder)
-    async with tracker_client(common, certificate=(node.certificate, node.key)) as client:
-        response = await client.send(operation)
-        trackers = client.trackers
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_durably(folder / node.operator_key.name, certificates.key_pem(key), mode=0o600)
-    write_durably(folder / node.operator.name, response.certificate_pem.encode())
-    if output is not None:
-        write_durably(output / node.ca.name, node.ca.read_bytes())
-        write_durably(output / node.trackers.name, "\n".join(trackers).encode())
-    return response
 
 
 async def _renew_if_due(common: CommonOptions, client: TrackerClient, certificate: Path, key: Path) -> None:

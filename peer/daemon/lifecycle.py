@@ -32,6 +32,7 @@ from typing import Final
 from cluster.api.network.descriptors import raise_descriptor_limit
 from cluster.api.tasks import cancel_and_wait
 from cluster.api.types import AnnounceResponse
+from cluster.node.errors import NodeError
 from peer.daemon.clone_detection import CloneDetector
 from peer.daemon.control_server import ControlServer
 from peer.embedded_tracker.node import running_tracker
@@ -41,6 +42,7 @@ from peer.home.identity import load_sign_in
 from peer.home.saved_credentials import sign_in_if_needed
 from peer.rpc.admin.accounts import load_saved_password
 from peer.rpc.admin.groups import list_groups, waiting_requests
+from peer.rpc.admin.replication import start_approved_tracker
 from peer.rpc.host import Host
 from peer.session.local import LocalSession
 from peer.sharing.listener import DESCRIPTORS
@@ -85,9 +87,9 @@ class Daemon(Host):
         """Accept calls on the control socket. The home must be locked."""
         await self.control.listen(self.home.folder / CONTROL_SOCKET)
 
-    async def open_page(self) -> str:
+    async def open_page(self, operator_until: float | None = None) -> str:
         await self.engine()
-        return await self.page.open()
+        return await self.page.open(operator_until)
 
     # --- options --------------------------------------------------------------------------------
 
@@ -288,7 +290,7 @@ class Daemon(Host):
         return False
 
     async def _watch_groups(self) -> None:
-        """Watch every group of the user, and report the new requests to join them."""
+        """Watch every group of the user, report the new requests to join them, and start an approved tracker."""
         reported: list[PendingRequest] = []
         while True:
             await self._requests_changed.wait()
@@ -297,7 +299,10 @@ class Daemon(Host):
                 if engine := self.running_engine:
                     engine.agent.watch_groups(await list_groups(self, own=True))
                 waiting = await waiting_requests(self)
-            except TrimaranError:  # No tracker is reachable, or the user has logged out.
+                await start_approved_tracker(self)
+            except (TrimaranError, NodeError, OSError) as error:
+                # Usually no tracker is reachable, or the user has logged out.
+                log.info("checking for requests and approvals failed: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
                 self._requests_changed.set()
                 continue

@@ -26,6 +26,7 @@ from pathlib import Path
 
 import msgspec
 
+from cluster.api import certificates
 from cluster.api.device import device_name, machine_id
 from cluster.api.durable_files import write_durably
 from cluster.api.invite_links import InviteLink, hash_of
@@ -39,7 +40,7 @@ from cluster.node.init import create_cluster, join_cluster
 from cluster.node.local_cluster import RAFT_PORT_OFFSET, LocalCluster
 from peer.embedded_tracker.clones import set_aside_if_it_runs_elsewhere
 from peer.errors import not_signed_in
-from peer.home.home import user_of_home
+from peer.home.home import KEY_FILE, user_of_home
 from peer.home.saved_credentials import saved_credentials
 from peer.router.port_mapping import PortMapping
 from state_machine.commands import ClaimTracker
@@ -74,7 +75,7 @@ def create_tracker(options: HomeOptions, port: int | None) -> HomeOptions:
     create_cluster([config])
     write_durably(saved_ca_path(options.home_folder), config.folder.ca.read_bytes())
     record_data_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=_own_url(config))
+    return replace(options, trackers=own_url(config))
 
 
 async def join_as_tracker(
@@ -92,7 +93,7 @@ async def join_as_tracker(
         config, inviter=link.tracker, ca_pem=options.ca_file.read_text(), secret=link.secret, account=account
     )
     record_data_folder(options.home_folder, config.data_dir)
-    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, _own_url(config)])))
+    return replace(options, trackers=",".join(dict.fromkeys([*options.tracker_urls, own_url(config)])))
 
 
 def _node_id(suffix: str) -> str:
@@ -125,7 +126,7 @@ def _new_node(options: HomeOptions, node_id: str, hosts: list[str], port: int | 
     return parse_config(tracker_folder(options.home_folder), flags=flags)
 
 
-def _own_url(config: NodeConfig) -> str:
+def own_url(config: NodeConfig) -> str:
     """Return the loopback URL of the home's tracker, which works in any network and offline."""
     return f"https://{LOOPBACK}:{config.http_listen.port}"
 
@@ -190,7 +191,8 @@ def _write_claim(home: Path, config: NodeConfig, *, is_founder: bool) -> None:
         invite_hash = hash_of(account.password) if is_founder else None
     if user is None:
         raise not_signed_in()
-    claim = ClaimTracker(node_id=config.node_id, user=user, is_founder=is_founder, invite_hash=invite_hash)
+    peer_id = certificates.peer_id_of_key(certificates.load_or_make_key(home / KEY_FILE).public_key())
+    claim = ClaimTracker(config.node_id, user, is_founder, invite_hash, peer_id)
     write_durably(config.folder.owner, msgspec.json.encode(claim), mode=0o600)
 
 

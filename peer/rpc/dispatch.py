@@ -28,6 +28,7 @@ from peer.rpc.admin import (  # noqa: F401 - importing a module registers its ha
     invites,
     join,
     key_expiry,
+    lost_devices,
     members,
     redemption,
     replication,

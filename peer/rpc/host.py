@@ -193,8 +193,11 @@ class Host(SessionEvents, ABC):
         """Run the home's tracker, if it has one, until the daemon exits. Raises `NodeError`."""
 
     @abstractmethod
-    async def open_page(self) -> str:
-        """Start the web UI if necessary, and return its URL with a new login code."""
+    async def open_page(self, operator_until: float | None = None) -> str:
+        """Start the web UI if necessary, and return its URL with a new login code.
+
+        `operator_until` is the Unix time until which the tab may act as an operator. None selects the default.
+        """
 
 
 async def call_daemon(options: HomeOptions, call: Callable[[Client], R]) -> R:

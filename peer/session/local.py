@@ -48,7 +48,7 @@ class SessionEvents:
     def engine_started(self) -> None: ...
 
     def join_requests_changed(self) -> None:
-        """The requests to join any group of the user may have changed."""
+        """The requests to join any group of the user, or this device's request to run a tracker, may have changed."""
 
     def access_ended(self) -> None:
         """The user has logged out, or the login was replaced."""

@@ -40,7 +40,7 @@ _SECRET_FOLDERS: Final = (
         frozenset({"peer.key", "state.db"}),
         frozenset(
             {"peer.key", "session.json", "account.json", "links", "manifests", "maps"}
-            | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*"}
+            | {"state.db", "state.db-wal", "state.db-shm", "next-identity", "joining-*", "tracker-request"}
         ),
     ),
     _SecretFolder(

@@ -418,7 +418,7 @@ class GroupWatch:
                 self._credentials.renew_session_soon()
         elif event.type == "peer.unreachable":
             self._announcer.confirm()
-        elif event.type.startswith("request."):
+        elif event.type.startswith(("request.", "peer.tracker_approved")):
             self._events.join_requests_changed()
         elif path and path[0] in groups and (handler := _HANDLERS.get(event.type)) is not None:
             value = event.value if isinstance(event.value, dict) else {}

@@ -29,7 +29,7 @@ COMMANDS = """
     invite create list revoke
     key create list revoke
     link create list revoke
-    device list remove
+    device list remove lost
     tracker local init run doctor restore
     cluster status config log remove move-leader snapshot rotate-ca
     cluster/user list disable enable delete reset

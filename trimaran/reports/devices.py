@@ -45,6 +45,19 @@ class OwnDevice(Struct, frozen=True, kw_only=True):
     # The peer id of the device whose invite added this one, or added `added_through`.
     added_by: str | None = None
     added_through: str | None = None  # The name of a removed device that added this one.
+    node_id: str = ""  # The tracker that the device runs or has run, or "".
+
+
+class LostDevice(Struct, frozen=True, kw_only=True):
+    """The result of declaring a device lost."""
+
+    user: str
+    device: str
+    node_id: str  # The tracker that was removed, or "" if the device ran none.
+    is_ca_rotated: bool
+    link: str  # The device invite with which the replacement logs in as `user`.
+    expires_at: str
+    warnings: list[str]  # What is left to do or to check, in whole sentences.
 
 
 class ResidualAccess(Struct, frozen=True, kw_only=True):

@@ -8,6 +8,8 @@ Fields named `files` count shares. `accepted` means approved by an admin. Field 
 
 from __future__ import annotations
 
+from typing import Literal
+
 from msgspec import Struct
 
 from .common import Device
@@ -63,6 +65,8 @@ class Replica(Device, frozen=True, kw_only=True):
     counts: bool  # False while it awaits approval, has been offline for a day, or is locked out or banned.
     full: bool
     files: int  # The number of shares that are assigned to it.
+    # Whether the device has asked to run a tracker, may now join the cluster, or is a member of it.
+    tracker: Literal["", "requested", "approved", "member"] = ""
 
 
 class ReplicaList(Struct, frozen=True, kw_only=True):
@@ -83,6 +87,13 @@ class LastCopies(Struct, frozen=True, kw_only=True):
     removed_files: int
 
 
+class RedundancyCheck(Struct, frozen=True, kw_only=True):
+    """One item of the redundancy checklist."""
+
+    requirement: str
+    problem: str  # Why the requirement is not met. Empty if it is.
+
+
 class RedundancyStatus(Struct, frozen=True, kw_only=True):
     """Whether a group tolerates the loss of any one device, including that device's tracker and copies."""
 
@@ -91,6 +102,8 @@ class RedundancyStatus(Struct, frozen=True, kw_only=True):
     files: int
     at_risk: int
     sentence: str  # A human-readable summary, with the suggested fix.
-    waiting_replicas: list[str] = []  # The replicas that await an admin's approval, as USER/DEVICE.
-    reason: str = ""  # The part of `sentence` that says why there is no redundancy.
-    needs_replica: bool = False  # Whether the fix is to add a replica.
+    checks: list[RedundancyCheck]  # Always all of them, in the same order.
+    next_step: str  # The fix that `sentence` suggests. Empty if the group has redundancy.
+    replicas: list[Replica]
+    needs_replica: bool  # Whether the fix is to add a replica.
+    needs_tracker: bool  # Whether another member's device should ask to run a tracker.

@@ -29,5 +29,14 @@ class Devices(RpcNamespace):
         """Report the access that the last removed device may still have: peers that serve it, and a tracker."""
 
     @rpc(web_ui=True)
-    def list(self) -> list[r.OwnDevice]:
-        """List your devices. Each home in which you have logged in counts as one."""
+    def lost(self, device: str) -> r.LostDevice:
+        """Lock out a lost or stolen device, and create the invite for its replacement.
+
+        `device` is DEVICE or USER/DEVICE, where DEVICE is a name or a peer id. Its credentials and replicas are removed. If it
+        ran a tracker, that is removed too and the CA is rotated, which revokes all invites and access keys. Another user's
+        device, and any device with a tracker, needs an operator: call this on a device that runs a tracker.
+        """
+
+    @rpc(web_ui=True)
+    def list(self, user: str = "") -> list[r.OwnDevice]:
+        """List your devices or, as an operator, those of `user`. Each home that has logged in counts as one."""

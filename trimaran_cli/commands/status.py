@@ -34,6 +34,7 @@ def status(*, common: CommonOptions = DEFAULTS) -> int:
     - **Trackers**: how many tracker nodes are online. Sharing and joining need a majority of them. With three, the cluster
       keeps working when one is lost (failover). An operator is someone who runs a tracker.
     - **Redundancy**: whether a group would survive the loss of any one device. That takes two replicas and three trackers.
+      A group without files is left out.
     - **Requests**: users who ask to join a group that you administer.
     - **Sync**, **Replicas**, **Transfers**: this device's synced folders, its replicas, and downloads that need attention.
 
@@ -95,11 +96,24 @@ def _daemon(status: Status) -> str:
 
 
 def _redundancy(report: RedundancyStatus) -> list[str]:
-    lines = [report.sentence]
-    for device in report.waiting_replicas[:PROBLEMS_SHOWN_MAX]:
-        command = command_line("replica approve", report.group, device)
-        if not report.sentence.endswith(command):
-            lines.append(f"{report.group}: the replica on {device} awaits an admin's approval: {command}")
+    """Return the summary, the checklist while it is incomplete, and the devices that await approval."""
+    lines = [report.sentence] if report.files else []  # A group without files has nothing to lose.
+    if report.files and not report.tolerates_device_loss:
+        for check in report.checks:
+            lines.append(
+                f"[ ] {check.requirement}: {check.problem}" if check.problem else f"[x] {check.requirement}"
+            )
+    pending = [
+        replica for replica in report.replicas if not replica.accepted or replica.tracker == "requested"
+    ]
+    for replica in pending[:PROBLEMS_SHOWN_MAX]:
+        device = f"{replica.user}/{replica.device}"
+        # A member must not be able to put a command that hands out the CA key before an operator who needs no tracker.
+        with_tracker = replica.tracker == "requested" and report.needs_tracker
+        command = command_line("replica approve", report.group, device, tracker=with_tracker)
+        if (with_tracker or not replica.accepted) and not (lines and lines[0].endswith(command)):
+            approver = "an operator" if with_tracker else "an admin"
+            lines.append(f"{report.group}: {device} awaits the approval of {approver}: {command}")
     return lines
 
 

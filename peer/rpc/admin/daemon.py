@@ -284,10 +284,10 @@ async def trackers(host: Host) -> t.StatusResponse:
             return await client.within(TRACKER_SECONDS_MAX).status()
 
 
-@handles(Client.ui)
-async def open_page(host: Host) -> str:
+@handles(Client._ui)
+async def open_page(host: Host, operator_until: float | None) -> str:
     host.needed_until = time.monotonic() + BROWSER_SECONDS
-    return await host.open_page()
+    return await host.open_page(operator_until)
 
 
 @handles(Client._keep_serving)

@@ -12,6 +12,8 @@ import asyncio
 
 from cluster.api import types as t
 from peer.embedded_tracker.node import node_id_of
+from peer.embedded_tracker.operator import home_operator
+from peer.home.account import stored_sign_in
 from peer.rpc.admin import members
 from peer.rpc.host import Host, handles
 from state_machine.schema.names import is_peer_id
@@ -22,22 +24,28 @@ from trimaran.rpc.devices import Devices
 
 
 @handles(Devices.list)
-async def list_devices(host: Host) -> list[t.OwnPeerView]:
-    return (await host.read(t.ListPeers())).peers
+async def list_devices(host: Host, user: str) -> list[t.OwnPeerView]:
+    if user in ("", stored_sign_in(host.options).user):
+        return (await host.read(t.ListPeers())).peers
+    async with home_operator(host.options) as operator:
+        return (await operator.export_user(user)).peers
+
+
+def find_device(devices: list[t.OwnPeerView], typed: str, hint: str) -> t.OwnPeerView:
+    """Return the device with this peer id or name. Raises `NotFoundError` with `hint`."""
+    # An id is never compared with names, because a thief could name a device after the id of another.
+    for device in devices:
+        if typed == (device.peer_id if is_peer_id(typed) else device.name):
+            return device
+    raise NotFoundError(f"There is no device {typed}.", code="not-found", hint=hint)
 
 
 @handles(Devices.remove)
 async def remove(host: Host, device: str) -> t.Done:
-    peer_id = device
     if not is_peer_id(device):
-        peer_id = next((peer.peer_id for peer in await list_devices(host) if peer.name == device), "")
-    if not peer_id:
-        raise NotFoundError(
-            f"You have no device {device}.",
-            code="not-found",
-            hint=f"To list your devices: {command_line('device list')}",
-        )
-    return await host.write(t.RemovePeer(peer_id))
+        hint = f"To list your devices: {command_line('device list')}"
+        device = find_device(await list_devices(host, ""), device, hint).peer_id
+    return await host.write(t.RemovePeer(device))
 
 
 @handles(Devices.residual_access)

@@ -26,13 +26,16 @@ import msgspec
 from cluster.api import types as t
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
+from peer.embedded_tracker import request
+from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
+from peer.home.home import load_cluster
 from peer.home.records import GroupKey
 from peer.replica import export
 from peer.replica.replicas import unusable_folder
 from peer.rpc.admin import groups
 from peer.rpc.folders import require_folder
-from peer.rpc.host import Host, handles
+from peer.rpc.host import Host, call_daemon, handles
 from state_machine import commands as c
 from state_machine.schema.names import is_peer_id
 from trimaran import reports as r
@@ -58,6 +61,7 @@ WAIT_SECONDS_MAX: Final = 2.0
 GROUPS_CHECKED_MAX: Final = 50  # The most groups whose redundancy `status` checks.
 RISK_SECONDS_MAX: Final = 5.0
 NODE_SECONDS_MAX: Final = 2.0
+APPROVAL_SECONDS: Final = 86_400  # How long an approved device may take to come online and join the cluster.
 
 
 # --- the replica on this device -------------------------------------------------------------------
@@ -65,7 +69,11 @@ NODE_SECONDS_MAX: Final = 2.0
 
 @handles(Replicas.add)
 async def add_replica(
-    host: Host, group: str, folder: Path | None, quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None
+    host: Host,
+    group: str,
+    folder: Path | None,
+    quota_bytes: Annotated[int, msgspec.Meta(ge=0)] | None,
+    tracker: bool,
 ) -> r.LocalReplica:
     engine = await host.engine()
     with translated_errors():
@@ -80,18 +88,46 @@ async def add_replica(
         raise unusable_folder(folder, "is in a shared or downloaded folder")
     # Fail before the group relies on the replica.
     await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
-    await host.write(c.PutReplica(group, engine.peer_id))
+    home, tracker_request = host.options.home_folder, ""
+    if tracker and not has_tracker(home):
+        tracker_request = await asyncio.to_thread(request.request_hash, home)
+    await host.write(c.PutReplica(group, engine.peer_id, tracker_request=tracker_request))
     if quota_bytes is None:
         before = engine.replicas.by_group.get(group)
         quota_bytes = before.config.quota_bytes if before is not None else 0
-    return await engine.replicas.add(key, folder, quota_bytes)
+    report = await engine.replicas.add(key, folder, quota_bytes)
+    if tracker and not host.is_persistent:  # Only a daemon that keeps running acts on the approval.
+        await call_daemon(host.options, Client.start)
+    return report
+
+
+async def start_approved_tracker(host: Host) -> None:
+    """Join the cluster and run a tracker, if this device has asked to and an operator has approved.
+
+    Raises `TrimaranError`, `NodeError` and `OSError`, after which the call can be repeated.
+    """
+    home, engine = host.options.home_folder, host.running_engine
+    if engine is None or not request.has_request(home):
+        return
+    for group in list(engine.replicas.by_group):
+        listed = []
+        with suppress(DeniedError):  # The user has left the group.
+            listed = (await replicas(host, group)).replicas
+        is_approved = any(
+            replica.peer_id == engine.peer_id and replica.tracker == "approved" for replica in listed
+        )
+        if is_approved and not has_tracker(home):
+            async with host.account() as account:
+                await request.join_with_request(host.options, account.trackers)
+    if has_tracker(home):
+        await host.run_tracker()
+        request.withdraw_request(home)  # This comes last, so that a failed start is retried.
 
 
 @handles(Replicas.remove)
 async def remove_replica(host: Host, group: str, device: str | None) -> None:
     if device is not None:
-        peer_id = await _find_replica(host, group, device)
-        await host.write(c.RemoveReplica(group, peer_id))
+        await host.write(c.RemoveReplica(group, (await _find_replica(host, group, device)).peer_id))
         return
     engine = await host.engine()
     if group not in engine.replicas.by_group:
@@ -103,6 +139,8 @@ async def remove_replica(host: Host, group: str, device: str | None) -> None:
     with suppress(NotFoundError, DeniedError):  # The trackers have already removed the replica.
         await host.write(c.RemoveReplica(group, engine.peer_id))
     await engine.replicas.remove(group)
+    if not engine.replicas.by_group:
+        request.withdraw_request(host.options.home_folder)
 
 
 @handles(Replicas.local)
@@ -130,8 +168,8 @@ async def replicas(host: Host, group: str) -> t.ReplicasResponse:
     return await host.read(t.ListReplicas(group))
 
 
-async def _find_replica(host: Host, group: str, typed: str) -> str:
-    """Return the peer id of the replica that matches an id, an id prefix, DEVICE or USER/DEVICE.
+async def _find_replica(host: Host, group: str, typed: str) -> t.ReplicaView:
+    """Return the replica that matches an id, an id prefix, DEVICE or USER/DEVICE.
 
     Device names are unique only per user, so an ambiguous name raises `UsageError`.
     """
@@ -150,13 +188,30 @@ async def _find_replica(host: Host, group: str, typed: str) -> str:
         raise usage_error(
             f"{typed} matches several replicas of {group}. Nothing was changed.", f"Use USER/DEVICE. {see}"
         )
-    return found[0].peer_id
+    return found[0]
 
 
 @handles(Replicas.approve)
-async def approve_replica(host: Host, group: str, device: str) -> t.Done:
-    peer_id = await _find_replica(host, group, device)
-    return await host.write(c.AcceptReplica(group, peer_id))
+async def approve_replica(host: Host, group: str, device: str, tracker: bool) -> t.Done:
+    replica = await _find_replica(host, group, device)
+    accept = c.AcceptReplica(group, replica.peer_id)
+    if not tracker:
+        return await host.write(accept)
+    require_operator(host.options.home_folder)
+    if not replica.tracker:
+        raise ConflictError(
+            f"{_name(replica)} has not asked to run a tracker. Nothing was changed.",
+            code="not-requested",
+            hint=f"Run on that device: {command_line('replica add', group, tracker=True)}",
+        )
+    # The replica comes first, so that nobody gets the CA's key from a command that then fails.
+    done = t.Done() if replica.accepted else await host.write(accept)
+    if replica.tracker != "requested":
+        return done
+    async with home_operator(host.options) as operator:
+        grant = t.TrackerGrantBody(peer_id=replica.peer_id)
+        invite = await operator.create_cluster_invite(grant, replica.tracker_request, APPROVAL_SECONDS)
+    return t.Done(revision=invite.revision)
 
 
 def _name(replica: t.ReplicaView | t.HolderView) -> str:
@@ -171,7 +226,7 @@ async def last_copies(host: Host, group: str, device: str) -> r.LastCopies:
     if device == "this":
         device = (await (await host.session()).status()).peer_id
     elif device != "all" and not is_peer_id(device):
-        device = await _find_replica(host, group, device)
+        device = (await _find_replica(host, group, device)).peer_id
     last = await host.read(t.CountLastCopies(group, None if device == "all" else device))
     return r.LastCopies(
         group=group,
@@ -202,6 +257,8 @@ class _Fault(NamedTuple):
 
     reason: str
     fix: str
+    # Whether a member's device can help by asking to run a tracker. That is not offered if the trackers are servers.
+    needs_tracker: bool = False
 
 
 async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fault | None:
@@ -216,16 +273,19 @@ async def tracker_redundancy_problem(host: Host, nodes: list[t.NodeView]) -> _Fa
     has_own = await asyncio.to_thread(has_tracker, host.options.home_folder)
     where = "" if has_own else " on a device with a tracker"
     invite = command_line("invite create", tracker=True)
+    cluster = await asyncio.to_thread(load_cluster, host.options.home_folder)
+    is_on_devices = has_own or (cluster is not None and cluster.is_in_a_home)
     if offline := next((node for node in voters if not node.reachable), None):
+        reason = f"tracker {offline.id} at {_host_of(offline)} is offline"
+        if is_on_devices:
+            lost = command_line("device lost", "USER/DEVICE")
+            return _Fault(reason, f"Start it. If its device is lost, run{where}: {lost}")
         return _Fault(
-            f"tracker {offline.id} at {_host_of(offline)} is offline",
+            reason,
             f"Start it. If it is permanently lost, run `{command_line('cluster remove', offline.id)}`{where} and invite a new one: {invite}",
         )
     if len(voters) < 3:
-        return _Fault(
-            f"{len(voters)} of 3 trackers",
-            f"Add one{where}: {invite}",
-        )
+        return _Fault(f"{len(voters)} of 3 trackers", f"Add one{where}: {invite}", is_on_devices)
     spare = min(reversed(colocated), key=lambda node: node.role == "leader")  # The leader cannot be removed.
     return _Fault(
         f"trackers {format_names([node.id for node in colocated])} run on the same device",
@@ -273,7 +333,14 @@ async def redundancy_of(host: Host, names: list[str], of_trackers: _Fault | None
 
 def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) -> r.RedundancyStatus:
     """Build a group's redundancy report. Only replicas count, because a working copy can change at any time."""
-    fault = _replication_problem(group, risk) or of_trackers
+    needs_tracker = of_trackers is not None and of_trackers.needs_tracker
+    of_replicas, of_files = _replica_problem(group, risk), _file_problem(group, risk)
+    # A version that no replica can download comes first, because more replicas would not help.
+    is_unavailable = risk.weakest is not None and (risk.weakest.is_claimed or not risk.weakest.holder)
+    fault = (of_files if is_unavailable else None) or of_replicas or of_files or of_trackers
+    needs_replica = bool(fault and fault.fix == _add_replica_hint(group, risk))
+    if fault and needs_tracker and (needs_replica or fault is of_trackers):
+        fault = fault._replace(fix=_add_device_hint(group, risk))
     if fault:
         sentence = f"{group}: none ({fault.reason}). {fault.fix}"
     elif risk.lost:
@@ -287,31 +354,29 @@ def _redundancy(group: str, risk: t.RiskResponse, of_trackers: _Fault | None) ->
         files=risk.files,
         at_risk=risk.at_risk,
         sentence=sentence,
-        waiting_replicas=[_name(replica) for replica in risk.replicas if not replica.accepted],
-        reason=fault.reason if fault else "",
-        needs_replica=bool(fault and fault.fix == _add_replica_hint(group, risk)),
+        checks=[
+            _check("Two replicas on different devices", of_replicas),
+            _check("Every version on both replicas", of_files),
+            _check("Three trackers on different devices", of_trackers),
+        ],
+        next_step=fault.fix if fault else "",
+        replicas=msgspec.convert(risk.replicas, list[r.Replica], from_attributes=True),
+        needs_replica=needs_replica,
+        needs_tracker=needs_tracker,
     )
 
 
-def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
-    """Return the most serious replication problem of a group, or None if every version is on two online replicas."""
-    weak = risk.weakest
+def _check(requirement: str, fault: _Fault | None) -> r.RedundancyCheck:
+    return r.RedundancyCheck(requirement=requirement, problem=fault.reason if fault else "")
+
+
+def _replica_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
+    """Return why a group lacks two online replicas on different devices, or None if it has them."""
     counting = [replica for replica in risk.replicas if replica.counts]
-    if weak and weak.is_claimed:
-        step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
-        return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
-    if weak and not weak.holder:
-        return _Fault(
-            f"no device has the latest version of {weak.name}",
-            f"Share it again, or {_give_up_hint(group, weak)}",
-        )
     if len({replica.machine for replica in counting}) < 2:
-        if counting:
-            fault = f"1 of 2 replicas, on {_name(counting[0])}"
-        elif risk.replicas:
-            fault = "0 of 2 replicas active"
-        else:
-            fault = "0 of 2 replicas"
+        fault = f"1 of 2 replicas, on {_name(counting[0])}" if counting else "0 of 2 replicas"
+        if pending := [_name(replica) for replica in risk.replicas if not replica.accepted]:
+            fault += f"; awaiting approval: {format_names(pending)}"
         return _Fault(fault, _add_replica_hint(group, risk))
     if risk.copies < 2:
         return _Fault(
@@ -322,8 +387,22 @@ def _replication_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
     if len(running) < 2:
         off = [replica for replica in counting if replica.machine not in running]
         return _Fault(f"{len(running)} of 2 replicas online", _start_or_remove_hint(group, off))
-    if not weak or not weak.holder:
+    return None
+
+
+def _file_problem(group: str, risk: t.RiskResponse) -> _Fault | None:
+    """Return the problem of the least replicated version, or None if every version is on two online replicas."""
+    if (weak := risk.weakest) is None:
         return None
+    counting = [replica for replica in risk.replicas if replica.counts]
+    if weak.is_claimed:
+        step = "Share it again if no replica downloads it." if counting else _add_replica_hint(group, risk)
+        return _Fault(f"{weak.name} is only on devices of readers or access keys, which do not count", step)
+    if not weak.holder:
+        return _Fault(
+            f"no device has the latest version of {weak.name}",
+            f"Share it again, or {_give_up_hint(group, weak)}",
+        )
     holder = weak.holder
     what = weak.name if weak.is_current else f"version {weak.version} of {weak.name}"
     more = f" and {format_count(risk.weak - 1, 'other file')}" if risk.weak > 1 else ""
@@ -380,6 +459,17 @@ def _add_replica_hint(group: str, risk: t.RiskResponse) -> str:
     if taken:
         return f"Add one on another device: {adding}"
     return f"Add one: {adding}"
+
+
+def _add_device_hint(group: str, risk: t.RiskResponse) -> str:
+    """Return the next step towards one more device that is both a replica and a tracker."""
+    for replica in risk.replicas:
+        if replica.tracker == "requested" and not replica.offline_since:
+            approval = command_line("replica approve", group, _name(replica), tracker=True)
+            return f"An operator can approve a pending device, which gives it the CA key: {approval}"
+    if joining := [_name(replica) for replica in risk.replicas if replica.tracker == "approved"]:
+        return f"Wait for {format_names(joining)} to join. The other trackers must be able to connect to it."
+    return f"Run on each of three devices: {command_line('replica add', group, tracker=True)}"
 
 
 async def require_other_replica(host: Host, group: str) -> None:

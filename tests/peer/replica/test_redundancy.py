@@ -38,7 +38,8 @@ async def until_seeders(crew: Crew, version: int, count: int) -> None:
 async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Crew) -> None:
     await crew.share(write(crew.directory / "model", weights=b"1"), wait=False)
     await (await crew.start("eve")).get("boats/model", crew.directory / "eves")
-    await says(crew, "0 of 2 replicas", "trimaran replica add boats")
+    report = await says(crew, "0 of 2 replicas", "trimaran replica add boats")
+    assert [bool(check.problem) for check in report.checks] == [True, True, False]
     await crew.add_replica("ben")
     await crew.until_replicated("model", 1)
     await says(crew, "1 of 2 replicas, on ben/ben", "trimaran replica add boats")
@@ -50,7 +51,9 @@ async def test_status_asks_for_two_replicas_and_lists_the_pending_ones(crew: Cre
     await crew["ana"].replicas.approve("boats", "cho/cho")
     await says(crew, "trimaran group config boats replication_factor 2")
     await crew.set_replication_factor(2)
-    assert (await says(crew, YES)).waiting_replicas == ["dan/ben"]
+    report = await says(crew, YES)
+    assert [replica.user for replica in report.replicas if not replica.accepted] == ["dan"]
+    assert [check.problem for check in report.checks] == ["", "", ""]
 
 
 async def test_status_looks_at_each_version_that_a_device_has(crew: Crew) -> None:

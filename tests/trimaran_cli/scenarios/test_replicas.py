@@ -14,6 +14,8 @@ import pytest
 from testkit.cli_users import Person
 from testkit.network.ports import free_base_port, free_ports
 from testkit.processes import wait_until
+from trimaran.errors import Exit
+from trimaran.home import has_tracker
 
 
 def redundancy(person: Person) -> str:
@@ -46,11 +48,17 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
 
     link = ana.answer("invite", "create", "crew")["link"]
     assert "trimaran replica add crew" in ben.run("join", link, "--name", "ben").stderr
-    follow_hint(ben, redundancy(ana))  # keep
-    follow_hint(ana, redundancy(ana))  # accept
+    assert ana.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.NOT_FOUND
+    follow_hint(ben, redundancy(ana))  # Ben's device asks to become a replica and a tracker.
+    assert ben.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.DENIED
+    assert not has_tracker(ben.home)
+    follow_hint(ana, redundancy(ana))  # Ana approves both.
     assert "1 of 2 replicas, on ben/bens" in redundancy(ana)
-    joined = ben.run("join", ana.answer("invite", "create", "--tracker")["link"])
-    assert "logged in as ben" in joined.stdout and "replica add crew" not in joined.stderr
+    wait_until(
+        lambda: ana.answer("replica", "list", "crew")["replicas"][0]["tracker"] == "member",
+        60,
+        "Ben's tracker",
+    )
     # Cho's device is a fresh server. One invite and one confirmation are enough.
     said = cho.on_terminal("join", ana.answer("invite", "create", "--tracker")["link"], typed="y\n")
     assert "logged in as ana" in said and "crew-replica: " in said and "approval" not in said
@@ -66,10 +74,17 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
         Path(ben.answer("get", "crew/film.mkv", "-o", str(tmp_path / "got"))["path"]).read_bytes() == content
     )
 
-    # Ben's tracker came by a link, and has no operator yet. Dan's home is on Cho's device.
+    # Ben's tracker has no operator certificate yet. Dan's home is on Cho's device.
     wait_until(lambda: "tracker anas-1 at" in redundancy(ben), 60, "the lost tracker is named")
-    removal = redundancy(ben).split("`")[1]
-    assert "Removed anas-1" in ben.on_terminal(*shlex.split(removal)[1:], typed="y\n")
+    assert ben.rejection("device", "lost", "bens")[0] == Exit.CONFLICT
+    old_ca = (ben.home / "tracker/ca/ca.key").read_bytes()
+    lost = ben.answer("device", "lost", "ana/anas")
+    assert (lost["node_id"], lost["is_ca_rotated"]) == ("anas-1", True)
+    assert (
+        old_ca
+        != (ben.home / "tracker/ca/ca.key").read_bytes()
+        == (cho.home / "tracker/ca/ca.key").read_bytes()
+    )
     wait_until(lambda: "2 of 3 trackers" in redundancy(ben), 60, "two trackers")
     assert dan.answer("join", ben.answer("invite", "create", "--tracker")["link"], "--name", "dan")[
         "admitted"

@@ -15,13 +15,14 @@ from typing import Annotated
 
 from cyclopts import App, Parameter
 
-from trimaran.errors import TrimaranError
+from trimaran.errors import TrimaranError, UnfinishedError
 from trimaran.formatting import format_time
 from trimaran.hints import command_line
 from trimaran.reports import OwnDevice
 from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import Yes
 from trimaran_cli.commands.common.impact import dry_run, note_unconfirmed_peers, revoking_keys
+from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -67,7 +68,7 @@ def remove(
 
     So are your unused invites, your access keys, and homes that were copied from the device, except this one. Downloaded
     files stay on its disk. The command lists the devices that a thief may have added, and says what to do if the removed
-    device ran a tracker.
+    device ran a tracker. `device lost` does all of that in one step.
 
     For example:
 
@@ -110,6 +111,47 @@ def remove(
             out.note(f"  {name}, since {format_time(other.since)}: {command_line('device remove', name)}")
     if trackers:
         _note_trackers(out, device, trackers)
+
+
+@app.command
+def lost(
+    device: Annotated[str, Parameter(help="DEVICE, or USER/DEVICE for another user's (operators).")],
+    /,
+    *,
+    yes: Yes = False,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Lock out a lost or stolen device, and print the invite for its replacement.
+
+    The device's credentials and replicas are removed. If it ran a tracker, that is removed too and the CA is rotated, which
+    revokes all unused invites and all access keys of the cluster. For such a device, or for another user's, run this on a
+    device with a tracker. The exit code is not 0 if the rotation failed.
+
+    For example:
+
+        trimaran device lost ana/laptop
+    """
+    confirm(
+        f"Permanently remove {device}? If it ran a tracker, all invites and access keys are revoked too.",
+        yes=yes,
+    )
+    out = Output.of(common)
+    with CommandClient(common) as client:
+        report = client.devices.lost(device)
+    out.result(report, report.link)
+    out.note(f"Removed {report.user}/{report.device}.")
+    if report.is_ca_rotated:
+        out.note(f"Removed its tracker {report.node_id}, and rotated the CA.")
+    out.note(
+        f"This invite logs one device in as {report.user}, until {format_time(report.expires_at)}. "
+        f"On the replacement, run: {command_line('join')}"
+    )
+    for warning in report.warnings:
+        out.note(warning)
+    if report.node_id and not report.is_ca_rotated:
+        raise UnfinishedError(
+            "The device is removed, but the CA was not rotated.", code="rotation-unfinished"
+        )
 
 
 def _origin(device: OwnDevice, names: dict[str, str]) -> str:

@@ -44,6 +44,9 @@ def add(
     /,
     *,
     quota: Annotated[str, Parameter(metavar="SIZE", help="Use at most this much space, like 50G.")] = "",
+    tracker: Annotated[
+        bool, Parameter(help="Also run a tracker here, once an operator has approved.")
+    ] = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Store a replica of a group's files on this device.
@@ -55,15 +58,23 @@ def add(
     The replica of a member who is not an admin counts after `replica approve`. Run this command again to change the
     quota, after moving DIR, or to adopt the DIR of a lost device.
 
+    If the trackers run on members' devices, use `--tracker` on three devices. The group then tolerates the loss of any one.
+
     For example:
 
+        trimaran replica add crew --tracker
         trimaran replica add crew /mnt/backup/crew --quota 500G
     """
     quota_bytes = parse_size(quota) if quota else None
     out = Output.of(common)
     with CommandClient(common) as client:
-        report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes)
+        report = client.replicas.add(group, folder or None, quota_bytes=quota_bytes, tracker=tracker)
+        awaits_operator = tracker and not has_tracker(client.home_of(group))
     out.result(report, lambda: _print_local(out, [report]))
+    if awaits_operator:
+        out.note(
+            f"The tracker starts when an operator approves it. They see how in: {command_line('status')}"
+        )
 
 
 @app.command
@@ -122,8 +133,11 @@ def list_replicas(
         listed = client.replicas.list(group)
     out.result_table(
         listed,
-        ("REPLICA", "FILES", "STATE"),
-        [(f"{replica.user}/{replica.device}", replica.files, _state(replica)) for replica in listed.replicas],
+        ("REPLICA", "FILES", "STATE", "TRACKER"),
+        [
+            (f"{replica.user}/{replica.device}", replica.files, _state(replica), replica.tracker or "-")
+            for replica in listed.replicas
+        ],
         empty=f"{group} has no replicas. Any member but a reader can add one, on a device that is usually on: {command_line('replica add', group)}",
     )
     return 0
@@ -135,19 +149,30 @@ def approve(
     device: Annotated[str, Parameter(help=_DEVICE_HELP)],
     /,
     *,
+    tracker: Annotated[
+        bool, Parameter(help="Also approve its request to run a tracker (operators).")
+    ] = False,
+    yes: Yes = False,
     common: CommonOptions = DEFAULTS,
 ) -> None:
     """Let a member's replica count towards redundancy (admins).
 
     Approve only devices that you trust: other replicas may delete a version because this one reports to have it.
 
+    With `--tracker`, the device also gets the private key of the cluster's CA, and its user becomes an operator, who has full
+    control of all accounts and groups. Run that on a device with a tracker.
+
     For example:
 
         trimaran replica approve crew ben/nas
+        trimaran replica approve crew ben/nas --tracker
     """
+    if tracker:
+        confirm(f"Give {device} the CA key, and with it full control of all accounts and groups?", yes=yes)
     with CommandClient(common) as client:
-        done = client.replicas.approve(group, device)
-    Output.of(common).result(done, f"Approved the replica of {group} on {device}.")
+        done = client.replicas.approve(group, device, tracker=tracker)
+    also = " It now gets the CA key, and starts a tracker." if tracker else ""
+    Output.of(common).result(done, f"Approved the replica of {group} on {device}.{also}")
 
 
 @app.command
@@ -255,7 +280,8 @@ def replica_problems(report: LocalReplica) -> list[str]:
 
 def offer_replica(client: CommandClient, out: Output, report: JoinResult) -> None:
     """Suggest a replica after `join`. A device with a tracker is usually on, so its user is asked directly."""
-    if out.json or report.asked or report.role == "reader":
+    is_empty_group = report.group is not None and not report.files
+    if out.json or report.asked or report.role == "reader" or is_empty_group:
         return
     groups = [report.group] if report.group else report.groups
     excluded = set()

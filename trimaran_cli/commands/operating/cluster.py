@@ -20,9 +20,9 @@ from typing import Annotated, Literal
 import msgspec
 from cyclopts import App, Parameter
 
-from cluster.api.invite_links import pin_of
+from cluster.client import ca_rotation
 from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError, Unavailable, UnknownOutcome
+from cluster.client.errors import TrackerError, Unavailable
 from cluster.node.data_folder import DataFolder
 from cluster.node.recovery.saved_snapshots import PASSPHRASE_VARIABLE, SUFFIX, remove_older, save_snapshot
 from cluster.node.recovery.saved_state import read_snapshot, snapshot_summary
@@ -30,7 +30,7 @@ from peer.home.account import tracker_client
 from state_machine.commands.users import QuotaValue, Registration
 from state_machine.limits import Quota
 from state_machine.schema.timestamps import rfc3339
-from trimaran.errors import ConflictError, Exit, UnavailableError, UnfinishedError, usage_error
+from trimaran.errors import Exit, UnavailableError, usage_error
 from trimaran.formatting import format_parameters, format_time
 from trimaran.hints import command_line
 from trimaran_cli.commands.common.arguments import OperatorFolder, Yes
@@ -328,33 +328,8 @@ async def rotate_ca(
     confirm("Replace the cluster's CA, and revoke all unused invites and all access keys?", yes=yes)
     out = Output.of(common)
     async with operator_client(common, operator) as client:
-        nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
-        try:
-            versions = {node.id: (await client.status(at=node.address)).version for node in nodes}
-            if len(set(versions.values())) > 1:
-                raise ConflictError(
-                    f"The nodes run different versions: {format_parameters(versions)}. Nothing was done.",
-                    code="conflict",
-                    hint="Finish the upgrade first.",
-                )
-            # One node generates the new CA. Each attempt gets a fresh key, so a repeated command starts over.
-            key_pem = (await client.next_ca(nodes[0].address)).key_pem
-            # First every node reissues its certificates from the new CA. Only then do the nodes publish it,
-            # which makes clients trust only the new CA, and revokes all invites and access keys.
-            for node in nodes:
-                await client.use_ca(node.address, key_pem, publish=False)
-                out.note(f"{node.id} has certificates from the new CA.")
-            for node in nodes:
-                await client.use_ca(node.address, key_pem, publish=True)
-        except (Unavailable, UnknownOutcome) as error:
-            raise UnfinishedError(
-                f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
-                code="rotation-unfinished",
-                hint="Start that node. If it is lost or missed an earlier rotation, remove it with "
-                f"`{command_line('cluster remove', 'NODE')}`. Then run this command again.",
-            ) from error
-        await client.status()  # This updates the operator's copy of the CA certificate.
+        pin, node_ids = await ca_rotation.rotate_ca(client, out.note)
     out.result(
-        {"pin": pin_of(key_pem), "nodes": [node.id for node in nodes]},
+        {"pin": pin, "nodes": node_ids},
         f"The cluster has a new CA. Older snapshots have the old one, so save a new one: {command_line('cluster snapshot', 'FILE')}",
     )

@@ -16,6 +16,7 @@ from cyclopts import App, Parameter
 
 from cluster.api.types import OperatorView
 from peer.embedded_tracker.node import record_data_folder
+from peer.embedded_tracker.operator import issue_operator_certificate
 from state_machine.schema.timestamps import rfc3339
 from trimaran.errors import usage_error
 from trimaran.formatting import format_time
@@ -26,8 +27,8 @@ from trimaran_cli.common_options import DEFAULTS, CommonOptions, login_name
 from trimaran_cli.operator_access import (
     WARNING,
     given_or_own_node_folder,
-    issue_operator_certificate,
     operator_client,
+    with_cluster_of,
 )
 from trimaran_cli.output import Output
 
@@ -59,7 +60,9 @@ async def add(
     name = name or login_name()
     node_folder = given_or_own_node_folder(common, data_dir)
     output_folder = Path(output).expanduser().absolute() if output else None
-    issued = await issue_operator_certificate(common, node_folder, name, output_folder)
+    issued = await issue_operator_certificate(
+        with_cluster_of(common, node_folder), node_folder, name, output_folder
+    )
     if output_folder is None:
         # Later operator commands then find the certificate without `--operator`.
         record_data_folder(common.home_folder, node_folder)

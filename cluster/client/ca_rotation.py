@@ -1,0 +1,51 @@
+"""The operator's side of a rotation of the cluster's certificate authority (CA).
+
+Every tracker node has the CA's private key, so the CA must be replaced after a node's disk was lost or stolen. The
+new key passes through the operator's client, and never through the Raft log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from cluster.api.invite_links import pin_of
+from cluster.client.client import TrackerClient
+from cluster.client.errors import Unavailable, UnknownOutcome
+from trimaran.errors import ConflictError, UnfinishedError
+from trimaran.formatting import format_parameters
+from trimaran.hints import command_line
+
+
+async def rotate_ca(client: TrackerClient, on_note: Callable[[str], None]) -> tuple[str, list[str]]:
+    """Replace the CA on every node, and return the new CA's pin and the ids of the nodes.
+
+    `client` must have an operator's certificate. Every member node receives the new key, so remove an untrusted
+    node first. Raises `TrackerError` and `TrimaranError`, after which the call can be repeated.
+    """
+    nodes = sorted((await client.list_nodes()).nodes, key=lambda node: node.id)
+    try:
+        versions = {node.id: (await client.status(at=node.address)).version for node in nodes}
+        if len(set(versions.values())) > 1:
+            raise ConflictError(
+                f"The nodes run different versions: {format_parameters(versions)}. Nothing was done.",
+                code="conflict",
+                hint="Finish the upgrade first.",
+            )
+        # One node generates the new CA. Each attempt gets a fresh key, so a repeated command starts over.
+        key_pem = (await client.next_ca(nodes[0].address)).key_pem
+        # First every node reissues its certificates from the new CA. Only then do the nodes publish it,
+        # which makes clients trust only the new CA, and revokes all invites and access keys.
+        for node in nodes:
+            await client.use_ca(node.address, key_pem, publish=False)
+            on_note(f"{node.id} has certificates from the new CA.")
+        for node in nodes:
+            await client.use_ca(node.address, key_pem, publish=True)
+    except (Unavailable, UnknownOutcome) as error:
+        raise UnfinishedError(
+            f"The rotation is incomplete, and the cluster serves as before: {error.message.rstrip('.')}.",
+            code="rotation-unfinished",
+            hint="Start that node. If it is lost or missed an earlier rotation, remove it with "
+            f"`{command_line('cluster remove', 'NODE')}`. Then run: {command_line('cluster rotate-ca')}",
+        ) from error
+    await client.status()  # This updates the operator's copy of the CA certificate.
+    return pin_of(key_pem), [node.id for node in nodes]

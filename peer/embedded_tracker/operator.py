@@ -1,0 +1,86 @@
+"""Operator certificates that a tracker node authorizes, and the operator client of a home with a tracker.
+
+An *operator* administers the cluster with a client certificate. Any member node can have one issued, so the user of
+a device that runs a tracker is an operator. The *home* is the directory with the device's keys and settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from cluster.api import certificates
+from cluster.api.durable_files import write_durably
+from cluster.api.types import CreateOperator, OperatorResponse
+from cluster.client.client import TrackerClient
+from cluster.node.config import load_config
+from peer.embedded_tracker.node import own_url
+from peer.errors import translated_errors
+from peer.home.account import stored_sign_in, tracker_client
+from trimaran.errors import DeniedError, usage_error
+from trimaran.home import has_tracker, tracker_folder
+from trimaran.settings import HomeOptions
+
+
+def require_operator(home: Path) -> None:
+    """Raise `DeniedError` unless the home has a tracker."""
+    if not has_tracker(home):
+        raise DeniedError(
+            "Only an operator can do this, and this device runs no tracker. Nothing was changed.",
+            code="operators-only",
+            hint="Do it on a device that runs a tracker.",
+        )
+
+
+@asynccontextmanager
+async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
+    """Yield a client with the operator certificate of the home's tracker, which is issued on first use.
+
+    The client starts with the home's own node, because another one may be on the stolen device that is about to be
+    removed. Tracker errors in the block become `TrimaranError`.
+    """
+    require_operator(options.home_folder)
+    config = load_config(tracker_folder(options.home_folder), environment={})
+    node, options = config.folder, replace(options, trackers=own_url(config))
+    with translated_errors():
+        if not node.operator.exists():
+            await issue_operator_certificate(options, node.path, stored_sign_in(options).user, None)
+        async with tracker_client(options, certificate=(node.operator, node.operator_key)) as client:
+            yield client
+
+
+async def issue_operator_certificate(
+    options: HomeOptions, node_folder: Path, name: str, output: Path | None
+) -> OperatorResponse:
+    """Issue an operator certificate, authorized by the member node in `node_folder`.
+
+    The certificate and a new key are written to `output`, or else to the node's directory.
+    """
+    config = load_config(node_folder, environment={})
+    if config.insecure:
+        raise usage_error(
+            "This cluster has no certificates: every program on a node's machine is an operator."
+        )
+    node = config.folder
+    folder = output or node.operator.parent
+    if output is not None and (output / node.operator.name).exists():
+        raise usage_error(
+            f"{output} already has an operator's certificate.", "Name a new folder with --output."
+        )
+    key = certificates.new_key()
+    # `node_id` names the node that stores the key, so that removing the node revokes the operator.
+    operation = CreateOperator(
+        name=name, csr_pem=certificates.make_request(key, name), node_id="" if output else config.node_id
+    )
+    async with tracker_client(options, certificate=(node.certificate, node.key)) as client:
+        response = await client.send(operation)
+        trackers = client.trackers
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_durably(folder / node.operator_key.name, certificates.key_pem(key), mode=0o600)
+    write_durably(folder / node.operator.name, response.certificate_pem.encode())
+    if output is not None:
+        write_durably(output / node.ca.name, node.ca.read_bytes())
+        write_durably(output / node.trackers.name, "\n".join(trackers).encode())
+    return response

@@ -1,0 +1,50 @@
+"""A device's request to run a tracker, and its join after an operator has approved the request.
+
+The device generates the secret of a tracker invite itself, saves it in its home, and publishes only the hash with
+its replica. An operator approves by creating the invite with that hash. The secret therefore never travels between
+people, and only the device that asked can redeem the invite and receive the CA's private key.
+
+A home without the saved secret never joins, so an operator cannot make a device run a tracker against its user's will.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from cluster.api.durable_files import write_durably
+from cluster.api.invite_links import hash_of, new_secret
+from cluster.client.client import TrackerClient
+from cluster.client.link_addresses import new_link
+from peer.embedded_tracker.node import join_as_tracker
+from peer.home.settings_file import replace_trackers
+from trimaran.settings import HomeOptions
+
+
+def _secret_file(home: Path) -> Path:
+    # The scanner knows this name and never shares the file. A web UI token could otherwise obtain the secret.
+    return home / "tracker-request"
+
+
+def has_request(home: Path) -> bool:
+    return _secret_file(home).exists()
+
+
+def request_hash(home: Path) -> str:
+    """Return the hash of the home's request, and create the request if there is none. Blocks. Raises `OSError`."""
+    if not has_request(home):
+        write_durably(_secret_file(home), new_secret().encode(), mode=0o600)
+    return hash_of(_secret_file(home).read_text())
+
+
+def withdraw_request(home: Path) -> None:
+    _secret_file(home).unlink(missing_ok=True)
+
+
+async def join_with_request(options: HomeOptions, trackers: TrackerClient) -> None:
+    """Redeem the approved request, and create the home's tracker. The caller starts it, and withdraws the request.
+
+    Raises `TrackerError`, `NodeError`, `TrimaranError` and `OSError`, after which the call can be repeated.
+    """
+    home = options.home_folder
+    link = (await new_link(trackers, "tracker"))._replace(secret=_secret_file(home).read_text())
+    replace_trackers(await join_as_tracker(options, link, account=None, port=None))
