@@ -6,6 +6,9 @@ keeps the token in the tab's session storage. Cookies are not used, because a br
 
 Codes and tokens exist only in memory. After the server stops, any local user can bind its port and collect
 the tokens of open tabs, so a token must not outlive the server.
+
+A token may act as an operator of the cluster only in the first `OPERATOR_SECONDS` after its code was created, as with
+sudo. Only a program of the OS user can create a code, so a token that is stolen later cannot hand out the CA's key.
 """
 
 from __future__ import annotations
@@ -19,30 +22,43 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 CODE_SECONDS: Final = 600.0
 TOKEN_SECONDS: Final = 30 * 86_400.0
+OPERATOR_SECONDS: Final = 900.0
 TOKENS_MAX: Final = 32
 # Linux's socket tables, each with the prefix that it puts before an IPv4 address (RFC 4291, 2.5.5.2).
 _SOCKET_TABLES: Final = (("/proc/net/tcp", b""), ("/proc/net/tcp6", bytes(10) + b"\xff\xff"))
 _TABLE_READS_MAX: Final = 3  # A read can miss a socket while other sockets are being closed.
 
 
+class _Validity(NamedTuple):
+    """The Unix times at which a code or token expires, and at which it stops acting as an operator."""
+
+    expiry: float = 0.0
+    operator_until: float = 0.0
+
+
 class WebUiAuth:
     """Issues and validates login codes and tokens. Use it only on the event loop."""
 
     def __init__(self) -> None:
-        # Both map the SHA-256 of a secret to its expiry (Unix time), oldest first.
-        self._codes: dict[str, float] = {}
-        self._tokens: dict[str, float] = {}
+        # Both map the SHA-256 of a secret to its validity, oldest first.
+        self._codes: dict[str, _Validity] = {}
+        self._tokens: dict[str, _Validity] = {}
 
-    def new_code(self) -> str:
-        """Return a login code that can be used once within `CODE_SECONDS`."""
+    def new_code(self, operator_until: float | None) -> str:
+        """Return a login code that can be used once within `CODE_SECONDS`.
+
+        A code that a tab asks for must get that tab's `operator_until`, or the tab could extend its own rights.
+        """
         now = time.time()
-        self._codes = {digest: expiry for digest, expiry in self._codes.items() if expiry > now}
+        self._codes = {digest: valid for digest, valid in self._codes.items() if valid.expiry > now}
         code = secrets.token_urlsafe(16)
-        self._codes[_hash(code)] = now + CODE_SECONDS
+        if operator_until is None:
+            operator_until = now + OPERATOR_SECONDS
+        self._codes[_hash(code)] = _Validity(now + CODE_SECONDS, operator_until)
         return code
 
     def enter(self, code: str) -> str | None:
@@ -51,16 +67,21 @@ class WebUiAuth:
         When there are more than `TOKENS_MAX` tokens, the oldest is revoked.
         """
         now = time.time()
-        if self._codes.pop(_hash(code), 0.0) < now:
+        validity = self._codes.pop(_hash(code), _Validity())
+        if validity.expiry < now:
             return None
         token = secrets.token_urlsafe(32)
-        self._tokens[_hash(token)] = now + TOKEN_SECONDS
+        self._tokens[_hash(token)] = validity._replace(expiry=now + TOKEN_SECONDS)
         if len(self._tokens) > TOKENS_MAX:
             del self._tokens[next(iter(self._tokens))]
         return token
 
     def is_valid(self, token: str) -> bool:
-        return time.time() < self._tokens.get(_hash(token), 0.0)
+        return time.time() < self._tokens.get(_hash(token), _Validity()).expiry
+
+    def operator_until(self, token: str) -> float:
+        """Return the Unix time until which a token may act as an operator."""
+        return self._tokens.get(_hash(token), _Validity()).operator_until
 
     def revoke_credentials(self) -> None:
         """Revoke all codes and tokens."""

@@ -2,8 +2,8 @@
 
 `WebUiServer` passes the name and JSON arguments of each request to `Actions`. An action is either an RPC
 method that is marked for the web UI, or a handler that only the web UI has. This layer also enforces the
-limits of a web UI token: it cannot configure shell commands or mirrors, add a tracker, or write to an
-unsafe location.
+limits of a web UI token: it cannot configure shell commands or mirrors, redeem a tracker invite, or write
+to an unsafe location. It can act as an operator only shortly after the user has opened the tab.
 
 The web UI *token* is the browser tab's bearer token. It is easier to steal than access to the control socket,
 and `dispatch` itself restricts nothing, so every limit must be checked here first. Actions named `page.*`
@@ -14,6 +14,7 @@ in which local changes go to the trash, and a tracker invite would make this dev
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
@@ -28,14 +29,17 @@ from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, sync, working_copies
 from peer.rpc.shares.spooling import DOWNLOADS_FOLDER
 from peer.web import browsing
+from peer.web.access import WebUiAuth
 from peer.web.clusters import ClusterDocuments
 from peer.web.documents import DocumentStore
 from peer.web.downloads import Agree, Downloads, Get
 from peer.web.local_files import LocalFiles
 from peer.web.previews import Previews
 from peer.web.write_locations import check_directory, check_share_path
-from trimaran.errors import TrimaranError, usage_error
+from trimaran.daemon import autostart
+from trimaran.errors import DeniedError, TrimaranError, usage_error
 from trimaran.hints import command_line
+from trimaran.home import has_tracker, other_homes, primary_home
 from trimaran.rpc.method import RPC_METHODS
 from trimaran.values import parse_shared_name, split_version
 
@@ -73,12 +77,22 @@ class ClusterArguments(Struct, frozen=True, forbid_unknown_fields=True):
     home: str
 
 
+class AutostartArguments(Struct, frozen=True, forbid_unknown_fields=True):
+    enabled: bool
+
+
 class Actions:
     """Validates and executes the actions of all browser tabs. Use it only on the event loop."""
 
     def __init__(
-        self, store: DocumentStore, host: Host, other_clusters: ClusterDocuments, previews: Previews
+        self,
+        store: DocumentStore,
+        host: Host,
+        other_clusters: ClusterDocuments,
+        previews: Previews,
+        access: WebUiAuth,
     ) -> None:
+        self._access = access
         self._host = host
         self._other_clusters = other_clusters
         self._previews = previews
@@ -102,7 +116,23 @@ class Actions:
                 return await handler(_parse(arguments, argument_type))
             except OSError as error:
                 raise user_error(error, self._host.home.folder) from None
+        operator_until = self._access.operator_until(token)
+        if _may_act_as_operator(action, arguments) and time.time() >= operator_until:
+            raise DeniedError(
+                "This needs a tab that was opened in the last 15 minutes. Nothing was changed.",
+                code="reopen-needed",
+                hint=f"Open Trimaran from your applications menu, and try again there. Or run: {command_line('ui')}",
+            )
         match action:
+            case "ui.device":
+                home = self._host.options.home_folder
+                return {
+                    "peer_id": (await self._host.engine()).peer_id,
+                    "is_operator": has_tracker(home),
+                    "starts_at_login": autostart.has_autostart(home),
+                }
+            case "ui.autostart":
+                return await self._set_autostart(_parse(arguments, AutostartArguments).enabled)
             case "ui.get":
                 return await self._downloads.start(_parse(arguments, Get))
             case "ui.agree":
@@ -129,7 +159,9 @@ class Actions:
             case "ui.dismiss":
                 return self._downloads.dismiss(_parse(arguments, FileArguments).shared)
             case "ui.open_cluster":
-                return await self._other_clusters.open_page(_parse(arguments, ClusterArguments).home)
+                return await self._other_clusters.open_page(
+                    _parse(arguments, ClusterArguments).home, operator_until
+                )
             case "ui.preview":
                 return await self._previews.grant(_parse(arguments, FileArguments).shared, token)
             case "ui.preview_problem":
@@ -209,6 +241,18 @@ class Actions:
                 "Use the command line.",
             )
 
+    async def _set_autostart(self, is_enabled: bool) -> None:
+        """Install or remove the login services of all clusters. A token controls nothing of their content."""
+        primary = primary_home(self._host.options.home_folder)
+        change = autostart.enable_autostart if is_enabled else autostart.disable_autostart
+        try:
+            for home in (primary, *other_homes(primary)):
+                await asyncio.to_thread(change, home)
+            if is_enabled:
+                await asyncio.to_thread(autostart.install_launcher, primary)
+        except OSError as error:
+            raise user_error(error, primary) from None
+
     async def _share_spooled(self, upload: CopyArguments) -> None:
         """Share an uploaded file.
 
@@ -226,12 +270,21 @@ class Actions:
             raise
 
 
+def _may_act_as_operator(action: str, arguments: dict[str, Any]) -> bool:
+    """Return whether an action may use the operator certificate of this device's tracker."""
+    return (
+        action == "devices.lost"
+        or (action == "devices.list" and bool(arguments.get("user")))
+        or (action == "replicas.approve" and bool(arguments.get("tracker")))
+    )
+
+
 def _reject_tracker_invite(link: str) -> None:
     with suppress(LinkError):  # `join` reports a malformed invite.
         if parse_link(link).type == "tracker":
             raise usage_error(
                 "This link adds a tracker, which the web UI cannot do.",
-                f"Run in a terminal: {command_line('join')}",
+                f"Open a group's redundancy checklist and choose this device there. Or run: {command_line('join')}",
             )
 
 

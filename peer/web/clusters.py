@@ -19,7 +19,6 @@ from typing import Final
 
 from peer.rpc.host import Host, call_daemon
 from peer.web.documents import DocumentStore
-from trimaran.client import Client
 from trimaran.daemon.connection import has_daemon
 from trimaran.errors import TrimaranError, usage_error
 from trimaran.home import groups_of, other_homes, primary_home
@@ -59,8 +58,8 @@ class ClusterDocuments:
             groups = await call_daemon(options_of_home(home), lambda peer: peer.groups.list(own=True))
             self._store.put(key, [group.name for group in groups])
 
-    async def open_page(self, home: str) -> str:
+    async def open_page(self, home: str, operator_until: float) -> str:
         """Return the URL of another cluster's web UI, with a login code. Raises TrimaranError."""
         if Path(home) not in self._other_homes():
             raise usage_error("This home has no such cluster.", "Reload the page.")
-        return await call_daemon(options_of_home(Path(home)), Client.ui)
+        return await call_daemon(options_of_home(Path(home)), lambda client: client._ui(operator_until))

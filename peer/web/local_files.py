@@ -50,7 +50,7 @@ class PathArguments(Struct, frozen=True, forbid_unknown_fields=True):
 class ResolveArguments(Struct, frozen=True, forbid_unknown_fields=True):
     group: str
     name: str
-    path: str  # Relative to the synced folder, as in the `synced/GROUP` document.
+    path: str  # As in the `unsynced/GROUP` document.
     keep: Literal["copy", "original"]
 
 
@@ -71,11 +71,9 @@ class LocalFiles:
         }
 
     async def _resolve_conflict(self, arguments: ResolveArguments) -> None:
-        if (synced := await conflicts.group_folder(self._host, arguments.group)) is not None:
-            await check_share_path(Path(synced.folder, arguments.path.partition("/")[0]))
-        await conflicts.resolve_conflict(
-            self._host, arguments.group, arguments.name, arguments.path, arguments.keep
-        )
+        live = await conflicts.find_conflict(self._host, arguments.group, arguments.name, arguments.path)
+        await check_share_path(Path(live.copy.path))
+        await conflicts.resolve_conflict(self._host, live, arguments.path, arguments.keep)
 
     async def folder_to_replace_in(self, shared: str) -> Path:
         """Return the synced folder in which the share `GROUP/NAME` is blocked until the user confirms it.
@@ -84,7 +82,7 @@ class LocalFiles:
         """
         group, name = parse_shared_name(shared)
         if (report := await conflicts.group_folder(self._host, group)) is not None:
-            found = await conflicts.list_issues(self._host, report)
+            found = conflicts.list_issues(report)
             if any(issue.name == name and issue.remedy == "replace" for issue in found):
                 return Path(report.folder)
         raise NotFoundError(f"{name} has no conflict. Nothing was changed.", code="no-conflict")

@@ -4,7 +4,8 @@
     POST /api/enter              Exchanges {"code"} for {"token"}.
     GET  /api/events             Server-sent events: all documents, and then their changes.
     POST /api/do/ACTION          Executes an action with JSON arguments, and returns {"result"}.
-    PUT  /api/files/GROUP/NAME   Saves an upload, and returns {"result": {"path"}}.
+    PUT  /api/files/GROUP/NAME   Saves an upload, and returns {"result": {"path"}}. With ?folder=SHARE/PATH,
+                                 it goes into that share's synced folder.
     GET  /preview/SECRET         A shared file's content. The action `ui.preview` returns this URL.
 
 An error response is {"error": ErrorDocument}, as the command line prints it with `--json`.
@@ -22,14 +23,16 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import msgspec
 import orjson
 from aiohttp import web
 
+from peer.rpc.errors import user_error
 from peer.rpc.host import Host
-from peer.rpc.shares.spooling import group_folder, save_copy
+from peer.rpc.shares.spooling import group_folder, publishing_copy, save_copy, save_into
 from peer.web.access import WebUiAuth
 from peer.web.actions import Actions
 from peer.web.clusters import ClusterDocuments
@@ -64,6 +67,7 @@ class WebUiServer:
     """Owns the listener, the document store and the tasks that update it. Use it only on the event loop."""
 
     def __init__(self, host: Host) -> None:
+        self._host = host
         self._access = WebUiAuth()
         self._streams: set[web.RequestHandler] = set()  # The connections of the event streams.
         self._port = 0
@@ -71,7 +75,7 @@ class WebUiServer:
         self._store = DocumentStore()
         other_clusters = ClusterDocuments(self._store, host)
         self._previews = Previews(host, self._access.is_valid)
-        self._actions = Actions(self._store, host, other_clusters, self._previews)
+        self._actions = Actions(self._store, host, other_clusters, self._previews, self._access)
         self._readers: tuple[Reader, ...] = (
             partial(poll_transfers, self._store, host),
             GroupDocuments(self._store, host).keep_updated,
@@ -88,12 +92,12 @@ class WebUiServer:
 
     # --- start and stop -------------------------------------------------------------------------
 
-    async def open(self) -> str:
+    async def open(self, operator_until: float | None) -> str:
         """Start the server if necessary, and return its URL with a new login code. Raises TrimaranError."""
         async with self._start_lock:
             if self._runner is None:
                 await self._start()
-        return f"http://127.0.0.1:{self._port}/#{self._access.new_code()}"
+        return f"http://127.0.0.1:{self._port}/#{self._access.new_code(operator_until)}"
 
     async def _start(self) -> None:
         app = create_app("index.html", self._access.is_valid)
@@ -148,9 +152,19 @@ class WebUiServer:
 
     async def _save_upload(self, request: web.Request) -> web.Response:
         group, name = request.match_info["group"], request.match_info["name"]
-        await check_directory(await asyncio.to_thread(group_folder, group))
-        path = await save_copy(group, name, request.content_length, request.content.iter_chunked(1 << 20))
-        self._actions.copies.add(str(path))
+        size_bytes, content = request.content_length, request.content.iter_chunked(1 << 20)
+        if folder := request.query.get("folder"):
+            share, _, inner_path = f"{folder}/{name}".partition("/")
+            live = await publishing_copy(self._host, group, share)
+            await check_directory(Path(live.copy.path, inner_path).parent)
+            try:
+                path = await save_into(self._host, live, inner_path, size_bytes, content)
+            except OSError as error:
+                raise user_error(error, self._host.home.folder) from None
+        else:
+            await check_directory(await asyncio.to_thread(group_folder, group))
+            path = await save_copy(group, name, size_bytes, content)
+            self._actions.copies.add(str(path))
         return json_response({"result": {"path": str(path)}})
 
     async def _send_events(self, request: web.Request) -> web.StreamResponse:

@@ -126,7 +126,10 @@ async def _check_request(request: web.Request, is_valid: Callable[[str], bool]) 
     needs_token = request.path != "/api/enter" and not request.path.startswith(PREVIEWS)
     if needs_token and not is_valid(bearer_token(request)):
         return reject(
-            401, "not-entered", "This browser is not logged in.", f"Run in a terminal: {command_line('ui')}"
+            401,
+            "not-entered",
+            "This browser is not logged in.",
+            f"Open Trimaran from your applications menu, or run: {command_line('ui')}",
         )
     return None
 

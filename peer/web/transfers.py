@@ -4,8 +4,9 @@
     copy/GROUP/NAME                   `is_part` if only some files of a shared folder are present.
     speed                             The total `down` and `up` rates, in bytes per second.
     limits                            The bandwidth limits.
-    synced/GROUP                      A synced folder's status, with its first `issues` (conflicts and
-                                      blocked files) and their total `issue_count`.
+    synced/GROUP                      The status of the folder that syncs the whole group.
+    unsynced/GROUP                    For all synced folders of the group: the first `issues` (conflicts and
+                                      blocked files), their total `issue_count`, and the `unpublished` edits.
 
 `WebUiServer` runs both polling loops while a tab is open.
 
@@ -20,12 +21,11 @@ import time
 from collections.abc import AsyncIterator
 from typing import Final
 
-import msgspec
-
 from peer.rpc.host import Host
 from peer.rpc.shares import conflicts, files, working_copies
 from peer.rpc.shares.range_reads import read_bytes_per_second
 from peer.web.documents import DocumentStore
+from trimaran.reports import SyncFolder
 
 TRANSFERS_SECONDS: Final = 1.0
 SYNCED_SECONDS: Final = 2.0
@@ -59,14 +59,27 @@ async def poll_transfers(store: DocumentStore, host: Host) -> None:
 async def poll_synced_folders(store: DocumentStore, host: Host) -> None:
     """Update the documents of synced folders until cancelled. Issues with a remedy come first."""
     async for _ in _ticks(SYNCED_SECONDS):
-        documents = {}
-        for report in await (await host.session()).synced_folders():
-            if report.name:  # A folder with a single share shows up in that share's transfer row.
-                continue
-            found = sorted(await conflicts.list_issues(host, report), key=lambda issue: not issue.remedy)
-            extra = {"issues": found[:ISSUES_MAX], "issue_count": len(found)}
-            documents[f"synced/{report.group}"] = msgspec.to_builtins(report) | extra
-        store.replace_all("synced/", documents)
+        reports = await (await host.session()).synced_folders()
+        # A folder with a single share shows up in that share's transfer row.
+        store.replace_all(
+            "synced/", {f"synced/{report.group}": report for report in reports if not report.name}
+        )
+        groups = {report.group for report in reports}
+        store.replace_all("unsynced/", {f"unsynced/{group}": _unsynced(group, reports) for group in groups})
+
+
+def _unsynced(group: str, reports: list[SyncFolder]) -> dict[str, object]:
+    issues, unpublished = [], []
+    for report in reports:
+        if report.group == group:
+            issues += conflicts.list_issues(report)
+            unpublished += [conflicts.locate(report, path) for path in report.unpublished]
+    issues.sort(key=lambda issue: not issue.remedy)
+    return {
+        "issues": issues[:ISSUES_MAX],
+        "issue_count": len(issues),
+        "unpublished": [{"name": name, "path": path} for name, path in unpublished],
+    }
 
 
 async def _ticks(seconds_min: float) -> AsyncIterator[None]:

@@ -18,11 +18,13 @@ from aiohttp import web
 from peer.web.site import create_app, create_runner, json_body, json_response
 
 
-async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str], Awaitable[str]]) -> None:
+async def welcome(
+    on_address: Callable[[str], None], begin: Callable[[str, str, bool], Awaitable[str]]
+) -> None:
     """Serve the welcome page until `begin` has succeeded once.
 
-    `on_address` receives the page's URL, which contains its secret. `begin(name, link)` creates the
-    account and returns the web UI's URL; `link` is an invite or an empty string. If `begin` raises
+    `on_address` receives the page's URL, which contains its secret. `begin(name, link, at_login)` creates the
+    account and returns the web UI's URL; `link` is an invite or an empty string, and a device invite needs no name. If `begin` raises
     TrimaranError, the page displays the error and the user can try again.
     """
     code = secrets.token_urlsafe(16)
@@ -31,12 +33,12 @@ async def welcome(on_address: Callable[[str], None], begin: Callable[[str, str],
     async def handle_begin(request: web.Request) -> web.Response:
         body = await json_body(request)
         name, link = body.get("name"), body.get("link")
-        if not (isinstance(name, str) and name and isinstance(link, str)):
+        if not (isinstance(name, str) and isinstance(link, str) and (name or link)):
             raise web.HTTPBadRequest(reason="A name is required.")
         async with lock:
             if is_done.is_set():
                 raise web.HTTPForbidden(reason="This login link was already used.")
-            address = await begin(name, link)
+            address = await begin(name, link, body.get("at_login") is True)
             is_done.set()
         return json_response({"address": address})
 

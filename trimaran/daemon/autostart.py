@@ -1,4 +1,5 @@
-"""Autostart of the daemon at login, with a systemd user unit or, on macOS, a launchd agent.
+"""Autostart of the daemon at login, with a systemd user unit or, on macOS, a launchd agent; and the
+desktop launcher that opens the web UI.
 
 `trimaran start --at-login` writes the service file, and `trimaran stop` removes it. Both service managers discover
 the file at the next login, so this module never runs `systemctl` or `launchctl`.
@@ -12,12 +13,15 @@ from __future__ import annotations
 import hashlib
 import os
 import plistlib
+import re
+import shlex
 import sys
 from pathlib import Path
 
 # A service starts in the user's home directory, which may contain downloads. With -E and -P, Python imports only
 # installed modules.
-_ARGUMENTS = ("-E", "-P", "-m", "trimaran", "start", "--foreground")
+_PROGRAM = ("-E", "-P", "-m", "trimaran")
+_ARGUMENTS = (*_PROGRAM, "start", "--foreground")
 _UNIT = """\
 [Unit]
 Description=Trimaran daemon of {home}
@@ -32,6 +36,15 @@ RestartPreventExitStatus=5
 
 [Install]
 WantedBy=default.target
+"""
+_DESKTOP_ENTRY = """\
+[Desktop Entry]
+Type=Application
+Name=Trimaran
+Comment=Share and sync files with your groups
+Exec={command}
+Icon=folder-remote
+Categories=Network;FileTransfer;
 """
 
 
@@ -64,6 +77,36 @@ def disable_autostart(home: Path) -> None:
     file = _service_file(home)
     _enable_link(file).unlink(missing_ok=True)
     file.unlink(missing_ok=True)
+
+
+def has_autostart(home: Path) -> bool:
+    return _service_file(home).exists()
+
+
+def install_launcher(home: Path) -> Path:
+    """Add an entry to the applications menu that runs `trimaran ui` for this home, and return its path.
+
+    It is a desktop entry (freedesktop.org) or, on macOS, an application bundle with a shell script.
+    """
+    command = [sys.executable, *_PROGRAM, "ui", "--home", str(home)]
+    if sys.platform == "darwin":
+        # macOS runs a bundle without an Info.plist if the executable has the bundle's name.
+        file = Path.home() / "Applications/Trimaran.app/Contents/MacOS/Trimaran"
+        text = f"#!/bin/sh\nexec {shlex.join(command)}\n"
+    else:
+        data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
+        file = data / "applications" / f"{_service_file(home).stem}.desktop"
+        text = _DESKTOP_ENTRY.format(command=" ".join(map(_desktop_argument, command)))
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text, encoding="utf-8")
+    file.chmod(0o755)
+    return file
+
+
+def _desktop_argument(text: str) -> str:
+    """Quote an argument of the Exec key, and then escape it as a string value (Desktop Entry Specification, 7)."""
+    quoted = '"' + re.sub(r'(["`$\\])', r"\\\1", text) + '"'
+    return quoted.replace("\\", "\\\\").replace("\n", "\\n").replace("%", "%%")
 
 
 def _service_file(home: Path) -> Path:

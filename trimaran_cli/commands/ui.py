@@ -17,6 +17,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
+from trimaran.daemon.autostart import enable_autostart, install_launcher
 from trimaran.settings import options_of_home
 from trimaran_cli.client import CommandClient
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
@@ -31,7 +32,7 @@ def ui(
     """Open the web UI in a browser.
 
     The address works once, and only on this device. On first use, the web UI asks for your name and an invite, and then does
-    what `start` or `join` does.
+    what `start` or `join` does. It also adds Trimaran to your applications menu, and offers to start it at each login.
 
     For example:
 
@@ -47,7 +48,7 @@ def ui(
     if not common.tracker_urls:
         from trimaran_cli.foreground import welcome  # noqa: PLC0415 - the server takes long to load
 
-        return welcome(show, lambda name, link: asyncio.to_thread(_begin, common.home_folder, name, link))
+        return welcome(show, lambda *answers: asyncio.to_thread(_begin, out, common.home_folder, *answers))
     with CommandClient(common) as client:
         show(client.ui())
     return None
@@ -58,11 +59,19 @@ def _has_screen() -> bool:
     return sys.platform == "darwin" or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY"))
 
 
-def _begin(home: Path, name: str, link: str) -> str:
-    """Create the account and start the daemon. Return the URL of its web UI."""
+def _begin(out: Output, home: Path, name: str, link: str, at_login: bool) -> str:
+    """Create the account, start the daemon and install the launcher. Return the URL of its web UI."""
     with CommandClient(options_of_home(home)) as client:
         if link:
-            client.join(link, name=name)
+            client.join(link, name=name or None)
         else:
             client.start(name=name)
+        try:
+            if at_login:
+                enable_autostart(home)
+            install_launcher(home)
+        except (
+            OSError
+        ) as error:  # The account exists, so the set-up must go on. Settings shows what is missing.
+            out.note(f"Could not add Trimaran to your desktop: {error}")
         return client.ui()

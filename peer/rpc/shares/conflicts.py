@@ -1,4 +1,4 @@
-"""Lists and resolves the problems that block a synced group folder: conflicts and skipped shares.
+"""Lists and resolves the problems that block a synced folder: conflicts and skipped shares.
 
 In a conflict, the group's file keeps the name, and the local file is renamed to a *conflict copy* next to it. The web
 UI uses this module to let the user pick one. CLI users move or delete the files themselves.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
@@ -18,6 +19,7 @@ from peer.paths import original_of
 from peer.rpc.host import Host
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash
+from peer.sync.copies import LiveCopy
 from trimaran.errors import NotFoundError
 from trimaran.reports import Conflict, SkippedShare, SyncFolder
 
@@ -26,7 +28,7 @@ class SyncIssue(Struct, frozen=True, kw_only=True):
     """A conflict or a skipped share, and the action that the web UI can offer for it."""
 
     name: str  # The name of the share.
-    path: str  # Relative to the synced folder.
+    path: str  # Starts with the name of the share on disk.
     why: str
     # "choose": call `resolve_conflict`. "replace": download again, and move what is in the way to the trash. "resume": resume
     # the paused download. Empty if the web UI cannot help.
@@ -40,18 +42,30 @@ async def group_folder(host: Host, group: str) -> SyncFolder | None:
     return next((report for report in reports if report.group == group and not report.name), None)
 
 
-async def list_issues(host: Host, report: SyncFolder) -> list[SyncIssue]:
+def locate(report: SyncFolder, absolute_path: str) -> tuple[str, str]:
+    """Return the share that a path in a synced folder belongs to, and the path from that share's parent directory."""
+    path = str(Path(absolute_path).relative_to(_parent_of_shares(report)))
+    return report.name or path.partition("/")[0], path
+
+
+def _parent_of_shares(report: SyncFolder) -> Path:
+    return Path(report.folder).parent if report.name else Path(report.folder)
+
+
+def list_issues(report: SyncFolder) -> list[SyncIssue]:
     """Return the conflicts, followed by the shares that were skipped although the user wants them."""
-    may_change = not (report.mode == "mirror" or report.command)
+    may_change = not (report.mode == "mirror" or report.command or report.name)
     found = [_conflict_issue(report, conflict, may_change=may_change) for conflict in report.conflicts]
+    if report.name:  # The row of a single synced share already says why it is skipped.
+        return found
     listed = {issue.name for issue in found}
     wanted = (share for share in report.skipped if not share.is_intentional and share.name not in listed)
     return found + [_skipped_issue(share, may_change=may_change) for share in wanted]
 
 
 def _conflict_issue(report: SyncFolder, conflict: Conflict, *, may_change: bool) -> SyncIssue:
-    path = str(Path(conflict.path).relative_to(report.folder))
-    name = (original_of(path) or path).partition("/")[0]
+    name, path = locate(report, conflict.path)
+    name = report.name or original_of(name) or name
     if conflict.code == "unsafe-path" and may_change:  # The download will list the paths and ask for consent.
         return SyncIssue(name=name, path=path, why="contains an unsafe path", remedy="replace")
     can_choose = conflict.code == "conflict" and report.mode != "mirror"
@@ -72,26 +86,32 @@ def _skipped_issue(share: SkippedShare, *, may_change: bool) -> SyncIssue:
     return SyncIssue(name=name, path=name, why=share.why, remedy="replace" if is_in_the_way else "")
 
 
-async def resolve_conflict(
-    host: Host, group: str, name: str, path: str, keep: Literal["copy", "original"]
-) -> None:
-    """Resolve the conflict copy at `path`, and move the losing file to the trash. Raises `TrimaranError`, `OSError`."""
-    engine, report = await host.engine(), await group_folder(host, group)
-    choices = await list_issues(host, report) if report is not None else []
-    if report is not None and any(
-        (choice.name, choice.path, choice.remedy) == (name, path, "choose") for choice in choices
-    ):
-        for live in engine.copies.at(str(Path(report.folder, name))):
-            folder = str(live.copy.folder)
-            async with live.lock:
-                engine.trash.busy[folder] += 1
-                try:
-                    await asyncio.to_thread(_keep_one, engine.trash, live.copy, path, keep)
-                finally:
-                    engine.trash.busy[folder] -= 1
-            await engine.scanner.scan(live)
-            return
+async def find_conflict(host: Host, group: str, name: str, path: str) -> LiveCopy:
+    """Return the working copy to which the conflict copy at `path` belongs. Raises `NotFoundError`."""
+    engine = await host.engine()
+    for report in await (await host.session()).synced_folders():
+        choices = [(choice.name, choice.path) for choice in list_issues(report) if choice.remedy == "choose"]
+        if report.group == group and (name, path) in choices:
+            for live in engine.copies.at(report.folder if report.name else str(Path(report.folder, name))):
+                return live
     raise NotFoundError("This conflict is already resolved. Nothing was changed.", code="no-conflict")
+
+
+async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Literal["copy", "original"]) -> None:
+    """Resolve a conflict that `find_conflict` has found, and move the losing file to the trash. Raises `OSError`."""
+    await change_files(host, live, lambda trash: _keep_one(trash, live.copy, path, keep))
+
+
+async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None]) -> None:
+    """Run `change` in a thread while no sync step writes to the working copy, and then scan the working copy."""
+    engine, folder = await host.engine(), str(live.copy.folder)
+    async with live.lock:
+        engine.trash.busy[folder] += 1
+        try:
+            await asyncio.to_thread(change, engine.trash)
+        finally:
+            engine.trash.busy[folder] -= 1
+    await engine.scanner.scan(live)
 
 
 def _keep_one(trash: Trash, copy: WorkingCopy, conflict_copy: str, keep: Literal["copy", "original"]) -> None:

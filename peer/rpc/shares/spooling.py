@@ -1,7 +1,8 @@
 """Shares data that has no path: a file dropped on the web UI, or the standard input of `share -`.
 
 The data is first spooled to a file in `~/Trimaran/GROUP`. That file is shared, and then replaces the earlier working
-copy. Downloads started from the web UI go to the same folder.
+copy. Downloads started from the web UI go to the same folder. A file that is uploaded into a shared folder instead
+goes to that share's synced folder, which publishes it like any other edit.
 
 A *share* is a named file or folder in a group. There is no separate blob store: other members download from
 the *working copy* on this device, so the spooled file must stay on disk.
@@ -19,15 +20,19 @@ import msgspec
 
 from peer.errors import translate_system_error
 from peer.home.records import ShareRequest
-from peer.paths import PathError, check_name, check_share_name
+from peer.paths import METADATA_FOLDER, PathError, check_name, check_share_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
-from peer.rpc.shares import files
+from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FileRights
-from peer.storage.unsafe_paths import reject_group_folder
+from peer.storage.atomic import Tree, rename_new
+from peer.storage.trash import Trash, make_trash
+from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder
+from peer.sync.copies import LiveCopy
 from trimaran import reports as r
 from trimaran.client import Client
 from trimaran.errors import (
+    ConflictError,
     DeniedError,
     NoSpaceError,
     UnavailableError,
@@ -60,7 +65,61 @@ def group_folder(group: str) -> Path:
 async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
     """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
     _check_name(name)
-    folder = await asyncio.to_thread(group_folder, group)
+    return await _spool(await asyncio.to_thread(group_folder, group), group, name, size_bytes, content)
+
+
+async def publishing_copy(host: Host, group: str, name: str) -> LiveCopy:
+    """Return the working copy whose synced folder publishes a shared folder. Raises `ConflictError` if there is none."""
+    copies = (await host.engine()).copies
+    for live in copies.named(group, name):
+        folder, base = copies.folder_of(live.copy), live.copy.base
+        if folder is not None and folder.publishes and base is not None and base.kind == "folder":
+            return live
+    raise ConflictError(
+        f"{name} is not in two-way sync on this device, so files cannot be added to it. Nothing was uploaded.",
+        code="not-synced",
+        hint="Choose Sync first, or add the file at the top of the group.",
+    )
+
+
+async def save_into(
+    host: Host, live: LiveCopy, path: str, size_bytes: int | None, content: AsyncIterator[bytes]
+) -> Path:
+    """Save an uploaded file at `path` inside a working copy, and return its absolute path.
+
+    An existing file goes to the trash. No symbolic link is followed. Raises `TrimaranError` and `OSError`.
+    """
+    copy = live.copy
+    for part in path.split("/"):
+        _check_name(part, check_name)
+    if unsafe := first_unsafe_path("share", [path]):
+        raise DeniedError(
+            f"Other programs act on {unsafe!r} automatically, so it cannot be uploaded.", code="unsafe-path"
+        )
+    # The spool is outside the working copy, so that a partial upload is never published.
+    await asyncio.to_thread(make_trash, copy.folder)
+    spooled = await _spool(
+        copy.folder / METADATA_FOLDER, copy.group.name, Path(path).name, size_bytes, content
+    )
+    target = f"{copy.top}/{path}"
+
+    def place(trash: Trash) -> None:
+        with Tree(copy.folder) as tree, Tree(spooled.parent) as source:
+            if (copy.folder / target).is_file():
+                trash.put(copy, tree, target)
+            rename_new(source.at(spooled.name), tree.at(target))
+
+    try:
+        await conflicts.change_files(host, live, place)
+    finally:
+        await asyncio.to_thread(spooled.unlink, missing_ok=True)
+    return copy.folder / target
+
+
+async def _spool(
+    folder: Path, group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]
+) -> Path:
+    """Write `content` to a new file in `folder`, under a unique variant of `name`."""
     try:
         if size_bytes is not None and size_bytes > (await asyncio.to_thread(shutil.disk_usage, folder)).free:
             raise NoSpaceError(

@@ -31,7 +31,7 @@ export const withHints = (hints) => (error) => {
 const unreachableError = () =>
   new ApiError({
     message: "The daemon is not responding.",
-    hint: "Start it in a terminal: trimaran ui",
+    hint: "Open Trimaran from your applications menu, or run: trimaran ui",
     code: "peer-silent",
     outcome: "indefinite",
   });
@@ -128,13 +128,15 @@ export async function callAction(action, args, { signal, onFetching, isOnce = !s
 }
 
 /**
- * Upload a file to the group's local folder, and return its path there. This uses XMLHttpRequest, because
+ * Upload a file, and return its local path. It goes to the group's local folder or, if `folder` has the name of
+ * a share and the folder names inside it, to that share's synced folder. This uses XMLHttpRequest, because
  * `fetch` does not report upload progress.
  */
-export function uploadFile(group, file, onProgress) {
+export function uploadFile(group, folder, file, onProgress) {
   return new Promise((resolve, reject) => {
     const request = new XMLHttpRequest();
-    request.open("PUT", `/api/files/${encodeURIComponent(group)}/${encodeURIComponent(file.name)}`);
+    const query = folder.length ? `?${new URLSearchParams({ folder: folder.join("/") })}` : "";
+    request.open("PUT", `/api/files/${encodeURIComponent(group)}/${encodeURIComponent(file.name)}${query}`);
     request.setRequestHeader("Authorization", authorization().Authorization);
     request.responseType = "json";
     request.upload.onprogress = (event) => onProgress(event.loaded / (event.total || 1));
@@ -201,7 +203,7 @@ export async function subscribe(onChanges, onState) {
 }
 
 /** Create the account from the welcome page and start the daemon. Returns the URL of the web UI. */
-export async function createAccount(name, link) {
+export async function createAccount(name, link, atLogin) {
   sessionStorage.setItem(TOKEN_KEY, location.hash.slice(1));
-  return (await postJson("/api/begin", { name, link })).address;
+  return (await postJson("/api/begin", { name, link, at_login: atLogin })).address;
 }

@@ -86,7 +86,8 @@ function transfersByShare(group) {
 
 /**
  * Collect this device's state for a share: its transfer `row`, the daemon's `copy`, `start`, `problem` and
- * `gets` documents, and the `failure` of a synced folder's command.
+ * `gets` documents, and from its synced folder the `failure` of the command, the `conflicts`, and the paths of
+ * unpublished `edits`.
  */
 function localOf({ group, name }, row) {
   const [copy, start, problem, gets] = ["copy", "start", "problem", "gets"].map((kind) =>
@@ -95,7 +96,13 @@ function localOf({ group, name }, row) {
   const failure = documents
     .get(`synced/${group}`)
     ?.command_failures.find((failed) => failed.name === name)?.why;
-  return { row, copy, start, problem, gets, failure };
+  const { issues = [], unpublished = [] } = documents.get(`unsynced/${group}`) ?? {};
+  // The conflict copy of a whole share is a share of its own.
+  const conflicts = issues.filter(
+    (item) => item.remedy === "choose" && [item.name, item.path].includes(name),
+  );
+  const edits = unpublished.filter((edit) => edit.name === name).map((edit) => edit.path);
+  return { row, copy, start, problem, gets, failure, conflicts, edits };
 }
 
 /** Connects the `Group` view to the document cache. */
@@ -103,7 +110,8 @@ function ConnectedGroup({ group, route, me }) {
   const files = useMemo(() => [...documentsUnder(`file/${group.name}/`).values()], [revisions.file]);
   const rows = useMemo(() => transfersByShare(group.name), [revisions.file, revisions.transfer]);
   return html`<${Group} group=${group} files=${files} rows=${rows} localOf=${(file) => localOf(file, rows.get(file.name))}
-    problems=${documentsUnder(`problem/${group.name}/`)} synced=${documents.get(`synced/${group.name}`)} route=${route} me=${me}/>`;
+    problems=${documentsUnder(`problem/${group.name}/`)} synced=${documents.get(`synced/${group.name}`)} 
+    unsynced=${documents.get(`unsynced/${group.name}`)} route=${route} me=${me}/>`;
 }
 
 const FullPageMessage = ({ title, children }) => {
@@ -150,7 +158,7 @@ function Banners({ connection, account, trackers }) {
   return html`${
     connection === "disconnected" &&
     html`<div class="banner" role="alert">
-      The daemon is not responding. Start it in a terminal: <code>trimaran ui</code></div>`
+      The daemon is not responding. Open Trimaran from your applications menu, or run: <code>trimaran ui</code></div>`
   }
     ${
       connection === "connected" &&
@@ -168,7 +176,7 @@ function App({ loginError }) {
   const lastGroup = useRef(""); // The group that was displayed last.
   if (connection === "unauthorized") {
     return html`<${FullPageMessage} title=${loginError ? loginError.message : "This browser is not logged in"}>
-      <p>To open the web UI, run in a terminal:</p><p><code>trimaran ui</code></p><//>`;
+      <p>To open the web UI, choose Trimaran in your applications menu, or run:</p><p><code>trimaran ui</code></p><//>`;
   }
   const account = documents.get("account");
   const trackers = documents.get("trackers");

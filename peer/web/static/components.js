@@ -71,7 +71,7 @@ export const SafeName = ({ children }) =>
 /** Wrap the commands in a message, such as "trimaran login USER", in <code> elements. */
 export const highlightCommands = (text) =>
   text
-    .split(/(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)/u)
+    .split(/`?(trimaran(?: (?:[\p{L}\p{N}_@%+=:,/.$-]|'[^']*'|\\.)+)+)`?/u)
     .map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
 /** Displays an error with its details and hint. Notices and confirmation prompts get a milder style. */

@@ -174,15 +174,17 @@ function Versions({ file, path, me, old, onPreview }) {
     return null;
   }
   const restore = async (version) => {
-    const subject = file.kind === "folder" ? `The whole folder ${file.name}` : file.name;
+    const subject = path || (file.kind === "folder" ? `The whole folder ${file.name}` : file.name);
     const text = `${subject} reverts to version ${version.version} for everyone. The current version remains in the history.`;
     if (!(await showPrompt({ title: `Restore version ${version.version}?`, text, yes: "Restore" }))) {
       return;
     }
     await run(async () => {
       const { warnings } = await callAction("client.restore", {
-        shared: versionRef(version),
-        message: `Restored version ${version.version}`,
+        shared: versionRef(version, path),
+        message: path
+          ? `Restored ${path} from version ${version.version}`
+          : `Restored version ${version.version}`,
       });
       const message = `Version ${version.version} was restored.`;
       if (onPreview) {

@@ -1,4 +1,5 @@
 // The "Your devices" section of Settings. It lists the user's devices, invites a new one, and removes one.
+// It also has the dialogs for "This device is lost", which an operator can use for any member's device.
 //
 // A device is one installation that is logged in to the user's account, identified by its `peer_id`. An
 // access key is a group's credential for servers, and has no account. Other devices verify permissions
@@ -6,8 +7,8 @@
 
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
-import { CopyField } from "/components.js";
-import { formatList, formatTime } from "/format.js";
+import { CopyField, Dialog, ErrorNote, highlightCommands, showDialog, showPrompt } from "/components.js";
+import { formatTime } from "/format.js";
 import { SecretDialog } from "/links.js";
 import {
   List,
@@ -16,18 +17,20 @@ import {
   describeUnconfirmedPeers,
   useActionWithOutcome,
 } from "/lists.js";
-import { useQuery } from "/queries.js";
+import { refreshQueries, useQuery } from "/queries.js";
 import { isAccessKey } from "/roles.js";
 
 /**
  * Confirm and remove a device. Returns the messages for `useActionWithOutcome`, or null if cancelled.
  * `showOutcome` displays the first messages before the slower follow-up request has finished.
  */
-async function removeDevice({ peer_id }, name, showOutcome) {
+async function removeDevice({ peer_id, node_id }, name, showOutcome) {
   const impact = await callAction("devices.impact", { peer_id });
   const text = [
     "It is locked out immediately, along with any copy of its home folder. Your unused device invites are revoked.",
     "Files that it has downloaded remain on its disk.",
+    node_id &&
+      "Its tracker keeps control of the cluster. To remove that too, choose “This device is lost” instead, on a device with a tracker.",
   ];
   if (!(await confirmAction({ title: `Remove the device ${name}?`, yes: "Remove", text, impact }))) {
     return null;
@@ -40,18 +43,73 @@ async function removeDevice({ peer_id }, name, showOutcome) {
   ];
   showOutcome(messages);
   const followUp = await callAction("devices.residual_access", {}).catch(() => null);
-  const trackers = Object.keys(followUp?.trackers ?? {});
-  const node = trackers.length > 1 ? "NODE" : trackers[0];
   const trackerWarning =
-    trackers.length > 0 &&
-    `If it ran your tracker ${formatList(trackers, "or")}, a thief still controls the whole cluster. To regain control, ` +
-      `run \`trimaran cluster remove ${node}\` on a device with another tracker, and then: trimaran cluster rotate-ca`;
+    node_id &&
+    `If it was stolen, run \`trimaran cluster remove ${node_id}\` on a device with a tracker, and then: trimaran cluster rotate-ca`;
   return [...messages, describeUnconfirmedPeers(followUp?.unconfirmed, name), trackerWarning];
+}
+
+const nameOf = (device) => device.name || device.peer_id.slice(0, 12);
+
+/** Confirm that a device of `user` is lost, lock it out, and show the invite for its replacement. */
+async function declareLost(user, device) {
+  const text = html`It is locked out permanently, and its replicas no longer count. The files on its disk stay readable.
+    ${
+      device.node_id &&
+      html` <strong>It ran a tracker, so it has the cluster's CA key. The tracker is removed and the key is replaced,
+      ${" "}which revokes all unused invites and all access keys of every group.</strong>`
+    }
+    ${device.running && html` <strong>This device was online a moment ago.</strong>`}`;
+  let result;
+  const work = async () => {
+    result = await callAction("devices.lost", { device: `${user}/${device.peer_id}` });
+  };
+  await showPrompt({
+    title: `Is ${user}/${nameOf(device)} lost?`,
+    text,
+    yes: "Lock it out",
+    danger: true,
+    work,
+  });
+  refreshQueries();
+  if (!result) {
+    return;
+  }
+  await showDialog(
+    (close) => html`<${Dialog} title=${`${user}/${result.device} is locked out`} onClose=${close}>
+    ${result.is_ca_rotated && html`<p>Its tracker was removed, and the CA key was replaced.</p>`}
+    <p>Open Trimaran on the replacement, and paste this invite. It logs one device in as <strong>${user}</strong>,
+      ${" "}until ${formatTime(result.expires_at)}, so give it to nobody else.</p>
+    <${CopyField} text=${result.link} label="Link"/>
+    ${result.warnings.map((warning) => html`<p class="note waiting"><span>${highlightCommands(warning)}</span></p>`)}
+    <div class="buttons"><button onClick=${() => close()}>Done</button></div><//>`,
+  );
+}
+
+/** Lists the devices of a user, so that the lost one can be chosen. Another user's need an operator. */
+export function LostDeviceDialog({ user, onClose }) {
+  const { data: devices, error } = useQuery("devices.list", { user }, null, 0);
+  const choose = (device) => {
+    onClose();
+    declareLost(user, device);
+  };
+  const others = devices?.filter((device) => !device.current);
+  return html`<${Dialog} title=${`Which device has ${user} lost?`} onClose=${onClose}>
+    ${error && html`<${ErrorNote} error=${error}/>`}
+    ${others?.length === 0 && html`<p>There is no other device.</p>`}
+    ${others?.map(
+      (
+        device,
+      ) => html`<div class="row" key=${device.peer_id}><span class="grow"><strong><bdi>${nameOf(device)}</bdi></strong><br/>
+      <span class="quiet">${deviceStatus(device)}, added ${formatTime(device.since)}${device.node_id && ", runs a tracker"}</span></span>
+      <button class="danger" aria-label=${`This device is lost: ${nameOf(device)}`}
+        onClick=${() => choose(device)}>This device is lost</button></div>`,
+    )}<//>`;
 }
 
 function AddDeviceDialog({ me, onClose }) {
   const renderResult = (invite) => html`<${CopyField} text=${invite.link} label="Link"/>
-    <p>On the other device, run <code>trimaran join</code> and paste this link. It works once, until ${formatTime(invite.expires_at)}.</p>`;
+    <p>Open Trimaran on the other device, or run <code>trimaran join</code>, and paste this link. It works once, until ${formatTime(invite.expires_at)}.</p>`;
   return html`<${SecretDialog} title="Add a device" yes="Create invite" create=${() => callAction("invites.create", { device: true })}
       renderResult=${renderResult} onClose=${onClose}>
     <p>This invite signs in one more device as <strong>${me}</strong>, in all your groups. Do not give it to anyone else.</p><//>`;
@@ -73,9 +131,7 @@ export function Devices({ me }) {
   if (!isPerson) {
     return null;
   }
-  const names = new Map(
-    devices?.map((device) => [device.peer_id, device.name || device.peer_id.slice(0, 12)]),
-  );
+  const names = new Map(devices?.map((device) => [device.peer_id, nameOf(device)]));
   const rows = devices?.map((device) => {
     const name = names.get(device.peer_id);
     const addedBy = device.added_through ? `${device.added_through} (removed)` : names.get(device.added_by);
@@ -90,10 +146,15 @@ export function Devices({ me }) {
       ],
       items: [
         !device.current && {
-          text: "Remove",
+          text: "This device is lost",
           danger: true,
-          onClick: () => run((showOutcome) => removeDevice(device, name, showOutcome)),
+          onClick: () => declareLost(me, device),
         },
+        !device.current && {
+            text: "Remove",
+            danger: true,
+            onClick: () => run((showOutcome) => removeDevice(device, name, showOutcome)),
+          },
       ],
     };
   });

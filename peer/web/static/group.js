@@ -23,10 +23,10 @@ import { formatList, pluralize, shellQuote } from "/format.js";
 import { runSingleJob } from "/jobs.js";
 import { InviteDialog } from "/links.js";
 import { People } from "/people.js";
-import { RedundancyLine } from "/replicas.js";
+import { Redundancy } from "/replicas.js";
 import { canWrite, isAccessKey } from "/roles.js";
 import { folderRoute, routeTo, setSearch, shareRef } from "/routes.js";
-import { DropZone, FilePicker, sharePath, uploadAndShare } from "/sharing.js";
+import { DropZone, FilePicker, sharePath, uploadAndShare, uploadInto } from "/sharing.js";
 import { itemOfShare } from "/sources.js";
 import { Conflicts, Trash } from "/trash.js";
 
@@ -37,9 +37,9 @@ const SKIPPED_SHOWN = 100;
 /**
  * `files` lists the group's shares. `rows` (transfers) and `problems` are Maps by share name.
  * `localOf(file)` returns a share's local state, and `synced` is the document of the group's synced
- * folder, if it has one.
+ * folder, if it has one. `unsynced` has the conflicts and unpublished edits of all its synced folders.
  */
-export function Group({ group, files, rows, problems, localOf, synced, route, me }) {
+export function Group({ group, files, rows, problems, localOf, synced, unsynced, route, me }) {
   const [chosenMode, setSyncMode] = useState("two-way");
   const syncMode = canWrite(group) ? chosenMode : "receive-only";
   const [tab = "files", ...path] = route.parts.slice(2);
@@ -58,7 +58,10 @@ export function Group({ group, files, rows, problems, localOf, synced, route, me
   const fileOf = (name) => files.find((file) => file.name === name);
   const folder = tab === "files" && path.length > 0 && fileOf(path[0]);
   const openedFile = opened && fileOf(opened.file.name);
-  const share = (picked) => uploadAndShare({ group, files, rows }, picked);
+  const share = (picked) =>
+    folder?.kind === "folder"
+      ? uploadInto(group.name, path, picked)
+      : uploadAndShare({ group, files, rows }, picked);
   const listing = {
     key: JSON.stringify([path, search]),
     group,
@@ -104,12 +107,13 @@ export function Group({ group, files, rows, problems, localOf, synced, route, me
             target.value = "";
           }}/>`
       }</div>
-    <${RedundancyLine} group=${group}/>
+    <${Redundancy} group=${group} files=${files}/>
     <div class="tab-line"><${Tabs} group=${group} tab=${tab}/>
       ${folder && html`<button class="plain" onClick=${() => setOpened(itemOfShare(folder))}><${Icon} name="clock"/>Versions</button>`}
       <${SyncButton} synced=${synced} onClick=${() => setDialog("sync")}/></div>
-    <${Conflicts} group=${group} synced=${synced}/>
-    <${Notes} group=${group.name} rows=${rows} problems=${problems}/>
+    <${Conflicts} group=${group} unsynced=${unsynced}/>
+    <${Notes} group=${group.name} rows=${rows} problems=${problems}
+      newNames=${unsynced?.unpublished.map((edit) => edit.name).filter((name) => !fileOf(name))}/>
     ${tabContent()}
     ${
       openedFile &&
@@ -187,8 +191,8 @@ function Tabs({ group, tab }) {
     ${link("files", "Files")}${link("people", "People", html`<${Badge} count=${group.requests.length}/>`)}${link("trash", "Trash")}</nav>`;
 }
 
-/** Download errors and confirmation prompts, and a notice about shares that are waiting for a tracker. */
-function Notes({ group, rows, problems }) {
+/** Download errors and confirmation prompts, and notices about shares that the group does not have yet. */
+function Notes({ group, rows, problems, newNames = [] }) {
   const waiting = [...rows.values()].filter((row) => row.is_source && !row.manifest_id);
   const note = ([name, problem]) => {
     const shared = shareRef({ group, name });
@@ -210,6 +214,7 @@ function Notes({ group, rows, problems }) {
       }<//>`;
   };
   return html`${[...problems].slice(0, NOTES_SHOWN).map(note)}
+    ${newNames.length > 0 && html`<p class="note waiting" role="status">Not published yet: ${formatList([...new Set(newNames)])}</p>`}
     ${
       waiting.length > 0 &&
       html`<p class="note waiting" role="status"><span><strong>${waiting[0].name}</strong> is ${waiting[0].reason}
@@ -284,7 +289,6 @@ function SyncDialog({ group, synced, mode, onMode, onChoose, onClose }) {
       html`<label class="row"><input type="checkbox" checked=${mode === "two-way"}
       onChange=${() => onMode(mode === "two-way" ? "receive-only" : "two-way")}/>Publish my changes</label>`
     }
-    ${synced?.unpublished.length > 0 && html`<p class="quiet">Not published: ${formatList(synced.unpublished)}</p>`}
     ${synced?.reason && html`<p class="note waiting">Sync is stalled: ${synced.reason}.</p>`}
     ${
       skippedFiles.length > 0 &&

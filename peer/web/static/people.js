@@ -8,6 +8,7 @@
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { showPrompt, showToast } from "/components.js";
+import { LostDeviceDialog } from "/devices.js";
 import { NAMES_SHOWN, formatDate, pluralize } from "/format.js";
 import { AccessKeys, Invites, PublicLinks } from "/links.js";
 import {
@@ -17,6 +18,7 @@ import {
   describeUnconfirmedPeers,
   useActionWithOutcome,
 } from "/lists.js";
+import { useQuery } from "/queries.js";
 import { GroupDevices } from "/replicas.js";
 import { canWrite, isAdmin } from "/roles.js";
 
@@ -157,6 +159,8 @@ function memberActions({ name: group, role, members }) {
 
 function Members({ group, me }) {
   const [run, outcome] = useActionWithOutcome();
+  const [lostBy, setLostBy] = useState(""); // The member who has lost a device.
+  const isOperator = useQuery("ui.device", {}, group.changes, 0).data?.is_operator;
   const actions = memberActions(group);
   const isOwner = group.role === "owner";
   const itemsOf = ({ user, role }) => {
@@ -188,11 +192,15 @@ function Members({ group, me }) {
     .map((member) => ({
       key: member.user,
       label: member.user,
-      items: itemsOf(member),
+      items: [
+        ...itemsOf(member),
+        isOperator && { text: "A device is lost…", danger: true, onClick: () => setLostBy(member.user) },
+      ],
       cells: [member.user === me ? `${me} (you)` : member.user, ROLES[member.role], formatDate(member.since)],
     }));
   return html`<${List} title="Members" columns=${["Name", "Role", "Since"]} rows=${rows} outcome=${outcome}
-    empty="The member list is unavailable until a tracker is reachable.">${group.editors && html`<${Editors} group=${group} run=${run}/>`}<//>`;
+    empty="The member list is unavailable until a tracker is reachable.">${group.editors && html`<${Editors} group=${group} run=${run}/>`}
+    ${lostBy && html`<${LostDeviceDialog} user=${lostBy} onClose=${() => setLostBy("")}/>`}<//>`;
 }
 
 /** The group's policy on who may replace a file, with a button for the owner to change it. */

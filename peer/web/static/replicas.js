@@ -1,5 +1,5 @@
 // A group's replicas and redundancy. `GroupDevices` lists the devices that replicate or sync the group, and
-// `RedundancyLine` shows whether the group tolerates the loss of one device.
+// `Redundancy` is the checklist for tolerating the loss of one device.
 //
 // A replica is a device that stores the group's files and their history. It `counts` towards redundancy once
 // an admin has `accepted` it, unless it is banned, cannot log in or has been offline for a day. A rollout
@@ -8,21 +8,40 @@
 import { html, useState } from "/preact.js";
 import { callAction } from "/api.js";
 import { Dialog, ErrorNote, Icon, highlightCommands, showPrompt, showToast } from "/components.js";
-import { formatTime, pluralize } from "/format.js";
+import { formatSize, formatTime, pluralize } from "/format.js";
 import { List, confirmAction, useActionWithOutcome, warningText } from "/lists.js";
 import { useQuery } from "/queries.js";
 import { canWrite, isAdmin } from "/roles.js";
 import { FilePicker } from "/sharing.js";
 
+const POLL_MS = 4_000; // No event reports that a tracker has joined, or that a replica has caught up.
+
 const nameOf = (device) => `${device.user}/${device.device}`;
 
-/** Confirm and approve a replica. `device` is its peer ID or its name as USER/DEVICE. */
-async function approveReplica(group, name, device = name) {
-  const text = [
-    "Approve only a device that you trust. Other replicas may delete extra copies based on what it reports.",
-  ];
-  if (await showPrompt({ title: `Approve ${name} as a replica of ${group}?`, yes: "Approve", text })) {
-    await callAction("replicas.approve", { group, device });
+/** Confirm and approve a replica and, with `tracker`, the device's request to run a tracker. */
+async function approveDevice(group, replica, tracker = false) {
+  const name = nameOf(replica);
+  const question = tracker
+    ? {
+        title: `Approve ${name} as a replica and a tracker?`,
+        text: html`You approve this as an operator. <strong>A tracker holds the cluster's CA key, so ${replica.user} gets full
+          ${" "}control of all accounts and groups.</strong> Ask ${replica.user} whether the request is theirs.`,
+        yes: "Approve and share the CA key",
+        other: !replica.accepted && "Replica only",
+        danger: true,
+      }
+    : {
+        title: `Approve ${name} as a replica of ${group}?`,
+        text: "Approve only a device that you trust. Other replicas may delete extra copies based on what it reports.",
+        yes: "Approve",
+      };
+  const answer = await showPrompt(question);
+  if (answer) {
+    await callAction("replicas.approve", {
+      group,
+      device: replica.peer_id,
+      tracker: tracker && answer === true,
+    });
   }
 }
 
@@ -43,27 +62,40 @@ async function removeReplica(group, replica) {
   showToast(`${name} is no longer a replica of ${group}.`);
 }
 
-/** The dialog that adds a replica of the group on this device. */
-function AddReplicaDialog({ group, onClose }) {
+/**
+ * The dialog that adds a replica of the group on this device. With `tracker`, the device also asks to run a
+ * tracker. `sizeBytes` is the size of the group's current files, if it is known.
+ */
+function AddReplicaDialog({ group, tracker = false, sizeBytes, onClose }) {
   const [run, outcome, busy] = useActionWithOutcome();
   const [folder, setFolder] = useState("");
   const [isChoosing, setChoosing] = useState(false);
   const submit = (event) => {
     event.preventDefault();
     run(async () => {
-      const replica = await callAction("replicas.add", { group: group.name, folder: folder.trim() || null });
+      const replica = await callAction("replicas.add", {
+        group: group.name,
+        folder: folder.trim() || null,
+        tracker,
+      });
       onClose();
       showToast(`${group.name} is replicated to ${replica.folder}.`);
     });
   };
   return html`<${Dialog} title=${`Store a replica of ${group.name} on this device`} onClose=${onClose}><form onSubmit=${submit}>
     <p>A replica stores the group's files and their history. Use a device that is usually online.
-      ${!isAdmin(group) && " An admin must approve the replica."}</p>
+      ${" "}It has its own folder, and takes ${sizeBytes ? `at least ${formatSize(sizeBytes)}` : "disk space"} in addition to any synced folder.
+      ${!tracker && !isAdmin(group) && " An admin must approve the replica."}</p>
+    ${
+      tracker &&
+      html`<p>This device also asks to run a tracker, which keeps the group working when another device is lost.
+      ${" "}An operator must approve that, because a tracker holds the cluster's CA key.</p>`
+    }
     <div class="row keep-folder"><label class="grow">A new or empty folder<input autocomplete="off" value=${folder}
         placeholder=${`~/Trimaran/${group.name}-replica`} onInput=${(event) => setFolder(event.target.value)}/></label>
       <button type="button" onClick=${() => setChoosing(true)}>Choose…</button></div>${outcome}
     <div class="buttons"><button type="button" onClick=${() => onClose()}>Cancel</button>
-      <button class="main" disabled=${busy}>Add replica</button></div></form><//>
+      <button class="main" disabled=${busy}>${tracker ? "Add replica and tracker" : "Add replica"}</button></div></form><//>
     ${
       isChoosing &&
       html`<${FilePicker} title="Choose a location for the replica"
@@ -71,6 +103,8 @@ function AddReplicaDialog({ group, onClose }) {
       confirmLabel="Store in" onChosen=${({ path }) => setFolder(`${path}/${group.name}-replica`)} onClose=${() => setChoosing(false)}/>`
     }`;
 }
+
+const TRACKER_ROLES = { requested: "tracker requested", approved: "tracker starting", member: "tracker" };
 
 function replicaStatus({ accepted, offline_since, counts, full }) {
   if (!accepted) {
@@ -109,11 +143,12 @@ export function GroupDevices({ group, me }) {
   const replicaRows = listing?.replicas.map((replica) => {
     // A device that is a replica and also syncs gets only one row.
     const alsoSyncs = syncingDevices.delete(replica.peer_id);
-    const approve = () => run(() => approveReplica(name, nameOf(replica), replica.peer_id));
+    const roles = ["Replica", TRACKER_ROLES[replica.tracker], alsoSyncs && "synced folder"];
+    const approve = () => run(() => approveDevice(name, replica));
     const remove = () => run(() => removeReplica(name, replica));
     return {
       key: replica.peer_id,
-      cells: [nameOf(replica), replicaStatus(replica), alsoSyncs ? "Replica, synced folder" : "Replica"],
+      cells: [nameOf(replica), replicaStatus(replica), roles.filter(Boolean).join(", ")],
       items: [
         isAdmin(group) && !replica.accepted && { text: "Approve", onClick: approve },
         (isAdmin(group) || replica.user === me) && { text: "Remove replica", danger: true, onClick: remove },
@@ -144,50 +179,85 @@ export function GroupDevices({ group, me }) {
 }
 
 /**
- * The redundancy status with a suggested fix. It is hidden from readers and access keys, who cannot act on
- * it.
+ * One line with the group's redundancy and the action that is due, and a dialog with the whole checklist. It is
+ * hidden from readers and access keys, who cannot act on it, and while the group has no `files`.
  */
-export function RedundancyLine({ group }) {
+export function Redundancy({ group, files }) {
   const { name, changes } = group;
-  const isShown = canWrite(group);
-  const { data: redundancy, error } = useQuery(isShown && "replicas.redundancy", { group: name }, changes);
-  const localReplicas = useQuery(redundancy?.needs_replica && "replicas.local", {}, changes).data;
+  const isShown = canWrite(group) && files.length > 0;
+  const { data: report, error } = useQuery(
+    isShown && "replicas.redundancy",
+    { group: name },
+    changes,
+    POLL_MS,
+  );
+  const device = useQuery(isShown && "ui.device", {}, [changes, report?.replicas], 0).data;
   const [run, outcome] = useActionWithOutcome();
   const [dialog, setDialog] = useState("");
   if (!isShown) {
     return null;
   }
-  const isSafe = redundancy?.tolerates_device_loss;
-  const pendingReplica = redundancy?.needs_replica && redundancy.waiting_replicas[0];
+  const close = () => setDialog("");
+  const isSafe = report?.tolerates_device_loss;
+  const replicas = report && device && !isSafe ? report.replicas : null;
+  const own = replicas?.find((replica) => replica.peer_id === device.peer_id);
+  const wantsTracker = Boolean(replicas && report.needs_tracker && !device.is_operator && !own?.tracker);
+  const canHelp = replicas && (wantsTracker || (!own && (report.needs_replica || report.needs_tracker)));
+  const mayApproveTracker = (replica) =>
+    replica.tracker === "requested" &&
+    report.needs_tracker &&
+    device.is_operator &&
+    (replica.accepted || isAdmin(group));
+  const pending = replicas?.find(
+    (replica) => mayApproveTracker(replica) || (!replica.accepted && isAdmin(group)),
+  );
+
   let text = "";
   if (error) {
     text = `The redundancy of ${name} cannot be checked right now.`;
   } else if (isSafe) {
-    text = redundancy.sentence;
-  } else if (redundancy) {
-    text = `No redundancy: ${redundancy.reason}.`;
+    text = report.sentence;
+  } else if (own && !own.accepted && !own.tracker) {
+    text = "No redundancy yet. This device awaits an admin's approval.";
+  } else if (own?.tracker === "requested" && report.needs_tracker) {
+    text = "No redundancy yet. This device awaits an operator's approval.";
+  } else if (report) {
+    const met = report.checks.filter((check) => !check.problem).length;
+    text = `No redundancy yet: ${met} of ${report.checks.length} steps done.`;
   }
-  const fixButton =
-    pendingReplica && isAdmin(group)
-      ? html`<button class="small" onClick=${() => run(() => approveReplica(name, pendingReplica))}>Approve ${pendingReplica}</button>`
-      : localReplicas &&
-        !localReplicas.some((replica) => replica.group === name) &&
-        html`<button class="small" onClick=${() => setDialog("add-replica")}>Add a replica here</button>`;
+  const approve = () => run(() => approveDevice(name, pending, mayApproveTracker(pending)));
+  const actions = html`${pending && html`<button class="small" onClick=${approve}>Approve ${nameOf(pending)}</button>`}
+    ${canHelp && html`<button class="small" onClick=${() => setDialog("add")}>Use this device</button>`}`;
+  const sizeBytes = files.reduce((sum, file) => sum + file.size_bytes, 0);
   return html`<div class=${`safety ${text && !isSafe ? "marked" : ""}`} role="group" aria-label="Redundancy">
-      ${text && html`<${Icon} name=${isSafe ? "done" : "warning"}/>`}<span class="words" role="status" title=${text}>${text}</span>${fixButton}
-      ${text && !isSafe && html`<button class="small" onClick=${() => setDialog("advice")}>What to do</button>`}</div>${outcome}
-    ${dialog === "add-replica" && html`<${AddReplicaDialog} group=${group} onClose=${() => setDialog("")}/>`}
+      ${text && html`<${Icon} name=${isSafe ? "done" : "warning"}/>`}<span class="words" role="status">${text}</span>${actions}
+      ${text && !isSafe && html`<button class="small" onClick=${() => setDialog("checklist")}>Checklist</button>`}</div>${outcome}
+    ${dialog === "add" && html`<${AddReplicaDialog} group=${group} tracker=${wantsTracker} sizeBytes=${sizeBytes} onClose=${close}/>`}
     ${
-      dialog === "advice" &&
-      html`<${Dialog} title=${`Redundancy of ${name}`} onClose=${() => setDialog("")}>
-      ${error ? html`<${ErrorNote} error=${error}/>` : redundancy && html`<p>${pendingReplica ? text : highlightCommands(redundancy.sentence)}</p>`}
-      ${
-        redundancy?.needs_replica &&
-        html`<p>${
-          pendingReplica
-            ? `An admin can approve ${pendingReplica} under People, in the device list.`
-            : "You can also open the web UI on that device and choose “Add a replica here”."
-        }</p>`
-      }<//>`
+      dialog === "checklist" &&
+      html`<${Dialog} title=${`Redundancy of ${name}`} onClose=${close}>
+      ${error ? html`<${ErrorNote} error=${error}/>` : report && html`<${Checklist} report=${report}/>`}<//>`
     }`;
+}
+
+function Checklist({ report }) {
+  const advice = () => {
+    if (report.needs_tracker) {
+      return `Choose “Use this device” on three devices that are usually online. An operator, who is a user with a tracker,
+        approves each one. With only two trackers, changes need both, so add the third soon.`;
+    }
+    if (report.needs_replica) {
+      return "Choose “Use this device” on two devices that are usually online. An admin approves each one.";
+    }
+    return highlightCommands(report.next_step);
+  };
+  return html`<p>The group tolerates the loss of any one device when it has:</p>
+    <ul class="checklist">${report.checks.map(
+      ({ requirement, problem }) => html`<li key=${requirement}>
+      <span class=${`state ${problem ? "waiting" : "good"}`} role="img" aria-label=${problem ? "To do" : "Done"}>
+        <${Icon} name=${problem ? "warning" : "done"}/></span>
+      <span><strong>${requirement}</strong>${problem && html`<br/><span class="quiet">${problem}</span>`}</span></li>`,
+    )}</ul>
+    <p>${advice()}</p>
+    <p class="quiet">If a device is lost, open its user's menu under People, on a device with a tracker.</p>`;
 }

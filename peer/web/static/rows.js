@@ -1,7 +1,8 @@
 // One row of the file table: its status text, its cells and its context menu. The file browser and the
 // Transfers view both use it. A row shows a status only when something is in progress or needs attention.
 //
-// `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure}.
+// `local` is this device's state for a share, as `localOf` returns it: {row, copy, start, problem, failure,
+// conflicts, edits}.
 //
 // A share (`file`) is a named file or folder in a group, and an `entry` is a path inside one. `row` is the
 // share's transfer, whose `manifest_id` identifies the local version. `copy.is_part` marks a partial
@@ -133,7 +134,36 @@ const MARKS = {
   old: attention("You have an older version", { get: "Update" }),
   changed: attention("Modified locally", HERE),
 };
-export const itemStatus = (item, local) => (item.entry ? MARKS[item.mark] : shareStatus(item.file, local));
+
+/** Whether a path from the daemon, which starts with the share's name on disk, is an item or is inside it. */
+const isAtOrBelow = (path, { entry }) =>
+  !entry || `${path.slice(path.indexOf("/") + 1)}/`.startsWith(`${entry.path}/`);
+const baseName = (path) => path.split("/").pop();
+
+/**
+ * The display status of a row. Conflicts and unpublished edits take precedence over a row that is otherwise at
+ * rest. `conflict` is set in the row of a conflict copy.
+ */
+export function itemStatus(item, local) {
+  const status = item.entry ? MARKS[item.mark] : shareStatus(item.file, local);
+  if (!status.isHere && item.mark !== "part") {
+    return status;
+  }
+  const conflicts = local.conflicts.filter(({ path }) => isAtOrBelow(path, item));
+  const conflict = conflicts.find(({ path }) => baseName(path) === item.name);
+  if (conflicts.length) {
+    return attention(conflict ? "Conflict copy" : pluralize(conflicts.length, "conflict"), {
+      ...HERE,
+      conflict,
+    });
+  }
+  const edits = local.edits.filter((path) => isAtOrBelow(path, item));
+  if (edits.length) {
+    const names = item.kind === "folder" ? `: ${formatList(edits.map(baseName))}` : "";
+    return attention(`Not published${names}`, { ...HERE, why: status.why || status.text });
+  }
+  return status;
+}
 
 /** Escape a name for a download pattern. Patterns use .gitignore syntax, relative to the shared folder. */
 export const escapePattern = (text) => text.replace(/[\\*?[\]!#\s]/g, "\\$&");
@@ -221,7 +251,14 @@ function menuOf({ item, local: { row }, status, group, onOpen, onGet }) {
       showToast(`${file.name} was removed.`);
     }
   };
+  const keepItem = (text, keep) => {
+    const { name, path } = status.conflict;
+    const resolve = () => callAction("ui.resolve_conflict", { group: share.group, name, path, keep });
+    return { text, onClick: () => runSingleJob("Resolving", item, resolve) };
+  };
   return [
+    status.conflict && keepItem("Keep this copy", "copy"),
+    status.conflict && keepItem("Keep the original", "original"),
     onOpen && item.kind !== "folder" && { text: "Open", onClick: () => onOpen(item) },
     status.get && file && { text: status.get, onClick: onGet },
     hasChanges(group, file, row) &&

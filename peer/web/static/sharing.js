@@ -83,7 +83,7 @@ export async function uploadAndShare(target, picked) {
     if (forbidden.has(file.name)) {
       throw cannotReplaceError(target, file.name);
     }
-    const path = await uploadFile(group, file, onProgress);
+    const path = await uploadFile(group, [], file, onProgress);
     await callAction("ui.share_spooled", {
       group,
       name: file.name,
@@ -96,8 +96,21 @@ export async function uploadAndShare(target, picked) {
   }
 }
 
-/** Share a local path in place. Ask before replacing a share or publishing files that look like secrets. */
-export async function sharePath(target, { path, name, watch }) {
+/**
+ * Upload browser `File` objects into a shared folder. `folder` is the share's name followed by the folder names
+ * inside it. The files go to the share's synced folder, which publishes them.
+ */
+export async function uploadInto(group, folder, picked) {
+  const isDone = await runJob("Uploading", picked, (file, onProgress) =>
+    uploadFile(group, folder, file, onProgress),
+  );
+  if (isDone) {
+    showToast(`${pluralize(picked.length, "file")} added to ${folder.at(-1)}.`);
+  }
+}
+
+/** Share a local path in place, and with `sync` keep it in two-way sync. Ask before replacing a share or publishing files that look like secrets. */
+export async function sharePath(target, { path, name, sync }) {
   const group = target.group.name;
   // A working copy can have a different name than its share, for example after a rename.
   const isResolved = await runSingleJob("Reading", { name }, async () => {
@@ -111,8 +124,10 @@ export async function sharePath(target, { path, name, watch }) {
   if (replace && !(await askToReplace(group, [name]))) {
     return;
   }
-  const share = (options) =>
-    callAction("client.share", { path, group, replace, creates_group: false, ...options }).catch(
+  let answers = {}; // The options of the last attempt. The synced folder gets the same answers about secrets.
+  const share = (options) => {
+    answers = options;
+    return callAction("client.share", { path, group, replace, creates_group: false, ...options }).catch(
       async (failure) => {
         // Any member may seed identical content, so only the daemon knows whether this is a replacement.
         if (["conflict", "denied"].includes(failure.code) && forbidden.size) {
@@ -143,13 +158,19 @@ export async function sharePath(target, { path, name, watch }) {
         return answer && share({ ...options, [option]: [...(options[option] ?? []), ...patterns] });
       },
     );
+  };
   await runSingleJob("Reading", { name }, async () => {
     const report = await share({}).catch(addShareHints);
     if (!report) {
       return;
     }
-    if (watch) {
-      await callAction("sync.add", { shared: `${group}/${name}`, path, mode: "send-only" });
+    if (sync) {
+      const shared = `${group}/${name}`;
+      const { exclude, allow_secrets } = answers;
+      await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
+      if (!existing.size) {
+        await callAction("client.editors", { shared, editors: "all" });
+      }
     }
     const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";
     showToast([`${name} ${status}.`, ...report.warnings].join(" "));
@@ -200,14 +221,14 @@ export function DropZone({ group, onFiles, onFolder, children }) {
 
 /**
  * A dialog that selects a local folder, or with `isForSharing` also a file. `confirmLabel` precedes the
- * selected name on the confirm button, which calls `onChosen({path, name, watch})`.
+ * selected name on the confirm button, which calls `onChosen({path, name, sync})`.
  */
 export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, onClose }) {
   const [query, setQuery] = useState({ path: "", search: "" });
   const [listing, setListing] = useState(null);
   const [error, setError] = useState(null);
   const [file, setFile] = useState(null);
-  const [watch, setWatch] = useState(false);
+  const [sync, setSync] = useState(true);
   const list = useRef();
   useEffect(() => {
     let isWanted = true;
@@ -234,7 +255,7 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
   const isDisallowed = !file && (!listing || listing.has_home);
   const choose = () => {
     onClose();
-    onChosen({ ...chosen, watch: !file && watch });
+    onChosen({ ...chosen, sync: !file && sync });
   };
   const breadcrumbButton = (entry) =>
     html`<button class="plain" key=${entry.path} onClick=${() => openFolder(entry.path)}><${SafeName}>${entry.name}<//></button>`;
@@ -259,8 +280,8 @@ export function FilePicker({ title, text, confirmLabel, isForSharing, onChosen, 
     ${error && html`<${ErrorNote} error=${error}/>`}
     ${
       isForSharing &&
-      html`<label class="row"><input type="checkbox" checked=${watch && !file} disabled=${Boolean(file)}
-      onChange=${() => setWatch(!watch)}/>Watch the folder and share changes automatically</label>`
+      html`<label class="row"><input type="checkbox" checked=${sync && !file} disabled=${Boolean(file)}
+      onChange=${() => setSync(!sync)}/>Keep the folder in sync, and let all members edit it</label>`
     }
     <div class="buttons"><button onClick=${onClose}>Cancel</button>
       <button class="main" disabled=${isDisallowed} onClick=${choose}>

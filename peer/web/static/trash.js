@@ -156,14 +156,14 @@ function RemovedShares({ group }) {
     ${shown.length < files.length && html`<div><button onClick=${() => setAll(true)}>Show all ${files.length}</button></div>`}</section>`;
 }
 
-/** The conflicts and blocked files of a synced folder, from its document `synced`. */
-export function Conflicts({ group, synced }) {
+/** The conflicts and blocked files of the group's synced folders, from the document `unsynced`. */
+export function Conflicts({ group, unsynced }) {
   const [isAll, setAll] = useState(false);
-  const count = synced?.issue_count;
+  const count = unsynced?.issue_count;
   if (!count) {
     return null;
   }
-  const shown = synced.issues.slice(0, isAll ? count : CONFLICTS_SHOWN);
+  const shown = unsynced.issues.slice(0, isAll ? count : CONFLICTS_SHOWN);
   return html`<section class="conflicts" aria-label="Conflicts">
     <div class="row"><h2 class="grow">${pluralize(count, "file")} on this device ${count === 1 ? "is" : "are"} out of sync</h2>
       ${

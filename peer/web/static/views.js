@@ -10,6 +10,7 @@ import { ErrorNote, showPrompt, useAction } from "/components.js";
 import { Details } from "/details.js";
 import { Devices } from "/devices.js";
 import { pluralize } from "/format.js";
+import { useQuery } from "/queries.js";
 import { COLUMNS, Cells } from "/rows.js";
 import { Table, arraySource } from "/table.js";
 
@@ -108,6 +109,19 @@ export function Trackers({ trackers }) {
     }`;
 }
 
+function Autostart() {
+  const [busy, error, run, clearError] = useAction();
+  const device = useQuery("ui.device", {}, busy, 0).data;
+  const change = ({ target }) => run(() => callAction("ui.autostart", { enabled: target.checked }));
+  return html`<section class="card"><h2>Startup</h2>
+    ${
+      device &&
+      html`<label class="row"><input type="checkbox" key=${Boolean(error)}
+      defaultChecked=${device.starts_at_login} onChange=${change}/>Start Trimaran when I log in</label>`
+    }
+    ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</section>`;
+}
+
 const MEBIBYTE = 1 << 20;
 export function Settings({ limits, me, reachability }) {
   const [busy, error, run, clearError] = useAction();
@@ -136,7 +150,7 @@ export function Settings({ limits, me, reachability }) {
         isSaved && html`<span class="state good" role="status">Saved</span>`
       }</div>
       ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</form>
-    <${Devices} me=${me}/>
+    <${Autostart}/><${Devices} me=${me}/>
     ${reachability && html`<section class="card"><h2>Connections</h2><p>${reachability}</p></section>`}
     <section class="card"><h2>Account</h2>
       <p>You are signed in as <strong>${me}</strong>. To set a password, run in a terminal: <code>trimaran passwd</code></p></section>

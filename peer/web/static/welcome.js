@@ -1,18 +1,19 @@
 // The entry point of the first-run page. It asks for a user name and an optional invite, creates the
 // account, and redirects to the web UI.
 
-import { html, render } from "/preact.js";
+import { html, render, useState } from "/preact.js";
 import { createAccount, withHints } from "/api.js";
 import { ErrorNote, useAction } from "/components.js";
 
 function Welcome() {
   const [busy, error, run, clearError] = useAction();
+  const [isDeviceInvite, setDeviceInvite] = useState(false); // Such an invite already names its user.
   const submit = (event) => {
     event.preventDefault();
-    const { user, link } = event.target;
+    const { user, link, atLogin } = event.target;
     run(async () =>
       location.replace(
-        await createAccount(user.value.trim(), link.value.trim()).catch(
+        await createAccount(user.value.trim(), link.value.trim(), atLogin.checked).catch(
           withHints({ conflict: "Choose another name." }),
         ),
       ),
@@ -20,11 +21,13 @@ function Welcome() {
   };
   return html`<main class="welcome"><h1>Welcome to Trimaran</h1>
     <form class="card" onSubmit=${submit}>
-      <label>Your name<span class="row"><input name="user" required autofocus maxlength="64" autocomplete="off"/></span></label>
+      <label>Your name<span class="row"><input name="user" required=${!isDeviceInvite} autofocus maxlength="64" autocomplete="off"/></span></label>
       <label>Invite link (optional)
-        <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"/></span></label>
+        <span class="row"><input name="link" placeholder="trimaran-join:…" autocomplete="off"
+          onInput=${({ target }) => setDeviceInvite(target.value.includes("trimaran-device:"))}/></span></label>
+      <label class="row"><input type="checkbox" name="atLogin" defaultChecked/>Start Trimaran when I log in</label>
       <p class="quiet">Without an invite, you create the first group and invite others.
-        ${" "}Trimaran then runs in the background until you run <code>trimaran stop</code></p>
+        ${" "}Trimaran runs in the background, and you open it from your applications menu.</p>
       <button class="main" disabled=${busy}>${busy ? "Starting…" : "Get started"}</button></form>
     ${error && html`<${ErrorNote} error=${error} onClose=${clearError}/>`}</main>`;
 }

@@ -16,12 +16,13 @@ from urllib.parse import urlsplit
 import aiohttp
 import pytest
 
+from peer.embedded_tracker.request import request_hash
 from peer.web.access import is_same_user
 from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.web.welcome import welcome
 from testkit.peers.devices import Device, Devices
 from testkit.peers.web_ui import WebUiClient
-from testkit.waiting import until
+from testkit.waiting import eventually, until
 from trimaran.errors import DeniedError, NotFoundError, TrimaranError
 from trimaran.rpc.method import RPC_METHODS
 
@@ -73,7 +74,7 @@ async def test_requests_from_another_os_user_are_rejected(
     if ":" in host and not socket.has_dualstack_ipv6():
         pytest.skip("optional: needs IPv6")
     address = asyncio.get_running_loop().create_future()
-    welcoming = asyncio.create_task(welcome(address.set_result, lambda name, link: ana.ui()))
+    welcoming = asyncio.create_task(welcome(address.set_result, lambda *answers: ana.ui()))
     first, page = WebUiClient(http, await address), WebUiClient(http, await ana.ui())
     assert await status_for(5002, host, page, "POST /api/enter") == 403
     assert await page.enter() == 200, "the code is not spent"
@@ -196,7 +197,7 @@ def test_the_rpc_methods_of_the_web_ui_match_the_reviewed_list() -> None:
         *("invites.list", "invites.revoke", "links.revoke", "links.list"),
         *("groups.config", "groups.impact", "groups.delete", "groups.leave"),
         *("members.reject_all", "members.role", "members.unconfirmed_peers"),
-        *("devices.residual_access", "devices.impact", "devices.list", "devices.remove"),
+        *("devices.residual_access", "devices.impact", "devices.list", "devices.remove", "devices.lost"),
         *("keys.create", "keys.list", "keys.revoke"),
     }
 
@@ -337,7 +338,7 @@ async def test_overwrites_and_unsafe_paths_need_consent_for_each_version(
     if action == "ui.get_instead":
         await ana.sync.add("boats", own.parent, mode="receive-only")
         await page.document(
-            "synced/boats",
+            "unsynced/boats",
             lambda folder: [issue.get("remedy") for issue in folder["issues"]] == ["replace"],
         )
     assert await run_download(1, action) == mine
@@ -367,3 +368,81 @@ async def test_an_upload_never_overwrites_a_file(
         assert (await page.ask("PUT", "/api/files/boats/a.b.txt", data=content))[0] == 200
     saved = (home_folder / "Trimaran" / "boats").glob("a.b (new *).txt")
     assert sorted(file.read_bytes() for file in saved) == [b"one", b"three", b"two"]
+
+
+OPERATOR_ACTIONS = {
+    "replicas.approve": {"group": "boats", "device": "ana", "tracker": True},
+    "devices.list": {"user": "ben"},
+    "devices.lost": {"device": "ben/laptop"},
+}
+
+
+@pytest.mark.parametrize(("is_recent", "code"), [(True, "operators-only"), (False, "reopen-needed")])
+async def test_operator_actions_need_a_tracker_and_a_recently_opened_tab(
+    ana: Device, http: aiohttp.ClientSession, tmp_path: Path, is_recent: bool, code: str
+) -> None:
+    await ana.replicas.add("boats", tmp_path / "replica")
+    page = WebUiClient(http, await ana.call(lambda client: client._ui(None if is_recent else 0.0)))
+    await page.enter()
+    for action, arguments in OPERATOR_ACTIONS.items():
+        _, response = await page.ask("POST", f"/api/do/{action}", json=arguments)
+        assert response["error"]["code"] == code, action
+    assert (await page.ask("POST", "/api/do/devices.list", json={}))[0] == 200
+
+
+async def test_a_token_cannot_share_the_secret_of_a_tracker_request(
+    ana: Device, http: aiohttp.ClientSession
+) -> None:
+    request_hash(ana.home)
+    (secret,) = ana.home.glob("tracker*")
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    arguments = {"path": str(secret), "group": "boats", "allow_secrets": ["*"]}
+    assert "error" in (await page.ask("POST", "/api/do/client.share", json=arguments))[1]
+    assert await ana.ls("boats") == []
+
+
+async def test_an_upload_into_a_folder_is_published_and_stays_inside_the_share(
+    ana: Device, http: aiohttp.ClientSession, home_folder: Path
+) -> None:
+    site = home_folder / "site"
+    (site / "photos").mkdir(parents=True)
+    (site / "photos/a.txt").write_text("old")
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+
+    async def upload(folder: str, name: str) -> Any:
+        return (await page.ask("PUT", f"/api/files/boats/{name}", params={"folder": folder}, data=b"ahoy"))[1]
+
+    await ana.share(site, "boats")
+    assert (await upload("site/photos", "a.txt"))["error"]["code"] == "not-synced"
+    await ana.sync.add("boats/site", site, mode="two-way")
+    for name in ("a.txt", "b.txt"):
+        assert (await upload("site/photos", name))["result"]["path"] == str(site / "photos" / name)
+    await eventually(lambda: ana.ls("boats"), lambda files: files[0].size_bytes == 8)
+
+    (home_folder / "outside").mkdir()
+    (site / "link").symlink_to("../outside")
+    for folder, name in (
+        ("site/../outside", "x"),
+        ("site/link", "x"),
+        ("site", ".envrc"),
+        ("site/.git", "x"),
+    ):
+        assert "error" in await upload(folder, name), folder
+    assert list((home_folder / "outside").iterdir()) == []
+    assert sorted(path.name for path in site.iterdir()) == ["link", "photos"]
+
+
+async def test_start_at_login_can_be_switched_on_and_off(
+    ana: Device, http: aiohttp.ClientSession, home_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for variable in ("XDG_CONFIG_HOME", "XDG_DATA_HOME"):
+        monkeypatch.delenv(variable, raising=False)
+    page = WebUiClient(http, await ana.ui())
+    await page.enter()
+    for is_enabled in (True, False):
+        await page.ask("POST", "/api/do/ui.autostart", json={"enabled": is_enabled})
+        _, response = await page.ask("POST", "/api/do/ui.device", json={})
+        assert response["result"]["starts_at_login"] == is_enabled
+    assert [file.suffix for file in home_folder.rglob("trimaran-*")] == [".desktop"]

@@ -82,7 +82,7 @@ async def test_an_owner_manages_a_group_in_the_web_ui(browser: Browser, tmp_path
         ana.answer("start", "--name", "ana", "--listen", "0.0.0.0:0", "--base-port", str(free_base_port(1)))
         ana.answer("share", str(tmp_path / "route.gpx"), "--group", "crew")
         page = await people_of(browser, ana.answer("ui", "--print")["address"])
-        await page.get_by_text("No redundancy: 0 of 2 replicas").wait_for()
+        await page.get_by_text("No redundancy yet: 0 of 3 steps done.").wait_for()
 
         revoked = await invite(page)
         await button(page, "Invite").click()
@@ -153,12 +153,18 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await ana.share(tmp_path / "model", "boats")
     anas = await people_of(browser, await ana.ui())
     redundancy = anas.get_by_role("group", name="Redundancy")
-    await button(redundancy, "Add a replica here").click()
+
+    async def expect_in_checklist(text: str) -> None:
+        await button(redundancy, "Checklist").click()
+        await anas.get_by_role("dialog").get_by_text(text).wait_for()
+        await button(anas, "Close").click()
+
+    await button(redundancy, "Use this device").click()
     await button(anas, "Choose…").click()
     await button(anas, "disk").click()
     await button(anas, "Store in disk").click()
     await button(anas, "Add replica").click()
-    await redundancy.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
+    await expect_in_checklist("1 of 2 replicas, on ana/ana")
     assert (home_folder / "disk" / "boats-replica").is_dir()
 
     bens = await people_of(browser, await ben.ui())
@@ -171,8 +177,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await bens.get_by_label("A new or empty folder").fill(str(tmp_path / "kept"))
     await button(bens, "Add replica").click()
     await button(redundancy, "Approve ben/ben").wait_for()
-    await button(redundancy, "What to do").click()
-    await confirm(anas, "Close", "An admin can approve ben/ben under People")
+    await expect_in_checklist("awaiting approval: ben/ben")
+    await bens.get_by_text("This device awaits an admin's approval.").wait_for()
     await button(redundancy, "Approve ben/ben").click()
     await confirm(anas, "Approve")
 
@@ -193,7 +199,8 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await refresh_and_expect("boats: tolerates the loss of one device")
     with monkeypatch.context() as patch:
         patch.setattr(replication, "_devices_of", same_device)
-        await refresh_and_expect("run on the same device")
+        await refresh_and_expect("2 of 3 steps done")
+        await expect_in_checklist("run on the same device")
 
     await anas.get_by_role("link", name="Files").click()
     assert "Create a public link" not in await menu_of(anas, "model")
@@ -216,7 +223,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
 
     await choose(anas, "ben", "Make reader")
     await confirm(anas, "Change the role", "This revokes the replica ben/ben.")
-    await redundancy.get_by_text("1 of 2 replicas, on ana/ana").wait_for()
+    await expect_in_checklist("1 of 2 replicas, on ana/ana")
     await bens.get_by_role("group", name="Redundancy").wait_for(state="detached")
     assert await button(bens, "Invite").count() + await section(bens, "Public links").count() == 0
     await bens.close()
@@ -249,7 +256,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     await confirm(anas, "Change the role")
     await button(anas, "Remove this replica").click()
     await confirm(anas, "Remove replica")
-    await redundancy.get_by_text("0 of 2 replicas").wait_for()
+    await expect_in_checklist("0 of 2 replicas")
     await choose(anas, "ana", "Delete the group")
     await anas.get_by_label("Type boats to delete it").fill("boat")
     await confirm(anas, "Delete the group")
@@ -262,7 +269,7 @@ async def test_controls_depend_on_the_role_and_redundancy_tracks_the_replicas(
     monkeypatch.setattr(replication, "RISK_SECONDS_MAX", 0.5)
     await unreachable(devices.trackers)
     await refresh_and_expect("The redundancy of boats cannot be checked right now.")
-    await button(redundancy, "What to do").click()
+    await button(redundancy, "Checklist").click()
     await anas.get_by_role("dialog").get_by_role("alert").wait_for()
 
 

@@ -464,6 +464,7 @@ async def test_rows_show_working_copies_and_ignore_the_local_replica(
     make_file(work, "f", 2)
     await button(page, "Share").click()
     await page.get_by_role("menuitem", name="A folder").click()
+    await page.get_by_label("Keep the folder in sync").uncheck()
     for name in ("N", "Share N", "Share the new version"):
         await button(page.get_by_role("dialog"), name).click()
     await page.get_by_text("N2 is shared.").wait_for()
@@ -576,11 +577,10 @@ async def test_two_way_sync_and_watched_folders(
     await button(page, "Share").click()
     await page.get_by_role("menuitem", name="A folder").click()
     await button(page.get_by_role("dialog"), "site").click()
-    await page.get_by_label("Watch the folder").check()
     await button(page.get_by_role("dialog"), "Share site").click()
     await page.get_by_text("site is shared.").wait_for()
     make_file(home_folder, "site/index.html", 20)
-    expected = {"plan.txt": ("owner", 10), "site": ("owner", 20)}
+    expected = {"plan.txt": ("owner", 10), "site": ("all", 20)}
     await eventually(editors_and_sizes, lambda found: found == expected)
 
 

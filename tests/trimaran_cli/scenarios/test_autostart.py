@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from trimaran.daemon.autostart import disable_autostart, enable_autostart
+from trimaran.daemon.autostart import disable_autostart, enable_autostart, install_launcher
 
 
 @pytest.fixture(autouse=True)
@@ -40,3 +40,9 @@ def test_launchd_gets_a_plist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     agent = plistlib.loads(enable_autostart(tmp_path / "home").read_bytes())
     assert agent["EnvironmentVariables"] == {"TRIMARAN_HOME": str(tmp_path / "home")}
     assert agent["RunAtLoad"]
+
+
+def test_the_launcher_quotes_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
+    entry = install_launcher(Path('/a "b" $c 1%\nd')).read_text()
+    assert r'''"ui" "--home" "/a \\"b\\" \\$c 1%%\nd"''' + "\n" in entry

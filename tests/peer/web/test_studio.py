@@ -1,0 +1,226 @@
+"""A studio of three people uses only the web UI, from the first run to the replacement of a lost device.
+
+Each device is a real daemon with its own tracker, machine id and `$HOME`. The only commands that the test runs are
+those that the desktop would run: the first `trimaran ui`, and later the installed launcher and login unit.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from testkit.browser import Browser, assert_accessible, take_screenshot
+from testkit.cli_users import Person
+from testkit.network.ports import free_base_port, free_ports
+from testkit.processes import Process
+from testkit.waiting import until
+from trimaran.home import lock_holder, tracker_folder
+
+pytestmark = pytest.mark.slow
+
+SAFE = "Studio: tolerates the loss of one device"
+WAIT_SECONDS = 120
+
+
+def button(within: Any, name: str) -> Any:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+async def click(within: Any, *names: str) -> None:
+    for name in names:
+        await button(within, name).click()
+
+
+async def choose(page: Any, row: str, item: str) -> None:
+    await page.get_by_role("button", name=re.compile(f"^Actions for {row}$")).click()
+    await page.get_by_role("menuitem", name=item, exact=True).click()
+
+
+async def until_content(text: str, *files: Path) -> None:
+    def have_it() -> bool:
+        with suppress(FileNotFoundError):
+            return all(file.read_text() == text for file in files)
+        return False
+
+    await until(have_it, WAIT_SECONDS, f"{files} contain {text!r}")
+
+
+class Desktop:
+    """One device: its home, its user's `$HOME`, and its browser tab."""
+
+    def __init__(self, root: Path, machine: str) -> None:
+        self.user_home = root / f"{machine}.user"
+        self.user_home.mkdir()
+        variables = {
+            "TRIMARAN_MACHINE": machine,
+            "HOME": str(self.user_home),
+            "XDG_CONFIG_HOME": "",
+            "XDG_DATA_HOME": "",
+        }
+        self.person = Person(root / machine, variables=variables)
+        self.person.home.mkdir(mode=0o700)
+        settings = f'listen = "0.0.0.0:{free_ports(1)[0]}"\nbase_port = {free_base_port(1)}\n'
+        (self.person.home / "config.toml").write_text(settings)
+        self.campaign = self.user_home / "Trimaran/Studio/Campaign"
+        self.processes: list[Process] = []
+        self.page: Any = None
+
+    async def set_up(self, browser: Browser, name: str, link: str = "") -> None:
+        self.processes.append(self.person.start("ui", "--print"))
+        await self._open(browser)
+        await self.page.get_by_label("Your name").fill(name)
+        await self.page.get_by_label("Invite link").fill(link)
+        await click(self.page, "Get started")
+        await self.page.get_by_role("navigation", name="Views").wait_for()
+
+    async def _open(self, browser: Browser) -> None:
+        command = self.processes[-1]
+        await until(lambda: "http://" in command.output(), WAIT_SECONDS, "the web UI's address")
+        self.page = await browser.open(re.findall(r'http://[^"\s]+', command.output())[0])
+        self.page.set_default_timeout(WAIT_SECONDS * 1000)
+
+    def _run_installed(self, pattern: str, key: str) -> None:
+        """Run the command of an installed file with only the environment that the desktop would give it."""
+        (file,) = self.user_home.glob(pattern)
+        settings = dict(line.split("=", 1) for line in file.read_text().splitlines() if "=" in line)
+        environment = {name: self.person.variables[name] for name in ("HOME", "TRIMARAN_MACHINE")}
+        environment |= dict(item.split("=", 1) for item in shlex.split(settings.get("Environment", "")))
+        log = self.person.home.with_suffix(f".{key}.log")
+        self.processes.append(Process(shlex.split(settings[key]), log, environment=environment))
+
+    async def log_in(self, browser: Browser) -> None:
+        """Start the login unit, and when it serves, open the web UI with the launcher."""
+        self._run_installed(".config/systemd/user/default.target.wants/*.service", "ExecStart")
+        await until(lambda: "listens on" in self.processes[-1].output(), WAIT_SECONDS, "the login unit")
+        self._run_installed(".local/share/applications/*.desktop", "Exec")
+        await self._open(browser)
+
+    def power_off(self) -> None:
+        """Kill every process of the device."""
+        holders = [lock_holder(folder) for folder in (self.person.home, tracker_folder(self.person.home))]
+        for holder in filter(None, holders):
+            with suppress(ProcessLookupError):
+                os.kill(holder.pid, signal.SIGKILL)
+        for process in self.processes:
+            process.kill()
+
+    async def offer_itself(self) -> None:
+        await click(self.page, "Use this device")
+        await self.page.get_by_role("dialog").get_by_role("button", name="Add replica").click()
+
+
+@pytest.fixture
+def desktops(tmp_path: Path) -> Iterator[list[Desktop]]:
+    made = [Desktop(tmp_path, machine) for machine in ("anas", "bens", "chos", "anas-new")]
+    yield made
+    for desktop in made:
+        desktop.power_off()
+
+
+async def test_a_studio_needs_no_terminal(browser: Browser, desktops: list[Desktop]) -> None:
+    ana, ben, cho, replacement = desktops
+
+    # Ana creates the group and chooses a folder. Ben and Cho join and sync.
+    ana.campaign = ana.user_home / "Campaign"
+    (ana.campaign / "photos").mkdir(parents=True)
+    for name in ("brief.txt", "budget.csv", "photos/list.txt"):
+        (ana.campaign / name).write_text("first")
+    await ana.set_up(browser, "Ana")
+    await ana.page.get_by_label("Name of the new group").fill("Studio")
+    await click(ana.page, "Create")
+    await ana.page.get_by_text("Nothing is shared here yet").wait_for()
+    assert await ana.page.get_by_role("group", name="Redundancy").count() == 0
+    await click(ana.page, "Share")
+    await ana.page.get_by_role("menuitem", name="A folder").click()
+    await click(ana.page.get_by_role("dialog"), "Campaign", "Share Campaign")
+    await ana.page.get_by_text("Campaign is shared.").wait_for()
+    for desktop, name in ((ben, "Ben"), (cho, "Cho")):
+        await click(ana.page, "Invite", "Create invite")
+        link = await ana.page.get_by_label("Link", exact=True).input_value()
+        await click(ana.page, "Done")
+        await desktop.set_up(browser, name, link)
+        await click(desktop.page, "Sync", "Start syncing")
+    await until_content("first", ben.campaign / "brief.txt", cho.campaign / "brief.txt")
+
+    def everywhere(name: str) -> list[Path]:
+        return [desktop.campaign / name for desktop in (ana, ben, cho)]
+
+    # The checklist is complete from the start. Each device takes one action, and Ana approves it once.
+    await click(ana.page, "Checklist")
+    assert await ana.page.get_by_role("img", name="To do").count() == 3
+    await assert_accessible(ana.page)
+    await take_screenshot(ana.page, "redundancy")
+    await click(ana.page, "Close")
+    await ana.offer_itself()
+    for desktop, device in ((ben, "Ben/bens"), (cho, "Cho/chos")):
+        await desktop.offer_itself()
+        await desktop.page.get_by_text("awaits an operator's approval").wait_for()
+        assert not tracker_folder(desktop.person.home).exists()
+        await click(ana.page, f"Approve {device}")
+        await assert_accessible(ana.page)
+        await click(ana.page, "Approve and share the CA key")
+    await cho.page.get_by_text(SAFE).wait_for()
+
+    # Cho's device loses power. Everybody edits, and Cho's edit of the brief conflicts with Ana's.
+    cho.power_off()
+    await cho.page.close()
+    (ana.campaign / "brief.txt").write_text("Ana's brief")
+    (ben.campaign / "budget.csv").write_text("Ben's budget")
+    (cho.campaign / "brief.txt").write_text("Cho's longer brief")
+    await until_content("Ana's brief", ben.campaign / "brief.txt")
+    await cho.log_in(browser)
+    await until_content("Ben's budget", *everywhere("budget.csv"))
+
+    await ana.page.get_by_role("row", name="Campaign").get_by_text("1 conflict").wait_for()
+    await ana.page.get_by_role("link", name="Campaign").click()
+    await ana.page.get_by_text("Conflict copy", exact=True).wait_for()
+    await assert_accessible(ana.page)
+    await take_screenshot(ana.page, "conflict")
+    await choose(ana.page, "brief.conflict-.*", "Keep this copy")
+    await until_content("Cho's longer brief", *everywhere("brief.txt"))
+
+    # Ben restores one file, and uploads another into the open folder.
+    await ben.page.get_by_role("link", name="Campaign").click()
+    await click(ben.page, "budget.csv", "Restore: version 1", "Restore")
+    await until_content("first", *everywhere("budget.csv"))
+    await until_content("Cho's longer brief", *everywhere("brief.txt"))
+    await click(ben.page, "Close")
+    await ben.page.get_by_role("link", name="photos").click()
+    await button(ben.page, "list.txt").wait_for()
+    picture = {"name": "cover.txt", "mimeType": "text/plain", "buffer": b"cover"}
+    await ben.page.locator("input[type=file]").set_input_files(picture)
+    await until_content("cover", *everywhere("photos/cover.txt"))
+    await ben.page.get_by_text(SAFE).wait_for()
+
+    # The founder's device is stolen. Ben is an operator, because his device runs a tracker.
+    ana.power_off()
+    await ana.page.close()
+    await ben.page.get_by_role("link", name="People").click()
+    await choose(ben.page, "Ana", "A device is lost…")
+    await button(ben.page, "This device is lost: anas").wait_for()
+    await assert_accessible(ben.page)
+    await click(ben.page, "This device is lost: anas", "Lock it out")
+    await ben.page.get_by_text("the CA key was replaced").wait_for()
+    await assert_accessible(ben.page)
+    link = await ben.page.get_by_label("Link", exact=True).input_value()
+    await click(ben.page, "Done")
+    ca_keys = [
+        (tracker_folder(desktop.person.home) / "ca/ca.key").read_bytes() for desktop in (ana, ben, cho)
+    ]
+    assert ca_keys[0] != ca_keys[1] == ca_keys[2]
+
+    await replacement.set_up(browser, "", link)
+    await click(replacement.page, "Sync", "Start syncing")
+    await until_content("cover", replacement.campaign / "photos/cover.txt")
+    await replacement.offer_itself()
+    await click(ben.page, "Approve Ana/anas-new", "Approve and share the CA key")
+    await replacement.page.get_by_text(SAFE).wait_for()
+    await assert_accessible(replacement.page)
