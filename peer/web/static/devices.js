@@ -151,10 +151,10 @@ export function Devices({ me }) {
           onClick: () => declareLost(me, device),
         },
         !device.current && {
-            text: "Remove",
-            danger: true,
-            onClick: () => run((showOutcome) => removeDevice(device, name, showOutcome)),
-          },
+          text: "Remove",
+          danger: true,
+          onClick: () => run((showOutcome) => removeDevice(device, name, showOutcome)),
+        },
       ],
     };
   });

@@ -94,7 +94,7 @@ async def test_the_manifest_of_a_pruned_version_does_not_recover_its_content(cre
         await eve.publish("model", manifest)
         await crew["ben"].until_transfers(
             lambda rows: (
-                any(row.version == 6 and row.piece_map for row in rows)
+                any(row.version == 6 and row.swarm for row in rows)
                 or (directory / "model/cfg").read_bytes() == b"secret"
             )
         )
