@@ -54,6 +54,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
 
     The data is written to a temporary file with the permissions `mode`, synced, and renamed. Raises OSError.
     """
+    new_directories = [directory for directory in path.parents if not directory.exists()]
     path.parent.mkdir(parents=True, exist_ok=True)
     # The name is random, because two threads may write the same file concurrently.
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.new")
@@ -68,11 +69,12 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
         temporary.unlink(missing_ok=True)
         raise
     # `sync_folder` ignores file systems that cannot sync a directory. For keys and settings that is an error.
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        sync_all(folder)
-    finally:
-        os.close(folder)
+    for created in (path, *new_directories):
+        folder = os.open(created.parent, os.O_RDONLY)
+        try:
+            sync_all(folder)
+        finally:
+            os.close(folder)
 
 
 def sync_folder(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""F_FULLFSYNC, for systems such as macOS where `fsync` does not flush the drive's cache."""
+"""What durable writes flush, also on systems such as macOS where `fsync` leaves data in the drive's cache."""
 
 from __future__ import annotations
 
@@ -35,3 +35,12 @@ def test_full_fsync_raises_on_failure_and_falls_back_if_unsupported(
         with pytest.raises(OSError):
             sync(file.fileno())
     assert len(plain) == 1
+
+
+def test_new_parent_directories_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced_inodes: set[int] = set()
+    monkeypatch.delattr(fcntl, "F_FULLFSYNC", raising=False)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced_inodes.add(os.fstat(descriptor).st_ino))
+    file = tmp_path / "new" / "newer" / "key"
+    write_durably(file, b"x")
+    assert synced_inodes == {path.stat().st_ino for path in (file, *file.parents[:3])}
