@@ -200,7 +200,7 @@ async def logout(service: Service, request: Request, _: t.Logout) -> t.Done:
         return t.Done()
     session = request.session
     # The peer may have renewed the session. Keep the revocation until the last session with this id has expired.
-    expires_at_ms = max(session.expires_at_ms, session_expiry_ms(service, session.user))
+    expires_at_ms = max(session.expires_at_ms, last_session_expiry_ms(service, session.user))
     command = RevokeSession(session.user, session.session_id, expires_at_ms, service.token_expiry_ms())
     # The route has no parameters, so only the session id distinguishes the sign-outs of two sessions.
     request_hash = request.request_hash({"session_id": session.session_id})

@@ -112,6 +112,23 @@ async def test_a_peer_removed_while_the_clock_was_behind_stays_revoked(
     assert not await is_accepted(trackers, stolen)
 
 
+async def test_a_sign_out_while_the_clock_was_behind_revokes_a_later_renewal(
+    trackers: Trackers, clock: Clock
+) -> None:
+    first = await trackers.user("ada")
+    peer = await trackers.peer("laptop", first)
+    clock.ahead_days = 2  # This is the correct time in this test.
+    bound = await trackers.call("PUT", f"/v1/peers/{peer}", body={"csr_pem": ""}, session=first, key="")
+    renewed = bound.json["session"]
+    clock.ahead_days = 0
+    assert (await trackers.call("DELETE", "/v1/sessions/current", session=first)).status == 200
+    clock.ahead_days = 2
+    await next_pruning(trackers, clock)
+    clock.skipped_seconds += 29 * DAY_SECONDS
+    await next_pruning(trackers, clock)
+    assert not await is_accepted(trackers, renewed)
+
+
 async def test_token_revocations_are_kept_until_the_lifetime_has_really_elapsed(
     trackers: Trackers, clock: Clock
 ) -> None:
