@@ -80,18 +80,23 @@ def test_usage_errors_have_exit_code_2_and_two_lines_or_one_document(
         (("group", "creat"), 'Unknown command "creat". Did you mean "create"?', "See: trimaran group --help"),
         (
             ("device", "zzz"),
-            'Unknown command "zzz". `trimaran device` has: list, remove.',
+            'Unknown command "zzz". `trimaran device` has: list, remove, lost.',
             "See: trimaran device --help",
         ),
         (
             ("--quiet", "device"),
-            "`trimaran device` needs a subcommand: list, remove.",
+            "`trimaran device` needs a subcommand: list, remove, lost.",
             "See: trimaran device --help",
         ),
         (
             ("get", "a/b", "--limit-dwn", "1"),
             "Unknown option: --limit-dwn. Did you mean --limit-download?",
             "See: trimaran get --help",
+        ),
+        (
+            ("get", "a/b", "--group", "crew"),
+            "--group can only be used to download a magnet link or torrent file to disk.",
+            "Remove it.",
         ),
         (("get", "a/b", "--limit-download"), "--limit-download needs a value.", "See: trimaran get --help"),
         (

@@ -100,6 +100,10 @@ def get(
     source, *others = {source_of(name) for name in shared}
     if len(shared) > 1 and (others or source is not Source.IN_GROUP):
         raise usage_error("A link cannot be combined with other downloads.", "Run one command for each link.")
+    if group and (source is not Source.TORRENT or output == STDOUT):
+        raise usage_error(
+            "--group can only be used to download a magnet link or torrent file to disk.", "Remove it."
+        )
     with CommandClient(common) as client:
         if output == STDOUT:
             unsupported = {
