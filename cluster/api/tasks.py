@@ -1,9 +1,9 @@
-"""Helpers for cancelling asyncio tasks, shared by trackers and peers."""
+"""Helpers for starting, awaiting and cancelling asyncio tasks, shared by trackers and peers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
@@ -15,6 +15,7 @@ async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
 
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 
 async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], object] = lambda: None) -> T:
@@ -34,3 +35,26 @@ async def finish_even_if_cancelled(work: Awaitable[T], hurry: Callable[[], objec
         if not task.cancelled():
             task.exception()  # Retrieve the exception, so that asyncio does not log it.
         raise
+
+
+async def finish_in_thread(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Like `asyncio.to_thread`, but a cancelled caller waits until the function has returned."""
+    return await finish_even_if_cancelled(asyncio.to_thread(function, *args, **kwargs))
+
+
+async def wait_for_event(event: asyncio.Event, timeout_seconds: float | None) -> None:
+    """Wait until an event is set or the timeout has passed."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_seconds):
+            await event.wait()
+
+
+class TaskSet(set[asyncio.Task[Any]]):
+    """The running tasks of one owner. The event loop alone does not keep a task from being garbage collected."""
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a coroutine in a task, which stays in the set until it has ended."""
+        task = asyncio.create_task(work)
+        self.add(task)
+        task.add_done_callback(self.discard)
+        return task

@@ -23,6 +23,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from peer.rpc.dispatch import dispatch
 from peer.rpc.errors import user_error
 from peer.rpc.host import Host
@@ -63,7 +64,7 @@ class ControlServer:
         self._build = build()  # Read now, because an upgrade may replace the files while this process runs.
         self._listening: tuple[asyncio.Server, Path] | None = None
         self._is_stopped = False
-        self.calls: set[asyncio.Task[None]] = set()  # The running calls.
+        self.calls = TaskSet()  # The running calls.
         self.count = 0  # The number of calls received so far.
 
     async def listen(self, path: Path) -> None:
@@ -98,9 +99,7 @@ class ControlServer:
         self.stop_accepting()
         if self.calls:  # One of the calls may have caused the shutdown, and still has to send its response.
             await asyncio.wait(self.calls, timeout=ANSWER_SECONDS_MAX)
-        for call in self.calls:
-            call.cancel()
-        await asyncio.gather(*self.calls, return_exceptions=True)
+        await cancel_and_wait(*self.calls)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
@@ -110,15 +109,12 @@ class ControlServer:
             if call.method == EXIT:
                 writer.write(encode_message(Result(self._on_exit_request(call.arguments["if_idle"]))))
                 return
-            handling = asyncio.create_task(self._handle(call, writer))
+            handling = self.calls.start(self._handle(call, writer))
             self.count += 1
-            self.calls.add(handling)
-            handling.add_done_callback(self.calls.discard)
             closed_by_client = asyncio.create_task(_wait_for_end(reader))
             try:
                 await asyncio.wait({handling, closed_by_client}, return_when=asyncio.FIRST_COMPLETED)
-                handling.cancel()
-                await asyncio.gather(handling, return_exceptions=True)
+                await cancel_and_wait(handling)
             finally:
                 closed_by_client.cancel()
 

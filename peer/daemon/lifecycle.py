@@ -30,7 +30,7 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.api.network.descriptors import raise_descriptor_limit
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import AnnounceResponse
 from cluster.node.errors import NodeError
 from peer.daemon.clone_detection import CloneDetector
@@ -186,8 +186,7 @@ class Daemon(Host):
         """Return when the daemon should exit. Raises `DeniedError` when its access key has been revoked."""
         while not self._must_exit.is_set():
             calls_received, had_running_calls = self.control.count, bool(self.control.calls)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._must_exit.wait(), IDLE_SECONDS)
+            await wait_for_event(self._must_exit, IDLE_SECONDS)
             if not had_running_calls and self.control.count == calls_received:
                 self._on_exit_request(if_idle=True)
         if self._exit_error is not None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.download import errors
 from peer.download.context import DownloadContext
@@ -75,7 +74,7 @@ class Downloads:
             self._context.store.stagings[str(path)] = group
 
         if path not in self._stagings:
-            await finish_even_if_cancelled(asyncio.to_thread(create))
+            await finish_in_thread(create)
         return self._stagings[path]
 
     async def close_staging(self, path: Path, *, syncs: bool = True) -> None:
@@ -85,7 +84,7 @@ class Downloads:
             return
         try:
             if syncs:
-                await finish_even_if_cancelled(asyncio.to_thread(staging.sync))
+                await finish_in_thread(staging.sync)
         except OSError as error:
             log.warning("syncing %s failed: %s", path, error.strerror)
         finally:

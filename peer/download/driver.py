@@ -10,7 +10,6 @@ peer has sent. Its `Sink` checks and writes the chunks, in threads.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
@@ -20,7 +19,12 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
+from cluster.api.tasks import (
+    TaskSet,
+    cancel_and_wait,
+    finish_in_thread,
+    wait_for_event,
+)
 from peer.bitfield import PieceSet, to_wire, without
 from peer.manifest import Manifest
 from peer.settings import Compress
@@ -167,7 +171,7 @@ class DownloadDriver:
         self._find_peers = find_peers
         self._report = report
         self._requests: dict[int, asyncio.Task[None]] = {}
-        self._writes: set[asyncio.Task[None]] = set()  # pieces being checked and written
+        self._writes = TaskSet()  # pieces being checked and written
         self._loop = asyncio.get_running_loop()
         self._next_step: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -317,9 +321,7 @@ class DownloadDriver:
             return
         self.feed(ev.PieceArrived(action.request))
         # In a separate task, so that the piece is not lost if the request is cancelled now.
-        write = asyncio.create_task(self._check_and_write(action, answer, asked))
-        self._writes.add(write)
-        write.add_done_callback(self._writes.discard)
+        self._writes.start(self._check_and_write(action, answer, asked))
 
     async def _request(
         self, action: ev.RequestPiece | ev.RequestNext
@@ -422,15 +424,13 @@ class DownloadDriver:
         """Sync the files every few seconds, and after many bytes. So a power failure loses few pieces, and little is
         left to sync at the end of the download."""
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._flush_seconds):
-                    await self._must_sync.wait()
+            await wait_for_event(self._must_sync, self._flush_seconds)
             self._must_sync.clear()
             if self._synced_bytes == self.received_bytes:
                 continue
             self._synced_bytes = self.received_bytes
             try:
-                await finish_even_if_cancelled(asyncio.to_thread(self._sink.sync))
+                await finish_in_thread(self._sink.sync)
             except OSError as error:
                 # If the last piece has arrived, `done` is set already. Then the completion fails, because the staging folder
                 # reports this error again.

@@ -14,6 +14,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from cluster.api.tasks import TaskSet
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, ChunkListError
 from peer.download import errors
@@ -59,7 +60,7 @@ class Readings:
         self._cached: dict[SwarmKey, _CachedVersion] = {}
         self._reader_count = 0
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}  # The shared work of `_once`.
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = TaskSet()
         self._error: TrimaranError | None = None  # Set by `stop`. Every later read raises it.
         context.agent.views.subscribe(self._view_changed)
 
@@ -298,9 +299,7 @@ class Readings:
                 # Responses that were still being verified may have added chunks since the first drop.
                 self._context.store.cache.drop(key)
 
-        task = asyncio.create_task(close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.start(close())
 
     async def stop(self, error: TrimaranError | None = None) -> None:
         """End all reads with an error, and delete the cache."""

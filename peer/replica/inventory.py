@@ -17,7 +17,7 @@ from typing import TypeVar
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_in_thread
 from peer.home.records import GroupKey
 from peer.manifest import Manifest
 from peer.paths import fold
@@ -65,7 +65,7 @@ class Inventory:
     async def on_disk(self, work: Callable[..., T], *arguments: object) -> T:
         """Run a function that changes the directory in a thread, one at a time. It finishes even if cancelled."""
         async with self._disk_lock:
-            return await finish_even_if_cancelled(asyncio.to_thread(work, *arguments))
+            return await finish_in_thread(work, *arguments)
 
     async def open(self) -> None:
         """Load the directory, and begin to serve it. The caller announces its shares."""

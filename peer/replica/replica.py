@@ -10,14 +10,13 @@ import asyncio
 import logging
 import math
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.client import TrackerClient
 from cluster.client.errors import TrackerError
 from peer.download.context import DownloadContext
@@ -144,9 +143,7 @@ class Replica:
             while True:
                 self._woken.clear()
                 seconds = await self.run_round()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(seconds):
-                        await self._woken.wait()
+                await wait_for_event(self._woken, seconds)
                 await asyncio.sleep(DEBOUNCE_SECONDS)
         finally:
             self.inventory.is_reconciling = False

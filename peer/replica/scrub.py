@@ -12,11 +12,10 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, wait_for_event
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.sharing.context import SharingContext
@@ -51,9 +50,7 @@ class Scrubber:
         """Run the quick check periodically, and after a failed read, until cancelled."""
         inventory = self._inventory
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._context.timings.rescan_seconds / 2):
-                    await inventory.has_suspects.wait()
+            await wait_for_event(inventory.has_suspects, self._context.timings.rescan_seconds / 2)
             inventory.has_suspects.clear()
             scan_seconds = await self.check()
             await asyncio.sleep(CHECK_PAUSE_FACTOR * scan_seconds)

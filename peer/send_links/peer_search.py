@@ -11,13 +11,12 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from cluster.api.certificates import peer_id_of
 from cluster.api.network.addresses import host_and_port
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.api.types import SwarmPeer
 from peer.send_links.discovery import DiscoveryMethod
 from peer.send_links.keys import SendLinkKeys
@@ -67,9 +66,7 @@ class PeerSearch:
         """
         self._probe_unknown()
         if self.places:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SEARCH_SECONDS_MAX):
-                    await self._has_ever_found.wait()
+            await wait_for_event(self._has_ever_found, SEARCH_SECONDS_MAX)
         while not self.peers and self._probes:
             await asyncio.wait(self._probes.values(), return_when=asyncio.FIRST_COMPLETED)
 

@@ -11,12 +11,10 @@ constant here, and fields without a meaning for a link are 0 or empty.
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import suppress
 from typing import Final, Self
 
 import msgspec
@@ -24,6 +22,7 @@ from msgspec import structs
 
 from cluster.api import problems
 from cluster.api import types as t
+from cluster.api.tasks import wait_for_event
 from cluster.api.tokens import Claims, sign_token
 from cluster.client.errors import ApiProblem
 from cluster.client.watch_stream import Heartbeat
@@ -91,9 +90,7 @@ class SendLinkTrackers:
                     events = [_joined(self.files[name], peer) for name in self._wanted]
                     yield t.WatchMessage(revision=0, events=events)
             yield Heartbeat("")
-            with suppress(TimeoutError):
-                async with asyncio.timeout(HEARTBEAT_SECONDS):
-                    await self._search.found.wait()
+            await wait_for_event(self._search.found, HEARTBEAT_SECONDS)
 
     async def report_peer(
         self, group: str, name: str, manifest_id: str, peer_id: str, fault: PeerFault

@@ -28,6 +28,7 @@ from weakref import WeakValueDictionary
 
 from cluster.api import types as t
 from cluster.api.network.ports import free_port
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet
 from peer.download.downloads import Downloads
@@ -127,7 +128,7 @@ class Engine:
             addresses=lambda: self.agent.announcer.addresses,
             tls=tls,
         )
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet()
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
         self.agent: TrackerAgent = TrackerAgent(
             client=self.client,
@@ -281,9 +282,7 @@ class Engine:
         await self.reconciler.stop()
         await self.replicas.stop()
         await self.peer_discovery.finish_reports()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self.public_link_server.stop()
         await self.agent.stop(leaving=True)
         await self.connections.stop()
@@ -298,10 +297,7 @@ class Engine:
 
     def run_in_background(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task that is cancelled when the engine stops."""
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        return self._tasks.start(work)
 
     # --- for sharing and downloads (SharingContext, DownloadContext) ----------------------------
 

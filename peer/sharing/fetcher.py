@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, hash_of_list, list_bytes_max
 from peer.errors import banned_error, is_rejection, translate_tracker_error
@@ -253,7 +253,7 @@ class Fetcher:
                     raise self._no_peers(reason)
                 asked.on_waiting(code, reason)
                 await asyncio.sleep(RETRY_SECONDS_MIN)
-                await listener.wait(retry_seconds * _jitter() - RETRY_SECONDS_MIN)
+                await wait_for_event(listener.has_updates, retry_seconds * _jitter() - RETRY_SECONDS_MIN)
 
     async def _round(
         self, peers: list[t.SwarmPeer], ask: Callable[[t.SwarmPeer], Coroutine[Any, Any, T | None]]

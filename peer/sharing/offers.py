@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.bitfield import PieceSet, from_wire, full_mask, to_wire, without
 from peer.errors import is_unanswered, translate_tracker_error
@@ -408,7 +408,7 @@ class Offers:
         async def run() -> None:
             try:
                 async with self._context.lock(("held", group, share_id)):
-                    await finish_even_if_cancelled(asyncio.to_thread(write))
+                    await finish_in_thread(write)
             except OSError as error:
                 log.warning("a change in group %s was not saved: %s", group.name, error.strerror or error)
 
@@ -463,7 +463,7 @@ class Offers:
             self._sync_swarm(held.swarm_key)
         if changed:
             async with self._context.lock(("held", held.group, held.share_id)):
-                await finish_even_if_cancelled(asyncio.to_thread(self._save, changed))
+                await finish_in_thread(self._save, changed)
 
     def _measure_later(self, group: GroupKey, share_ids: Iterable[int]) -> None:
         self._unmeasured.update((group, share_id) for share_id in share_ids)

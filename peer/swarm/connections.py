@@ -25,7 +25,7 @@ import aiohttp
 from aiohttp import web
 
 from cluster.api.network.addresses import host_and_port
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
 from peer.swarm.address_order import answering_first
@@ -110,7 +110,7 @@ class SwarmConnections:
         self._opening: dict[tuple[Swarm, str], asyncio.Task[None]] = {}
         # Only swarms with open connections, so that maintenance skips idle swarms.
         self._active_swarms: dict[Swarm, None] = {}
-        self._readers: set[asyncio.Task[None]] = set()  # The read loops of outgoing connections.
+        self._readers = TaskSet()  # The read loops of outgoing connections.
         # Pairs of swarm and delay in seconds.
         self._scheduled_announcements: set[tuple[Swarm, float]] = set()
         self._http: aiohttp.ClientSession | None = None
@@ -178,9 +178,7 @@ class SwarmConnections:
                 failures[endpoint.peer_id] = f"{address}: {connection_failure(error)}"
                 continue
             failures.pop(endpoint.peer_id, None)
-            reader = asyncio.create_task(self._read(swarm, connection))
-            self._readers.add(reader)
-            reader.add_done_callback(self._readers.discard)
+            self._readers.start(self._read(swarm, connection))
             return
         if endpoint.peer_id not in swarm.connections:
             self._events.on_disconnected(swarm, endpoint.peer_id, reached=reached, leaving=False)

@@ -22,7 +22,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_in_thread
 from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
@@ -290,7 +290,7 @@ class WorkingCopies:
                     self._context.database.put_copy(live.copy)
                     live.is_saved = True
 
-        await finish_even_if_cancelled(asyncio.to_thread(put))
+        await finish_in_thread(put)
 
     async def save_if_possible(self, live: LiveCopy) -> None:
         """Save a working copy, and only log a full disk. A restart then uses what was saved before."""
@@ -319,7 +319,7 @@ class WorkingCopies:
             self.reindex(live)
             try:
                 if live.is_saved:
-                    await finish_even_if_cancelled(asyncio.to_thread(context.database.delete_copy, copy))
+                    await finish_in_thread(context.database.delete_copy, copy)
             except OSError:
                 self.add(live)
                 raise

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sharing.context import SharingContext
 from peer.sync import hook_process
@@ -51,10 +51,8 @@ class Hooks:
                 return ""
             self.running.add(copy)
             try:
-                process = await finish_even_if_cancelled(
-                    asyncio.to_thread(
-                        hook_process.start, file, mark, folder.command, variables, Path(folder.path)
-                    )
+                process = await finish_in_thread(
+                    hook_process.start, file, mark, folder.command, variables, Path(folder.path)
                 )
                 threading.Thread(target=process.wait, daemon=True).start()  # This only reaps the process.
                 return (await _wait_for_end(file)).failure

@@ -23,6 +23,7 @@ from msgspec import Struct
 
 from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
+from cluster.api.tasks import wait_for_event
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
 from peer.home.saved_setting import SavedSetting
@@ -221,11 +222,9 @@ class Reporter:
                     await self._send(group)
             now = time.monotonic()
             times = (each for row in self._rows.values() for each in (row.not_before, row.repeat_at))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    min((each - now for each in times if each > started), default=None)
-                ):
-                    await self._changed.wait()
+            await wait_for_event(
+                self._changed, min((each - now for each in times if each > started), default=None)
+            )
 
     async def _send(self, group: str) -> None:
         async with self._sending:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
 
 from cluster.api import types as t
+from cluster.api.tasks import wait_for_event
 from peer.home.records import FolderConfig, GroupKey
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -91,11 +91,9 @@ class Rollout:
             await asyncio.sleep(
                 max(context.timings.debounce_seconds / 4, PAUSE_FACTOR * (time.monotonic() - started_at))
             )
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    context.timings.status_report_seconds / 2 if self._waits else None
-                ):
-                    await self._has_dirty.wait()
+            await wait_for_event(
+                self._has_dirty, context.timings.status_report_seconds / 2 if self._waits else None
+            )
 
     def _update(self, group: str) -> None:
         context, earlier_waits = self._context, self._waits.pop(group, {})

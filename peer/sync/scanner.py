@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
+from cluster.api.tasks import wait_for_event
 from peer.download.context import DownloadContext
 from peer.download.download import read_in_thread
 from peer.paths import covering_path
@@ -73,9 +74,7 @@ class Scanner:
             while request.due_at < math.inf and live in self._copies:
                 request.changed.clear()
                 if (seconds := request.due_at - time.monotonic()) > 0:
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(seconds):
-                            await request.changed.wait()
+                    await wait_for_event(request.changed, seconds)
                     continue
                 paths, suspect, started_at = request.paths, request.suspect, time.monotonic()
                 request.due_at, request.paths, request.suspect = math.inf, set(), set()

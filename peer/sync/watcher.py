@@ -16,7 +16,7 @@ from typing import Final
 
 from watchfiles import awatch
 
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from peer.home.records import FolderConfig
 from peer.paths import is_internal_name
 from peer.sync.context import SyncContext
@@ -54,9 +54,7 @@ class Watcher:
                     await asyncio.sleep(STARTUP_SECONDS)
                     roots = found
                     self._context.run_in_background(self._scan(publishing))  # Nothing was watching meanwhile.
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_SECONDS if publishing else None):
-                        await self._folders.changed.wait()
+                await wait_for_event(self._folders.changed, CHECK_SECONDS if publishing else None)
         finally:
             await cancel_and_wait(*tasks)
 

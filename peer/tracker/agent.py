@@ -22,11 +22,10 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Coroutine
-from typing import Any, Final
+from typing import Final
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from peer.home.identity import Identity
 from peer.home.records import GroupKey
 from peer.home.state_db import StateDatabase
@@ -69,7 +68,7 @@ class TrackerAgent:
         self.timings = timings
         self._events = events
         self._authorizer = authorizer
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._last_contact = float("-inf")  # On the monotonic clock.
         self._last_contact_ms = 0  # The same moment on the cluster clock.
         self.trackers_unreachable = False
@@ -77,11 +76,9 @@ class TrackerAgent:
         self.is_outage_confirmed = False
         self.rights = rights = SavedPermissions(database, user, authorizer)
         self.cache = TrackerCache(database, user)
-        self.views = GroupViews(client, database, user, self._run_in_background)
+        self.views = GroupViews(client, database, user, self._tasks.start)
         self.swarm_listeners = SwarmListeners()
-        self.credentials = Credentials(
-            client, identity, rights, clock, events, self._run_in_background, timings
-        )
+        self.credentials = Credentials(client, identity, rights, clock, events, self._tasks.start, timings)
         self.announcer = Announcer(
             client, identity.peer_id, self.credentials, events, self._on_tracker_response
         )
@@ -100,7 +97,7 @@ class TrackerAgent:
             announcer=self.announcer,
             events=events,
             on_answer=self._on_tracker_response,
-            run_in_background=self._run_in_background,
+            run_in_background=self._tasks.start,
         )
         self._saved_settings = (rights.setting, self.cache.setting, self.views.setting)
         for group in rights.tokens:
@@ -116,7 +113,7 @@ class TrackerAgent:
             self._detect_outages(),
             *(setting.keep_saving() for setting in self._saved_settings),
         ):
-            self._run_in_background(work)
+            self._tasks.start(work)
 
     async def stop(self, *, leaving: bool) -> None:
         """Stop all components and save their state. With `leaving`, also withdraw this peer from all swarms."""
@@ -125,12 +122,6 @@ class TrackerAgent:
         for setting in self._saved_settings:
             await setting.save()
         await self.announcer.stop(leaving=leaving)
-
-    def _run_in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
 
     # --- groups ---------------------------------------------------------------------------------
 

@@ -27,7 +27,7 @@ from msgspec import Struct
 from cluster.api import types as t
 from cluster.api.device import machine_id
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import cancel_and_wait, wait_for_event
 from cluster.client.errors import TrackerError, Unavailable
 from peer.errors import is_rejection
 from peer.home.records import ShareKey
@@ -206,9 +206,7 @@ class Announcer:
         """Announce until the session expires or is revoked."""
         failures, interval_seconds = 0, 0.0
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(interval_seconds):
-                    await self._due.wait()
+            await wait_for_event(self._due, interval_seconds)
             await asyncio.sleep(GATHER_SECONDS)
             self._due.clear()
             # A `flush` that is called from now on may concern later changes, so it waits for the next round.

@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 from cluster.api import types as t
 from cluster.api.network.addresses import host_and_port
 from cluster.api.network.backoff import backoff_seconds
-from cluster.api.tasks import cancel_and_wait
+from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import TrackerError
 from peer.tracker.announcer import Announcer
 from peer.tracker.events import TrackerEvents
@@ -49,7 +49,7 @@ class RelayClient:
         self._announcer = announcer
         self._events = events
         self._relay_task: asyncio.Task[None] | None = None
-        self._connect_tasks: set[asyncio.Task[None]] = set()
+        self._connect_tasks = TaskSet()
         self._retry_seconds_max = RETRY_SECONDS_MAX
         self.error: str | None = None  # Why the last relay attempt failed, with a hint.
 
@@ -99,9 +99,7 @@ class RelayClient:
                     dialled = [] if is_loopback(urlsplit(tracker).hostname or "") else [tracker]
                     self._announcer.set_relayed_addresses(list(dict.fromkeys([*dialled, message.address])))
                 if message.ticket:
-                    answering = asyncio.create_task(self._connect_back(tracker, message))
-                    self._connect_tasks.add(answering)
-                    answering.add_done_callback(self._connect_tasks.discard)
+                    self._connect_tasks.start(self._connect_back(tracker, message))
         except TrackerError as error:
             self.error = f"{error.message} {error.hint}".strip()
             self._retry_seconds_max = (

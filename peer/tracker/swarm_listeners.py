@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from cluster.api import types as t
 
@@ -24,12 +24,6 @@ class Listener:
         self.peers: dict[str, t.SwarmPeer] = {}  # Peers that have joined the swarm, by id.
         self.is_outdated = True  # True if the subscriber should query the trackers again.
         self.has_updates = asyncio.Event()
-
-    async def wait(self, seconds: float) -> None:
-        """Wait for an update, for at most `seconds`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.has_updates.wait()
 
 
 class SwarmListeners:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from cluster.api import types as t
 from cluster.api.device import device_name
 from cluster.api.durable_files import sync_open_folder
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.errors import translated_errors
 from peer.home.records import Selection, WorkingCopy
 from peer.paths import conflict_copy_path, conflict_label, covering_path
@@ -167,9 +167,7 @@ async def _set_base(
     async with live.lock:
         with context.copies.changing_base(live):
             copy.share_id, copy.base, copy.is_complete, live.is_saved = share_id, base, base is not None, True
-            await finish_even_if_cancelled(
-                asyncio.to_thread(context.store.index.change, copy, rows, saves_copy=True)
-            )
+            await finish_in_thread(context.store.index.change, copy, rows, saves_copy=True)
     await context.scanner.scan(live)
     await context.offers.refresh(copy.group, copy.share_id)
 
@@ -198,7 +196,7 @@ async def bind_to_share(context: SyncContext, live: LiveCopy, head: t.FileView) 
                 copy.is_complete, copy.is_source, copy.selection, copy.issues = False, False, Selection(), {}
             if live.is_saved:
                 listing = Listing.LISTED if manifest is not None else Listing.OWN
-                await finish_even_if_cancelled(asyncio.to_thread(context.store.index.reassign, copy, listing))
+                await finish_in_thread(context.store.index.reassign, copy, listing)
     await context.copies.release(copy.group, previous_share_id)
     await context.offers.refresh(copy.group, head.file_id)
 
@@ -340,6 +338,6 @@ async def move_to_trash(context: SyncContext, copy: WorkingCopy) -> TrashRow | N
 
     context.trash.busy[str(copy.folder)] += 1
     try:
-        return await finish_even_if_cancelled(asyncio.to_thread(put))
+        return await finish_in_thread(put)
     finally:
         context.trash.busy[str(copy.folder)] -= 1

@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from cluster.api import types as t
 from cluster.api.device import device_name
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.home.records import FolderConfig, PendingPublish, Selection, WorkingCopy
 from peer.manifest import BusyPath, Manifest, ManifestError
@@ -213,7 +213,7 @@ async def record_version(
 async def recover_rows(context: SyncContext, live: LiveCopy) -> None:
     """Finish the bookkeeping of an interrupted update. Saving rows would discard its journal. Raises `OSError`."""
     async with live.lock:
-        await finish_even_if_cancelled(asyncio.to_thread(recover, live.copy, context.store))
+        await finish_in_thread(recover, live.copy, context.store)
 
 
 async def manifest_of_version(context: SyncContext, version: t.FileView) -> Manifest:

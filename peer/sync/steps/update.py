@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 from cluster.api import types as t
 from cluster.api.device import device_name
-from cluster.api.tasks import finish_even_if_cancelled
+from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.download import Download, OnRead
 from peer.download.errors import bad_manifest
 from peer.download.space import require_quota
@@ -135,7 +135,7 @@ async def discard_download(context: SyncContext, live: LiveCopy, *, keeps_copy: 
 
     await context.downloads.close_staging(path, syncs=False)
     async with live.lock:
-        await finish_even_if_cancelled(asyncio.to_thread(delete))
+        await finish_in_thread(delete)
     context.store.stagings.pop(str(path), None)
     copy.staging, copy.done_bytes, copy.is_paused = "", 0, False
     live.has_open_staging = False
