@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
@@ -16,7 +15,6 @@ from typing import Final, TypeVar
 import msgspec
 
 from cluster.api import types as t
-from cluster.api.tasks import finish_even_if_cancelled
 from peer.bitfield import PieceSet, without
 from peer.chunks import SMALL_BYTES_MAX, ChunkListError
 from peer.download import errors
@@ -30,12 +28,13 @@ from peer.manifest import Manifest
 from peer.sharing.fetcher import NO_PEER_ONLINE, Fetcher, FetchRequest, Responders
 from peer.storage.index import ContentLocation
 from peer.storage.staging import Staging
+from peer.storage.threads import OnRead, read_in_thread
 from peer.strategy.events import WaitReason
 from trimaran.errors import UnfinishedError
 from trimaran.reports import DownloadSource, Progress, State
 
 T = TypeVar("T")
-OnRead = Callable[[int], None]
+
 
 MANIFEST_SECONDS_MAX: Final = (
     3.0  # How long an automatic download asks for a manifest before others get a turn.
@@ -48,25 +47,6 @@ _WAIT_CODES: Final = {
     WaitReason.REJECTED: "token-rejected",
     WaitReason.TOKEN_EXPIRED: "token-expired",
 }
-
-
-class _StoppedError(Exception):
-    """Ends the work in a thread whose caller was cancelled."""
-
-
-async def read_in_thread(
-    context: DownloadContext, work: Callable[[OnRead], T], on_read: OnRead = lambda _: None
-) -> T:
-    """Run blocking work that reports the bytes it reads. If the caller is cancelled, it ends at its next report."""
-    is_stopped = threading.Event()
-
-    def report(size_bytes: int) -> None:
-        if is_stopped.is_set():
-            raise _StoppedError
-        on_read(size_bytes)
-
-    running = asyncio.get_running_loop().run_in_executor(context.file_threads, work, report)
-    return await finish_even_if_cancelled(running, is_stopped.set)
 
 
 class Download:
@@ -164,7 +144,7 @@ class Download:
             self._read_bytes += size_bytes
 
         self.set_state(State.VERIFYING)
-        return await read_in_thread(self._context, work, count)
+        return await read_in_thread(self._context.file_threads, work, count)
 
     async def fetch_manifest(self) -> Manifest:
         """Fetch and save the manifest, and hold the version. Raises `TrimaranError` and `OSError`."""

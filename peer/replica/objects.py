@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -24,6 +24,7 @@ from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
 from peer.storage.index import Listing, Reason, Signature, TrashRow, disk_bytes
 from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.threads import OnRead
 from peer.storage.trash import TRASH, Trash, location, make_trash, stored_path
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
@@ -193,9 +194,7 @@ class ObjectStore:
 
     # --- Verification ---
 
-    def is_intact(
-        self, path: str, file_hash: bytes, on_read: Callable[[int], object] = lambda count: None
-    ) -> bool:
+    def is_intact(self, path: str, file_hash: bytes, on_read: OnRead = lambda count: None) -> bool:
         """Read a file from the disk, and return whether it has this hash. Saves its chunk list if the home lacks it."""
         try:
             with opened(path, flags=os.O_NOFOLLOW) as descriptor:

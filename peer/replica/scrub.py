@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import threading
 import time
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
 
-from cluster.api.tasks import finish_even_if_cancelled, wait_for_event
+from cluster.api.tasks import wait_for_event
 from peer.replica.inventory import Inventory
 from peer.replica.objects import StoredShare
 from peer.sharing.context import SharingContext
 from peer.storage.index import Signature
+from peer.storage.threads import OnRead, read_in_thread
 
 log = logging.getLogger("trimaran.peer.replica")
 
@@ -30,10 +30,6 @@ BATCH_SECONDS: Final = 60.0  # Verification saves its results and its position a
 
 # For each verified object: its signature before the read or None if it is gone, and whether it is intact.
 _Results = dict[bytes, tuple[Signature | None, bool]]
-
-
-class _StoppedError(Exception):
-    """The verification was cancelled."""
 
 
 class Scrubber:
@@ -122,20 +118,18 @@ class Scrubber:
         self, share: StoredShare, remaining: Iterator[bytes], *, is_throttled: bool
     ) -> _Results:
         """Verify the next objects and record the results. Return them; they are empty when nothing is left."""
-        inventory, is_stopped = self._inventory, threading.Event()
+        inventory = self._inventory
         if (first := next(remaining, None)) is None:
             return {}
         started_at = resumed_at = time.monotonic()
 
-        def on_read(_: int) -> None:
+        def throttle(_: int) -> None:
             nonlocal resumed_at
             if is_throttled and (seconds := time.monotonic() - resumed_at) > 0.05:
-                is_stopped.wait(min(seconds, 1.0) * SCRUB_PAUSE_FACTOR)
+                time.sleep(min(seconds, 1.0) * SCRUB_PAUSE_FACTOR)
                 resumed_at = time.monotonic()
-            if is_stopped.is_set():
-                raise _StoppedError
 
-        def verify() -> _Results:
+        def verify(on_read: OnRead) -> _Results:
             results: _Results = {}
             for file_hash in chain([first], remaining):
                 path = share.directory.object_path(file_hash)
@@ -144,8 +138,7 @@ class Scrubber:
                     break
             return results
 
-        verifying = asyncio.get_running_loop().run_in_executor(self._context.file_threads, verify)
-        results = await finish_even_if_cancelled(verifying, is_stopped.set)
+        results = await read_in_thread(self._context.file_threads, verify, throttle)
         if await inventory.on_disk(self._apply, share, results):
             await inventory.announce([share.id])
             self._on_change(share.record.name)

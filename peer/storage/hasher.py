@@ -9,20 +9,18 @@ from collections.abc import Iterable
 from concurrent.futures import Executor
 from typing import Final
 
+from cluster.api.tasks import cancel_and_wait
 from peer.chunks import SMALL_BYTES_MAX, ChunkList, cut
 from peer.home.records import GroupKey, PathIssue
 from peer.storage.index import Index, Row, link_content
 from peer.storage.scanner import Scan, ScannedFile, unreadable_issue
 from peer.storage.store import opened
+from peer.storage.threads import OnRead, read_in_thread
 
 _LIST_BATCH_BYTES: Final = 4 << 20  # Each worker saves its chunk lists in batches of about this size.
 # A file that is rewritten within one timestamp tick keeps its timestamps (the "racy git" problem).
 _TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000  # For file systems with whole-second timestamps.
-
-
-class _StoppedError(Exception):
-    """The caller was cancelled, or another worker failed."""
 
 
 class Hasher:
@@ -36,7 +34,7 @@ class Hasher:
         self._group = group
         self._index = index
         self._remaining = sorted(paths, reverse=True)
-        self._is_stopped = False
+
         self.size_bytes = sum(scan.files[path].signature.size_bytes for path in self._remaining)
         self.done_bytes = 0
         self.rows: dict[str, Row] = {}
@@ -48,23 +46,25 @@ class Hasher:
 
         Raises OSError if the home's disk is full.
         """
-        loop = asyncio.get_running_loop()
+
         # Small files gain nothing from more threads, so scale the workers with the average file size.
         workers = min(workers, 1 + self.size_bytes // (SMALL_BYTES_MAX * len(self._remaining) or 1))
-        jobs = [loop.run_in_executor(executor, self._work) for _ in range(workers)]
+        jobs = [
+            asyncio.create_task(read_in_thread(executor, self._work, self._add_progress))
+            for _ in range(workers)
+        ]
         try:
             await asyncio.gather(*jobs)
         finally:
-            self._is_stopped = True
-            await asyncio.gather(*jobs, return_exceptions=True)
+            await cancel_and_wait(*jobs)
 
-    def _work(self) -> None:
+    def _work(self, on_read: OnRead) -> None:
         unsaved: list[ChunkList] = []
         unsaved_bytes = 0
-        while not self._is_stopped:
+        while True:
             try:
-                chunks = self._hash(self._remaining.pop())
-            except (IndexError, _StoppedError):
+                chunks = self._hash(self._remaining.pop(), on_read)
+            except IndexError:
                 break
             if chunks is not None and chunks.size_bytes > SMALL_BYTES_MAX:
                 unsaved.append(chunks)
@@ -75,7 +75,7 @@ class Hasher:
         if unsaved:
             self._index.put_lists(self._group, unsaved)
 
-    def _hash(self, path: str) -> ChunkList | None:
+    def _hash(self, path: str, on_read: OnRead) -> ChunkList | None:
         seen, started_ns = self._scan.files[path], time.time_ns()
         if seen.target is not None:
             self.rows[path] = Row(link_content(seen.target), seen.signature, ctime_ns=seen.ctime_ns)
@@ -83,7 +83,7 @@ class Hasher:
         try:
             with opened(f"{self._scan.path.parent}/{path}") as descriptor:
                 with open(descriptor, "rb", closefd=False) as file:
-                    chunks = cut(file, seen.signature.size_bytes, self._add_progress)
+                    chunks = cut(file, seen.signature.size_bytes, on_read)
                 now = ScannedFile.of(os.fstat(descriptor))
                 is_unchanged = (now.signature, now.ctime_ns) == (
                     seen.signature,
@@ -104,6 +104,4 @@ class Hasher:
         return chunks
 
     def _add_progress(self, size_bytes: int) -> None:
-        if self._is_stopped:
-            raise _StoppedError
         self.done_bytes += size_bytes

@@ -29,6 +29,7 @@ from peer.manifest import FileEntry, Manifest
 from peer.storage.atomic import remove_tree, reserve, sync_file_system
 from peer.storage.index import ContentLocation
 from peer.storage.store import Store, existing, opened
+from peer.storage.threads import OnRead
 from trimaran.ownership import is_own
 
 RESERVE_BYTES_MIN: Final = 1 << 20  # Smaller files are not preallocated.
@@ -142,7 +143,7 @@ class Staging:
 
     # --- Needed files ---
 
-    def want(self, manifest: Manifest, numbers: Iterable[int], on_read: Callable[[int], object]) -> None:
+    def want(self, manifest: Manifest, numbers: Iterable[int], on_read: OnRead) -> None:
         """Set the manifest files to collect, and rehash partial files from an earlier run.
 
         The files' chunk lists must already be in the store. `on_read` receives byte counts for progress.
@@ -177,7 +178,7 @@ class Staging:
                 self._missing[entry.file_hash] = self._rehash(entry, chunks, on_read)
             self.missing_bytes += sum(chunks[number].length for number in self._missing_numbers(entry))
 
-    def _rehash(self, entry: FileEntry, chunks: ChunkList, on_read: Callable[[int], object]) -> bytearray:
+    def _rehash(self, entry: FileEntry, chunks: ChunkList, on_read: OnRead) -> bytearray:
         """Return the `_missing` flags of a staged file, by verifying each of its chunks on the disk."""
         missing = bytearray(len(chunks))
         with self._open_staged(entry) as file:
@@ -275,9 +276,7 @@ class Staging:
 
     # --- Reuse of local content ---
 
-    def reuse(
-        self, on_read: Callable[[int], object], also: Mapping[bytes, list[ContentLocation]] | None = None
-    ) -> None:
+    def reuse(self, on_read: OnRead, also: Mapping[bytes, list[ContentLocation]] | None = None) -> None:
         """Fill missing chunks from local content, and delete staged files that are no longer needed.
 
         The sources are, in order: the read cache, files with the same hash, and other files that share
@@ -308,7 +307,7 @@ class Staging:
         self,
         entry: FileEntry,
         read: Callable[[Sequence[Chunk], memoryview], Sequence[Chunk]],
-        on_read: Callable[[int], object],
+        on_read: OnRead,
         only: Callable[[Chunk], bool] | None = None,
     ) -> None:
         """Copy a file's missing chunks from a source. `read` fills a buffer, and returns the chunks that it lacks."""
@@ -325,7 +324,7 @@ class Staging:
             on_read(len(buffer))
 
     def _copy_chunks(
-        self, entry: FileEntry, on_read: Callable[[int], object], also: Mapping[bytes, list[ContentLocation]]
+        self, entry: FileEntry, on_read: OnRead, also: Mapping[bytes, list[ContentLocation]]
     ) -> None:
         """Copy a file's missing chunks from local files that have a different hash, but share chunks."""
         chunks, numbers = self._chunks(entry), self._missing_numbers(entry)

@@ -29,6 +29,7 @@ from peer.home.records import GroupKey, WorkingCopy
 from peer.manifest import FileEntry, Manifest
 from peer.storage.cache import ReadCache
 from peer.storage.index import ContentLocation, Index, Status
+from peer.storage.threads import OnRead
 
 T = TypeVar("T")
 
@@ -298,7 +299,7 @@ class Store:
         descriptor: int,
         file_hash: bytes,
         size_bytes: int,
-        on_read: Callable[[int], object] = lambda count: None,
+        on_read: OnRead = lambda count: None,
     ) -> bool:
         """Read an open file, and return whether it has the given file hash. Raises OSError."""
         if os.fstat(descriptor).st_size != size_bytes:

@@ -61,6 +61,7 @@ from peer.storage.index import (
 from peer.storage.plan import FOLDER_ROW, OTHER, Found, Plan, Policy, Step, Wanted
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import NEW_TREE, Store, opened
+from peer.storage.threads import OnRead
 from peer.storage.trash import (
     TRASH,
     as_local_change,
@@ -103,7 +104,7 @@ class DiskInspector:
         copy: WorkingCopy,
         rows: Mapping[str, Row],
         store: Store,
-        on_read: Callable[[int], object],
+        on_read: OnRead,
         *,
         reads_all: bool,
     ) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import os
 import stat
-from collections.abc import Callable, Collection, Container, Mapping
+from collections.abc import Collection, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -33,6 +33,7 @@ from peer.storage.scanner import Scan, ScannedFile, ScanOptions, scan
 from peer.storage.secret_files import KEY_SUFFIXES, secret_reason
 from peer.storage.staging import file_system_of
 from peer.storage.store import NO_RESOURCES, Store, opened
+from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
 from peer.sync.choices import Choices, SavedChoices
 from peer.sync.situation import DiskState, Presence
@@ -89,7 +90,7 @@ class Comparison:
     hashed: Mapping[str, Signature]  # From the previous observation.
     only: Collection[str] | None = None  # The subtrees to scan, or None for everything.
     suspect: Container[str] = ()  # Files to hash even if they look unchanged.
-    on_read: Callable[[int], object] | None = None  # Without it, nothing is hashed.
+    on_read: OnRead | None = None  # Without it, nothing is hashed.
 
     def run(self) -> Observation:
         copy, folder, index = self.copy, self.folder, self.store.index
@@ -142,7 +143,7 @@ class Comparison:
             found.modified[path] = row
         return row
 
-    def _has_content(self, location: str, row: Row, on_read: Callable[[int], object]) -> bool:
+    def _has_content(self, location: str, row: Row, on_read: OnRead) -> bool:
         try:
             with opened(location) as file:
                 return self.store.has_content(

@@ -17,9 +17,9 @@ from typing import Final
 
 from cluster.api.tasks import wait_for_event
 from peer.download.context import DownloadContext
-from peer.download.download import read_in_thread
 from peer.paths import covering_path
 from peer.storage.atomic import Tree
+from peer.storage.threads import OnRead, read_in_thread
 from peer.storage.update import has_any_file
 from peer.sync.changes import Comparison, Observation
 from peer.sync.copies import LiveCopy, WorkingCopies
@@ -104,14 +104,14 @@ class Scanner:
             comparison = self._comparison(live)
             comparison.only, comparison.suspect = self._subtrees(live, paths), suspect
 
-            def compare(on_read: Callable[[int], None]) -> Observation:
+            def compare(on_read: OnRead) -> Observation:
                 comparison.on_read = on_read if may_hash else None
                 found = comparison.run()
                 if found.row_updates:
                     context.store.index.note(copy, found.row_updates)
                 return found
 
-            found = await read_in_thread(context, compare)
+            found = await read_in_thread(context.file_threads, compare)
             if comparison.only is not None and found.presence is Presence.PRESENT:
                 found = found.completed_by(local.observation, comparison.only)
             is_unrelated = found.presence is Presence.PRESENT and await self._is_unrelated(live)
@@ -191,7 +191,7 @@ class Scanner:
                 return comparison.run()
             return None
 
-        return await read_in_thread(self._context, lambda _: list(map(compare, comparisons)))
+        return await read_in_thread(self._context.file_threads, lambda _: list(map(compare, comparisons)))
 
     async def run(self, after_round: Callable[[], Awaitable[None]]) -> None:
         """Scan everything periodically, for the changes that no event has reported, until cancelled."""

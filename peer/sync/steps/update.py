@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 from cluster.api import types as t
 from cluster.api.device import device_name
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
-from peer.download.download import Download, OnRead
+from peer.download.download import Download
 from peer.download.errors import bad_manifest
 from peer.download.space import require_quota
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
@@ -47,6 +47,7 @@ from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, TrashRow, disk_bytes, is_file
 from peer.storage.plan import LocalChanges, Plan, Policy, Selector, Wanted, agrees, make_plan, wanted_of
 from peer.storage.staging import file_system_of
+from peer.storage.threads import OnRead
 from peer.storage.trash import is_evictable_version
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reject_homes
 from peer.storage.untracked import untracked
