@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from cluster.api.durable_files import drop_cache, sync_folder
 from peer.chunks import SMALL_BYTES_MAX, cut, hash_of
@@ -22,10 +22,10 @@ from peer.paths import PathError, check_name
 from peer.replica.directory import ShareDirectory, ShareRecord, read_records
 from peer.replica.rules import StoredVersion
 from peer.storage.atomic import PROCESS_UMASK, remove_tree
-from peer.storage.index import Listing, Reason, Signature, TrashRow, disk_bytes
+from peer.storage.index import Reason, Signature, disk_bytes
 from peer.storage.store import NO_RESOURCES, Store, opened
 from peer.storage.threads import OnRead
-from peer.storage.trash import TRASH, Trash, location, make_trash, stored_path
+from peer.storage.trash import Origin, Trash, location
 
 READ_ONLY: Final = 0o444 & ~PROCESS_UMASK
 _OBJECT_NAME: Final = re.compile("[0-9a-f]{64}")
@@ -270,35 +270,15 @@ class ObjectStore:
 
     def move_to_trash(self, share: StoredShare, files: Iterable[Trashed], now: float) -> None:
         """Move files to the trash of the replica's directory. They are not served from there."""
-        rows = {}
+        origin, rows = Origin(self._group, share.id, share.record.name, self.folder), {}
         for file in files:
             with suppress(FileNotFoundError):
-                rows[file.source] = TrashRow(
-                    stored=stored_path(file.path, keeps_depth=False),
-                    group_key=str(self._group),
-                    share_id=share.id,
-                    name=share.record.name,
-                    folder=str(self.folder),
-                    path=file.path,
-                    reason=file.reason,
-                    version=file.version,
-                    trashed_at=now,
-                    content=file.content,
-                    listing=Listing.OWN,
-                    **asdict(Signature.of(os.lstat(file.source))),
+                row = origin.entry(file.path, Signature.of(os.lstat(file.source)))
+                rows[Path(file.source)] = replace(
+                    row, reason=file.reason, content=file.content, version=file.version, trashed_at=now
                 )
-        if not rows:
-            return
-        make_trash(self.folder)
-        self._trash.busy[str(self.folder)] += 1
-        try:
-            # The rows come first, so that a crash leaves no entry that never expires.
-            self._store.index.put_trash(rows.values())
-            for source, row in rows.items():
-                Path(source).rename(location(row))
-            sync_folder(self.folder / TRASH)
-        finally:
-            self._trash.busy[str(self.folder)] -= 1
+        if rows:
+            self._trash.add(self.folder, rows)
 
     def delete(self, share: StoredShare) -> None:
         """Permanently delete a share. The record goes last, so that an interrupted deletion is repeated."""

@@ -23,7 +23,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, convert, field
 from msgspec.structs import astuple
 
 from peer.chunks import ChunkList
@@ -130,14 +130,14 @@ class TrashRow(Struct, frozen=True, kw_only=True):
     name: str  # The share's name at that time.
     folder: str  # The parent folder of the working copy, which contains the trash.
     path: str  # The original path, relative to `folder`.
-    reason: Reason
-    version: int  # The working copy's version before the update.
-    trashed_at: float  # Unix time.
-    content: bytes  # b"" for a local change.
+    reason: Reason = Reason.CHANGED
+    version: int = 0  # The working copy's version before the update.
+    trashed_at: float = field(default_factory=time.time)  # Unix time.
+    content: bytes = b""  # The file hash, unless it is a local change.
     size_bytes: int
     mtime_ns: int
     inode: int
-    listing: Listing
+    listing: Listing = Listing.OWN
 
     @property
     def signature(self) -> Signature:
@@ -431,10 +431,7 @@ class Index:
             dict(zip(TrashRow.__struct_fields__, row, strict=True))
             for row in self._database.read(sql, values)
         )
-        return [
-            TrashRow(**row | {"reason": Reason(row["reason"]), "listing": Listing(row["listing"])})
-            for row in rows
-        ]
+        return [convert(row, TrashRow) for row in rows]
 
     def put_trash(self, rows: Iterable[TrashRow]) -> None:
         with self._database.transaction() as sql:

@@ -7,7 +7,7 @@ changes are never evicted. The index has a row for each entry.
 Synced folders also keep snapshots of the files that they publish here. Those are hidden from the user.
 
 A relative symlink stays inside its share only at its original depth. A link, or a folder that may contain
-links, is therefore stored under its full path inside a wrapper folder (see `stored_path`).
+links, is therefore stored under its full path inside a wrapper folder (see `Origin.entry`).
 
 A *working copy* (`Copy`) holds the files of a share, a named file or folder in a group, and an *update*
 brings it to another version. A *replica* is a device that stores a group's files for redundancy. A row with
@@ -21,16 +21,17 @@ import errno
 import os
 import secrets
 import shutil
+import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from cluster.api.durable_files import sync_open_folder
+from cluster.api.durable_files import sync_folder, sync_open_folder
 from peer.home.records import GroupKey, WorkingCopy
 from peer.paths import METADATA_FOLDER, PART_BYTES_MAX, staging_name
 from peer.storage.atomic import PROCESS_UMASK, At, Tree, remove_tree, rename_new, sync_file_system
@@ -49,13 +50,42 @@ def make_trash(folder: Path) -> None:
     make_own_folder(folder / TRASH)
 
 
-def stored_path(path: str, *, keeps_depth: bool) -> str:
-    """Return a new location for `path`, relative to the trash. With `keeps_depth`, it ends with the whole of `path`."""
-    unique = secrets.token_hex(ID_CHARS // 2)
-    # The entry keeps its original name after a unique id, so that users can find it by hand.
-    original = path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
-    name = f"{unique}-{original}"
-    return f"{name}/{path}" if keeps_depth else name
+class Origin(NamedTuple):
+    """The share that trash entries come from, and the folder that contains their trash."""
+
+    group: GroupKey
+    share_id: int
+    name: str
+    folder: Path
+    version: int = 0
+
+    @classmethod
+    def of(cls, copy: WorkingCopy) -> Origin:
+        return cls(copy.group, copy.share_id, copy.name, copy.folder, copy.base.version if copy.base else 0)
+
+    def entry(self, path: str, signature: Signature, *, keeps_depth: bool = False) -> TrashRow:
+        """Return the row of a local change at a new location. With `keeps_depth`, that ends with the whole of `path`."""
+        unique = secrets.token_hex(ID_CHARS // 2)
+        # The entry keeps its original name after a unique id, so that users can find it by hand.
+        original = (
+            path.rpartition("/")[2].encode()[len(unique) + 1 - PART_BYTES_MAX :].decode(errors="ignore")
+        )
+        stored = f"{unique}-{original}"
+        return TrashRow(
+            stored=f"{stored}/{path}" if keeps_depth else stored,
+            group_key=str(self.group),
+            share_id=self.share_id,
+            name=self.name,
+            folder=str(self.folder),
+            path=path,
+            version=self.version,
+            **asdict(signature),
+        )
+
+
+def as_snapshot(row: TrashRow, content: bytes) -> TrashRow:
+    """Reclassify an entry as a hidden copy of a published file, which is served to its group."""
+    return replace(row, reason=Reason.SNAPSHOT, content=content, listing=Listing.LISTED)
 
 
 def may_hold_links(path: Path) -> bool:
@@ -69,7 +99,7 @@ def location(row: TrashRow) -> Path:
 
 
 def _remove_stored(row: TrashRow) -> None:
-    """Delete an entry from the disk, with the folders that `stored_path` put around it. A missing entry is no error."""
+    """Delete an entry from the disk, with the folders that `Origin.entry` put around it. A missing entry is no error."""
     remove_tree(Path(row.folder, TRASH, row.stored.partition("/")[0]))
 
 
@@ -81,9 +111,7 @@ def as_local_change(row: TrashRow, now: Signature) -> TrashRow:
         content=b"",
         listing=Listing.OWN,
         trashed_at=max(row.trashed_at, time.time()),
-        size_bytes=now.size_bytes,
-        mtime_ns=now.mtime_ns,
-        inode=now.inode,
+        **asdict(now),
     )
 
 
@@ -107,13 +135,14 @@ class Trash:
         self._on_deleted = on_deleted
         # Running updates per folder. An update journals trash rows before it moves the files, so in a busy
         # folder a row without a file is not stale.
-        self.busy: Counter[str] = Counter()
+        self._busy: Counter[str] = Counter()
+        self._busy_lock = threading.Lock()
 
     def rows(self, folder: Path | None = None) -> list[TrashRow]:
         """Return the entries, oldest first, after reconciling the index with manual deletions and edits."""
         rows, gone, changed = [], [], []
         for row in self._index.trash(None if folder is None else str(folder)):
-            if self.busy[row.folder]:
+            if self._busy[row.folder]:
                 rows.append(row)
                 continue
             try:
@@ -135,34 +164,39 @@ class Trash:
             self._on_deleted(gone + changed)
         return rows
 
-    def put(self, copy: WorkingCopy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
-        """Move an entry of a working copy to the trash. It counts as a local change unless it matches
-        `known`.
+    @contextmanager
+    def changing(self, folder: Path) -> Iterator[None]:
+        """Keep the rows of a folder's trash inside the block, even if their files have yet to arrive."""
+        with self._busy_lock:
+            self._busy[str(folder)] += 1
+        try:
+            yield
+        finally:
+            with self._busy_lock:
+                self._busy[str(folder)] -= 1
 
-        The caller must mark the folder as `busy`.
-        """
+    def add(self, folder: Path, rows: Mapping[Path, TrashRow]) -> None:
+        """Move Trimaran's own files, or those of a replica, to the trash in `folder`. `rows` is by source path."""
+        make_trash(folder)
+        with self.changing(folder):
+            # The rows come first, so that a crash leaves no entry that never expires.
+            self._index.put_trash(rows.values())
+            for source, row in rows.items():
+                source.rename(location(row))
+            sync_folder(folder / TRASH)
+
+    def put(self, copy: WorkingCopy, tree: Tree, path: str, known: Row | None = None) -> TrashRow:
+        """Move an entry of a working copy to the trash. It counts as a local change unless it matches `known`."""
         make_trash(copy.folder)
         at = tree.at(path)
-        row = TrashRow(
-            stored=stored_path(path, keeps_depth=may_hold_links(copy.folder / path)),
-            group_key=str(copy.group),
-            share_id=copy.share_id,
-            name=copy.name,
-            folder=str(copy.folder),
-            path=path,
-            reason=Reason.CHANGED,
-            version=copy.base.version if copy.base else 0,
-            trashed_at=time.time(),
-            content=b"",
-            listing=Listing.OWN,
-            **asdict(Signature.of(at.status())),
+        row = Origin.of(copy).entry(
+            path, Signature.of(at.status()), keeps_depth=may_hold_links(copy.folder / path)
         )
         if known is not None and known.status is Status.HELD and known.signature == row.signature:
             reason = Reason.SHARED if known.ctime_ns else Reason.REPLACED
             row = replace(row, reason=reason, content=known.content, listing=known.listing)
-        # Write the row first, so that a crash leaves no unindexed entry in the trash.
-        self._index.put_trash([row])
-        with Tree(tree.root) as other:
+        with self.changing(copy.folder), Tree(tree.root) as other:
+            self._index.put_trash([row])
             target = other.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             rename_new(at, target)
             sync_open_folder(target.folder)
@@ -170,7 +204,7 @@ class Trash:
 
     def delete(self, rows: Iterable[TrashRow]) -> None:
         """Permanently delete entries. Those that a running update has yet to move are skipped."""
-        rows = [row for row in rows if not self.busy[row.folder] or os.path.lexists(location(row))]
+        rows = [row for row in rows if not self._busy[row.folder] or os.path.lexists(location(row))]
         for row in rows:
             _remove_stored(row)
         deleted = [row for row in rows if not os.path.lexists(location(row))]

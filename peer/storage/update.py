@@ -64,11 +64,11 @@ from peer.storage.store import NEW_TREE, Store, opened
 from peer.storage.threads import OnRead
 from peer.storage.trash import (
     TRASH,
+    Origin,
     as_local_change,
     location,
     make_trash,
     may_hold_links,
-    stored_path,
 )
 
 # ENOTDIR and ELOOP mean that a parent is a file or symlink instead of a folder.
@@ -358,31 +358,16 @@ class Updater:
         return duplicate
 
     def _trash_row(self, step: Step, old: Found) -> TrashRow:
-        copy, row = self._copy, self._rows.get(step.path)
-        is_change = step.reason is Reason.CHANGED
-        # Only the rows of files that were published from this device have a ctime.
-        reason = Reason.SHARED if row and row.ctime_ns and not is_change else step.reason
-        # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth
-        # too.
+        # The new entry passes through the same trash location (see `_swap`), so a new link needs its depth too.
         becomes_link = step.new is not None and link_target(step.new.content) is not None
-        return TrashRow(
-            stored=stored_path(
-                step.path, keeps_depth=becomes_link or may_hold_links(copy.folder / step.path)
-            ),
-            group_key=str(copy.group),
-            share_id=copy.share_id,
-            name=copy.name,
-            folder=str(copy.folder),
-            path=step.path,
-            reason=reason,
-            version=copy.base.version if copy.base else 0,
-            trashed_at=self._now,
-            content=b"" if is_change else old.content,
-            size_bytes=old.signature.size_bytes,
-            mtime_ns=old.signature.mtime_ns,
-            inode=old.signature.inode,
-            listing=Listing.OWN if is_change or row is None else row.listing,
-        )
+        keeps_depth = becomes_link or may_hold_links(self._copy.folder / step.path)
+        entry = Origin.of(self._copy).entry(step.path, old.signature, keeps_depth=keeps_depth)
+        if step.reason is not Reason.CHANGED:
+            row = self._rows[step.path]
+            # Only the rows of files that were published from this device have a ctime.
+            reason = Reason.SHARED if row.ctime_ns else step.reason
+            entry = replace(entry, reason=reason, content=old.content, listing=row.listing)
+        return replace(entry, trashed_at=self._now)
 
     # --- Plan steps ---
 

@@ -7,18 +7,18 @@ it expires like one. Snapshots are a best effort: large files get none, and the 
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Container, Mapping
 from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from peer.home.records import WorkingCopy
 from peer.sharing.context import SharingContext
-from peer.storage.index import Listing, Reason, Row, Signature, TrashRow, disk_bytes, is_file
+from peer.storage.atomic import remove_tree
+from peer.storage.index import Row, Signature, TrashRow, disk_bytes, is_file
 from peer.storage.store import opened
-from peer.storage.trash import TRASH, make_trash, stored_path
+from peer.storage.trash import Origin, as_snapshot, location, make_trash
 
 FILE_BYTES_MAX: Final = 1 << 20  # Files that never settle may be larger.
 VERSION_BYTES_MAX: Final = 64 << 20
@@ -53,35 +53,17 @@ def take_snapshots(
 
 def _snapshot(context: SharingContext, copy: WorkingCopy, path: str, row: Row) -> TrashRow | None:
     """Copy one file. Return None if it cannot be copied, or no longer has the content of its row."""
-    home, stored, size_bytes = (
-        context.home.folder,
-        stored_path(path, keeps_depth=False),
-        row.signature.size_bytes,
-    )
-    target = home / TRASH / stored
+    origin = Origin(copy.group, copy.share_id, copy.name, context.home.folder)
+    snapshot = as_snapshot(origin.entry(path, row.signature), row.content)
+    target = location(snapshot)
     with suppress(OSError):
-        make_trash(home)
+        make_trash(origin.folder)
         with opened(str(copy.folder / path)) as descriptor, open(descriptor, "rb", closefd=False) as source:
-            target.write_bytes(source.read(size_bytes))
+            target.write_bytes(source.read(snapshot.size_bytes))
         with opened(str(target)) as descriptor:
-            is_intact = context.store.has_content(copy.group, descriptor, row.content, size_bytes)
-        if is_intact:
-            return TrashRow(
-                stored=stored,
-                group_key=str(copy.group),
-                share_id=copy.share_id,
-                name=copy.name,
-                folder=str(home),
-                path=path,
-                reason=Reason.SNAPSHOT,
-                version=0,
-                trashed_at=time.time(),
-                content=row.content,
-                listing=Listing.LISTED,
-                **asdict(Signature.of(target.stat())),
-            )
-    with suppress(OSError):
-        target.unlink()
+            if context.store.has_content(copy.group, descriptor, row.content, snapshot.size_bytes):
+                return replace(snapshot, **asdict(Signature.of(target.stat())))
+    remove_tree(target)
     return None
 
 

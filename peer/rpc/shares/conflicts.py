@@ -104,13 +104,9 @@ async def resolve_conflict(host: Host, live: LiveCopy, path: str, keep: Literal[
 
 async def change_files(host: Host, live: LiveCopy, change: Callable[[Trash], None]) -> None:
     """Run `change` in a thread while no sync step writes to the working copy, and then scan the working copy."""
-    engine, folder = await host.engine(), str(live.copy.folder)
+    engine = await host.engine()
     async with live.lock:
-        engine.trash.busy[folder] += 1
-        try:
-            await asyncio.to_thread(change, engine.trash)
-        finally:
-            engine.trash.busy[folder] -= 1
+        await asyncio.to_thread(change, engine.trash)
     await engine.scanner.scan(live)
 
 

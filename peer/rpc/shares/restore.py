@@ -9,14 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import Container
 from contextlib import suppress
-from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.errors import translated_errors
@@ -28,9 +26,9 @@ from peer.rpc.shares.files import announce_all_versions, check_message
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
-from peer.storage.index import Listing, Reason, Signature, Status, TrashRow
+from peer.storage.index import Signature, Status
 from peer.storage.staging import Staging
-from peer.storage.trash import location, make_trash, stored_path
+from peer.storage.trash import Origin, Trash, as_snapshot
 from peer.sync.gets import GetOptions
 from peer.sync.situation import Presence
 from state_machine import commands as c
@@ -203,6 +201,7 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
     """
     await engine.agent.ensure_token(version.group)
     key, folder = _key_of(engine, version.group), engine.home.folder / "restored"
+    origin = Origin(key, version.file_id, version.name, folder, version.version)
     staging_path = folder / staging_name(secrets.token_hex(12))
 
     def missing_files(manifest: Manifest) -> list[int]:
@@ -223,37 +222,20 @@ async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] |
             while numbers := await asyncio.to_thread(missing_files, manifest):
                 await download.fetch_files(numbers)
                 assert download.staging is not None
-                await asyncio.to_thread(_keep_staged, engine, key, version, download.staging, numbers)
+                await asyncio.to_thread(_keep_staged, engine.trash, origin, download.staging, numbers)
     finally:
         engine.store.stagings.pop(str(staging_path), None)
         await asyncio.to_thread(remove_tree, staging_path)
     await engine.offers.hold(key, version, manifest)
 
 
-def _keep_staged(
-    engine: Engine, key: GroupKey, version: t.FileView, staging: Staging, numbers: list[int]
-) -> None:
-    """Move the completely staged files to the trash next to the staging directory. Blocks. Raises OSError."""
-    folder, rows = staging.path.parent, []
-    make_trash(folder)
+def _keep_staged(trash: Trash, origin: Origin, staging: Staging, numbers: list[int]) -> None:
+    """Move the completely staged files to the trash, as snapshots. Blocks. Raises OSError."""
     staging.sync()
+    rows = {}
     for entry in (staging.manifest.files[number] for number in numbers):
         if staging.has(entry.file_hash):
-            source, path = Path(staging.path, entry.file_hash.hex()), entry.path or "file"
-            row = TrashRow(
-                stored=stored_path(path, keeps_depth=False),
-                group_key=str(key),
-                share_id=version.file_id,
-                name=version.name,
-                folder=str(folder),
-                path=path,
-                reason=Reason.SNAPSHOT,
-                version=version.version,
-                trashed_at=time.time(),
-                content=entry.file_hash,
-                listing=Listing.LISTED,
-                **asdict(Signature.of(source.lstat())),
-            )
-            source.rename(location(row))
-            rows.append(row)
-    engine.store.index.put_trash(rows)
+            source = staging.path / entry.file_hash.hex()
+            row = origin.entry(entry.path or "file", Signature.of(source.lstat()))
+            rows[source] = as_snapshot(row, entry.file_hash)
+    trash.add(origin.folder, rows)

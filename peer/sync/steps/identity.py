@@ -336,8 +336,4 @@ async def move_to_trash(context: SyncContext, copy: WorkingCopy) -> TrashRow | N
         with Tree(copy.folder) as tree:
             return context.trash.put(copy, tree, copy.top, known)
 
-    context.trash.busy[str(copy.folder)] += 1
-    try:
-        return await finish_in_thread(put)
-    finally:
-        context.trash.busy[str(copy.folder)] -= 1
+    return await finish_in_thread(put)

@@ -493,11 +493,8 @@ class _Updating:
 
         async with live.lock:
             copy.is_complete = False
-            context.trash.busy[str(copy.folder)] += 1
-            try:
+            with context.trash.changing(copy.folder):
                 outcome = await asyncio.get_running_loop().run_in_executor(context.file_threads, apply_plan)
-            finally:
-                context.trash.busy[str(copy.folder)] -= 1
         self._result.trashed += outcome.trashed
         self._result.is_own_copy = not all(is_trusted(item.content) for item in _kept_files(work.plan))
         await context.offers.hold(copy.group, self.version, manifest)
