@@ -127,6 +127,14 @@ class ShareRequest(Struct, frozen=True, kw_only=True, tag=True):
         return self.seen_version_id is not None
 
 
+class Choices(Struct, frozen=True, kw_only=True):
+    """The options of `share` that the later versions from a working copy inherit."""
+
+    exclude: tuple[str, ...] = ()
+    allow_secrets: tuple[str, ...] = ()
+    dereference: bool = False
+
+
 class PendingPublish(Struct, frozen=True, kw_only=True):
     """A version that was sent to the trackers, whose response is not recorded yet.
 
@@ -168,6 +176,7 @@ class WorkingCopy(Struct, kw_only=True, eq=False):
     is_pinned: bool = False  # The user asked for `base` by number, and wants no newer version here.
     is_paused: bool = False
     is_dismissed: bool = False  # The user cancelled its first automatic download.
+    choices: Choices | None = None  # None until it is shared by hand.
     request: GetRequest | ShareRequest | None = None
     pending: PendingPublish | None = None
     # The name of the hidden staging folder next to the working copy. It is saved before the folder is created.

@@ -22,7 +22,7 @@ from typing import Final, TypeAlias, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from peer.home.records import FolderConfig, PathIssue, WorkingCopy
+from peer.home.records import Choices, FolderConfig, PathIssue, WorkingCopy
 from peer.home.state_db import StateDatabase
 from peer.paths import METADATA_FOLDER, covering_path, original_of, with_folders
 from peer.patterns import Patterns
@@ -35,7 +35,7 @@ from peer.storage.staging import file_system_of
 from peer.storage.store import NO_RESOURCES, Store, opened
 from peer.storage.threads import OnRead
 from peer.storage.untracked import untracked
-from peer.sync.choices import Choices, SavedChoices
+from peer.sync.choices import choices_of
 from peer.sync.situation import DiskState, Presence
 from trimaran.errors import TrimaranError
 
@@ -156,7 +156,7 @@ class Comparison:
 
     def _find_publishable(self, folder: FolderConfig, rows: Mapping[str, Row], found: Observation) -> None:
         copy, selector = self.copy, Selector(folder.selection)
-        options = scan_options(self.store, SavedChoices(self.database, copy.group.name).of(copy), folder)
+        options = scan_options(self.store, choices_of(self.database, copy), folder)
         # A member could send a harmless file with a secret's name, so an edit of a received file is checked.
         known = {
             path for path, row in rows.items() if is_file(row.content) and (row.ctime_ns or not row.status)

@@ -22,7 +22,6 @@ from peer.home.records import GetRequest, GroupKey, ShareRequest
 from peer.paths import PathError, check_share_name
 from peer.storage.trash import location
 from peer.sync import errors
-from peer.sync.choices import SavedChoices
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.situation import Publish, Resend, Share
@@ -115,7 +114,7 @@ class Shares:
                 with translated_errors():
                     await context.agent.ensure_token(group)  # A non-member gets this error instead.
                 raise errors.not_shared(group, name)
-            await asyncio.to_thread(SavedChoices(context.database, group).drop_permissions, name)
+
             for live in found:
                 if (folder := copies.folder_of(live.copy)) is not None and folder.name:
                     await context.folders.remove(folder)

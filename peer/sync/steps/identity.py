@@ -32,7 +32,7 @@ from peer.storage.unsafe_paths import reject_homes
 from peer.storage.update import has_any_file, recover
 from peer.sync import errors, merge
 from peer.sync.changes import scan_options
-from peer.sync.choices import SavedChoices
+from peer.sync.choices import choices_of, save_exclusions
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planner import common_ancestor, has_version
@@ -52,7 +52,7 @@ async def record(context: SyncContext, live: LiveCopy, situation: Situation, ste
         await context.copies.forget(live)  # If the share still exists, its folder creates a new working copy.
         return
     if step.name != copy.name:
-        await asyncio.to_thread(SavedChoices(context.database, copy.group.name).rename, copy.name, step.name)
+        await asyncio.to_thread(save_exclusions, context.database, copy, step.name)
     if step.is_removed and copy.staging:
         context.store.stagings.pop(str(staging_path(copy)), None)  # Withdrawn content must not be reused.
     if head is not None and has_version(copy, head):
@@ -90,7 +90,7 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     assert folder is not None
     if situation.history is None:
         raise UnavailableError("waiting for the share's history", code="cluster-unavailable")
-    choices = await asyncio.to_thread(SavedChoices(context.database, copy.group.name).of, copy)
+    choices = await asyncio.to_thread(choices_of, context.database, copy)
     found = await asyncio.to_thread(
         lambda: scan(Path(copy.path), scan_options(context.store, choices, folder))
     )

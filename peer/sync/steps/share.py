@@ -18,7 +18,7 @@ from cluster.api import types as t
 from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
 from cluster.client.errors import TrackerError
 from peer.errors import translated_errors
-from peer.home.records import PendingPublish, ShareRequest, WorkingCopy
+from peer.home.records import Choices, PendingPublish, ShareRequest, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import original_of
 from peer.sharing.fetcher import Fetcher, FetchRequest
@@ -29,7 +29,7 @@ from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.sync import errors, merge
 from peer.sync.changes import scan_options
-from peer.sync.choices import Choices, SavedChoices, with_options
+from peer.sync.choices import choices_of, save_exclusions, with_options
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.situation import Share, Situation
@@ -70,7 +70,7 @@ async def scan_source(
     folder = folder if folder is not None and folder.publishes else None
 
     def run() -> tuple[Scan, Choices, ShareResult]:
-        choices, inherited = with_options(SavedChoices(context.database, copy.group.name).of(copy), request)
+        choices, inherited = with_options(choices_of(context.database, copy), request)
         found = scan(Path(copy.path), scan_options(context.store, choices, folder))
         raise_for_issues(found)
         if folder is not None and folder.selection.has_patterns and found.kind == "folder":
@@ -132,7 +132,8 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
 
     async def record() -> ShareResult:
         if not request.is_spooled:  # The path of a spooled file does not last.
-            await asyncio.to_thread(SavedChoices(context.database, copy.group.name).save, choices)
+            copy.choices = choices
+            await asyncio.to_thread(save_exclusions, context.database, copy, version.name)
         changed = await asyncio.to_thread(_changed_rows, context, copy, updates)
         copy.has_own_name = copy.top != version.name
         # A queued request stays until its file is in place, so that a restart repeats what is left.
