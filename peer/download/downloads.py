@@ -20,7 +20,6 @@ from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
 from peer.sharing.fetcher import Fetcher, FetchRequest, quick_client
 from peer.storage.staging import Staging
-from trimaran.reports import OnProgress, Progress, State
 
 log = logging.getLogger("trimaran.peer.download")
 
@@ -108,31 +107,16 @@ class Downloads:
             return cached
 
     async def fetch_manifest(
-        self,
-        file: t.FileView,
-        patience_seconds: float | None,
-        on_progress: OnProgress = lambda _: None,
-        *,
-        slow_seconds_max: float = 0.0,
+        self, file: t.FileView, patience_seconds: float, *, slow_seconds_max: float = 0.0
     ) -> Manifest:
         """Fetch and save the manifest of a version, without queueing. Raises `TrimaranError` and `OSError`."""
-
-        def on_waiting(code: str, reason: str) -> None:
-            on_progress(
-                Progress(
-                    group=file.group,
-                    name=file.name,
-                    state=State.WAITING,
-                    done_bytes=0,
-                    size_bytes=file.size_bytes,
-                    reason_code=code,
-                    message=reason,
-                )
-            )
-
-        group = GroupKey(file.group, self._context.agent.credentials.require_group_id(file.group))
+        group = self._context.agent.credentials.require_group(file.group)
         request = FetchRequest(
-            group, file.name, file.manifest_id, on_waiting, patience_seconds, slow_seconds_max
+            group,
+            file.name,
+            file.manifest_id,
+            patience_seconds=patience_seconds,
+            slow_seconds_max=slow_seconds_max,
         )
         return await self.checked_manifest(Fetcher(self._context, request), file, saves=True)
 

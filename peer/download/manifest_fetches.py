@@ -11,6 +11,7 @@ from typing import Final
 from cluster.api import types as t
 from peer.download.context import DownloadContext
 from peer.manifest import Manifest
+from peer.swarm.swarm import SwarmKey
 from trimaran.errors import UnfinishedError
 
 PATIENCE_SECONDS: Final = 3.0  # The timeout while no peer sends the manifest.
@@ -22,19 +23,19 @@ FAILURE_KEPT_SECONDS: Final = (
     20.0  # How long a failure waits for the next call, which would otherwise start over.
 )
 
-_Key = tuple[int, str]  # The group id and the manifest id.
-
 
 class ManifestFetches:
     """The running manifest fetches. Use only from the event loop."""
 
     def __init__(self, context: DownloadContext) -> None:
         self._context = context
-        self._fetches: dict[_Key, asyncio.Task[Manifest]] = {}  # In LRU order: the first is cancelled next.
+        self._fetches: dict[
+            SwarmKey, asyncio.Task[Manifest]
+        ] = {}  # In LRU order: the first is cancelled next.
 
     async def manifest(self, file: t.FileView, seconds_max: float) -> Manifest:
         """Return the manifest of a version. Raises `TrimaranError`, with the code `still-fetching` on timeout."""
-        key = self._context.agent.credentials.require_group_id(file.group), file.manifest_id
+        key = self._context.agent.credentials.require_group(file.group), file.manifest_id
         fetch = self._fetches.pop(key) if key in self._fetches else self._begin(key, file)
         self._fetches[key] = fetch
         await asyncio.wait([fetch], timeout=seconds_max)
@@ -49,7 +50,7 @@ class ManifestFetches:
             hint="Try again in a moment.",
         )
 
-    def _begin(self, key: _Key, file: t.FileView) -> asyncio.Task[Manifest]:
+    def _begin(self, key: SwarmKey, file: t.FileView) -> asyncio.Task[Manifest]:
         def on_end(fetch: asyncio.Task[Manifest]) -> None:
             if fetch.cancelled() or fetch.exception() is None:  # The store has the manifest.
                 self._forget(key, fetch)
@@ -63,6 +64,6 @@ class ManifestFetches:
         fetch.add_done_callback(on_end)
         return fetch
 
-    def _forget(self, key: _Key, fetch: asyncio.Task[Manifest]) -> None:
+    def _forget(self, key: SwarmKey, fetch: asyncio.Task[Manifest]) -> None:
         if self._fetches.get(key) is fetch:
             del self._fetches[key]

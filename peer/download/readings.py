@@ -227,7 +227,7 @@ class Readings:
     def _check_access(self, group: GroupKey) -> None:
         if self._error is not None:
             raise self._error.with_traceback(None)
-        if self._context.agent.credentials.require_group_id(group.name) != group.id:
+        if self._context.agent.credentials.require_group(group.name) != group:
             raise errors.read_of_earlier_group(group.name)
 
     def permissions_changed(self) -> None:

@@ -123,10 +123,7 @@ class Fetcher:
         key = group, manifest_id
         is_known = context.offers.knows(key) or key in context.store.fetched
         load = context.store.touch_manifest if saves else context.store.manifest
-        if is_known and (saved := await asyncio.to_thread(load, manifest_id)) is not None:
-            if key not in context.store.fetched:  # A range read may outlive the offer.
-                context.store.fetched.append(key)
-            return saved
+        manifest = await asyncio.to_thread(load, manifest_id) if is_known else None
 
         def decode(body: memoryview) -> Manifest | None:
             try:
@@ -134,10 +131,13 @@ class Fetcher:
             except ManifestMismatchError:
                 return None
 
-        manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
-        if saves:
-            await asyncio.to_thread(context.store.save_manifest, manifest)
-        if key not in context.store.fetched:
+        if manifest is None:
+            manifest = await self._from_any_peer("manifest", None, MANIFEST_BYTES_MAX, decode)
+            if saves:
+                await asyncio.to_thread(context.store.save_manifest, manifest)
+        if (
+            key not in context.store.fetched
+        ):  # Also for a held version, because a range read may outlive the offer.
             context.store.fetched.append(key)
         return manifest
 

@@ -187,7 +187,7 @@ class Gets:
                 if isinstance(live.copy.request, GetRequest) and live.copy.path == str(target):
                     return live.copy.request.version, live.copy.group
             raise
-        key = GroupKey(group, context.agent.credentials.require_group_id(group))
+        key = context.agent.credentials.require_group(group)
         # The planner takes a version that the group view does not have yet for a withdrawn one.
         if number is None:
             context.agent.views.apply(key, version)

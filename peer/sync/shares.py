@@ -75,7 +75,7 @@ class Shares:
                 if agent.credentials.group_id(group) is None:
                     raise
                 is_offline = True
-        key = GroupKey(group, agent.credentials.require_group_id(group))
+        key = agent.credentials.require_group(group)
         path, share_name = await self.name_for(group, path, name)
         async with self._context.lock(("request", group, share_name)):
             live = self._working_copy(key, share_name, path)

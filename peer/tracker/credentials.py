@@ -25,6 +25,7 @@ from cluster.api.device import device_name
 from cluster.client.errors import TrackerError
 from peer.errors import is_rejection, translate_tracker_error
 from peer.home.identity import Identity
+from peer.home.records import GroupKey
 from peer.settings import Timings
 from peer.swarm.cluster_clock import ClusterClock
 from peer.tracker.events import TrackerEvents
@@ -133,8 +134,8 @@ class Credentials:
         saved = self._rights.tokens.get(group)
         return saved.group_id if saved is not None else None
 
-    def require_group_id(self, group: str) -> int:
-        """Like `group_id`, for use after `ensure_token`.
+    def require_group(self, group: str) -> GroupKey:
+        """Return the key of the group that has this name, for use after `ensure_token`.
 
         Raises `TrimaranError` if access has been lost since.
         """
@@ -147,7 +148,7 @@ class Credentials:
                 code="denied",
                 hint=f"See your groups: {command_line('group list')}",
             )
-        return group_id
+        return GroupKey(group, group_id)
 
     def is_former_group(self, group: str, group_id: int) -> bool:
         """Return whether `group_id` is known to be a former group whose name has been reused."""

@@ -30,7 +30,6 @@ from peer.embedded_tracker import request
 from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
 from peer.home.home import load_cluster
-from peer.home.records import GroupKey
 from peer.replica import export
 from peer.replica.replicas import unusable_folder
 from peer.rpc.admin import groups
@@ -78,7 +77,7 @@ async def add_replica(
     engine = await host.engine()
     with translated_errors():
         await engine.agent.ensure_token(group)
-    key = GroupKey(group, engine.agent.credentials.require_group_id(group))
+    key = engine.agent.credentials.require_group(group)
     folder = folder or engine.replicas.folder_of(key) or Path(f"~/Trimaran/{group}-replica").expanduser()
     folder = Path(await asyncio.to_thread(os.path.realpath, folder))
     await asyncio.to_thread(require_folder, folder)

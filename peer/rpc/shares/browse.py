@@ -182,7 +182,7 @@ async def look(host: Host, shared: str, seconds_max: float | None = None) -> Ver
     engine = await host.engine()
     name, version = split_version(typed)
     file = await engine.downloads.find_version(group, name, version)
-    group_id = engine.agent.credentials.require_group_id(group)
+    group_id = engine.agent.credentials.require_group(group).id
     if seconds_max is None:
         manifest = await engine.downloads.fetch_manifest(file, engine.timings.give_up_seconds)
     else:

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from cluster.api import types as t
 from peer.errors import translated_errors
-from peer.home.records import GroupKey
 from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
 from peer.rpc.host import Host, handles
@@ -147,7 +146,7 @@ async def _restore_path(
     is_replicated = (await host.read(t.ListCopies(group, name, version=head.version))).copies.kept > 0
     if not (is_replicated and restored):
         await _collect(engine, head, {entry.file_hash for entry in manifest.files})
-    key = _key_of(engine, group)
+    key = engine.agent.credentials.require_group(group)
     message = message or f"Restore a path from version {number}"
     published = await publish_manifest(
         engine, key, name, manifest, parent_id=head.version_id, message=message
@@ -190,17 +189,13 @@ def _with_path_from(head: Manifest, earlier: Manifest, path: str, version: t.Fil
         ) from error
 
 
-def _key_of(engine: Engine, group: str) -> GroupKey:
-    return GroupKey(group, engine.agent.credentials.require_group_id(group))
-
-
 async def _collect(engine: Engine, version: t.FileView, only: Container[bytes] | None = None) -> None:
     """Download the files of a version that this device lacks, or `only` those with these hashes, as snapshots.
 
     Raises UnfinishedError if no peer has some of them, and NoSpaceError.
     """
     await engine.agent.ensure_token(version.group)
-    key, folder = _key_of(engine, version.group), engine.home.folder / "restored"
+    key, folder = engine.agent.credentials.require_group(version.group), engine.home.folder / "restored"
     origin = Origin(key, version.file_id, version.name, folder, version.version)
     staging_path = folder / staging_name(secrets.token_hex(12))
 

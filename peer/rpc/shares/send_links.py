@@ -288,7 +288,7 @@ async def read_link(
             await engine.agent.ensure_token(GROUP)
             entry = r.Entry(
                 group=GROUP,
-                group_id=engine.agent.credentials.require_group_id(GROUP),
+                group_id=engine.agent.credentials.require_group(GROUP).id,
                 name=parsed.name,
                 version=0,
                 manifest_id=parsed.manifest_id,

@@ -88,7 +88,7 @@ async def add(
     with translated_errors():
         await engine.agent.ensure_token(group)
         listing = await engine.client.list_files(group)
-    key = GroupKey(group, engine.agent.credentials.require_group_id(group))
+    key = engine.agent.credentials.require_group(group)
     folder = replace(folder, group=key, since_revision=listing.revision if from_now else 0)
     engine.agent.join_group(group)
     for head in listing.files:
@@ -202,7 +202,7 @@ async def _add_send_only(
         on_progress,
         checks_secrets=bool(folder.allow_secrets),
     )
-    folder = replace(folder, group=GroupKey(group, engine.agent.credentials.require_group_id(group)))
+    folder = replace(folder, group=engine.agent.credentials.require_group(group))
     folder = await engine.folders.add(folder)
     report = replace(await engine.folder_report(folder), warnings=result.warnings)
     if result.is_waiting:

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from peer.chunks import ChunkList, hash_of
-from peer.home.records import GroupKey
 from peer.manifest import MIB, FileEntry, Manifest
 from testkit.files import arrives, disk_space, write
 from testkit.peers.devices import Devices
@@ -93,9 +92,7 @@ async def test_chunk_lists_of_abandoned_versions_are_deleted_while_a_download_is
         )
         await until(lambda: staged_names() == [hashes[-1].hex()])
     engine = ben.internals.engine
-    stored = engine.store.index.listed(
-        GroupKey("boats", engine.agent.credentials.require_group_id("boats")), hashes
-    )
+    stored = engine.store.index.listed(engine.agent.credentials.require_group("boats"), hashes)
     assert hashes[-1] in stored
     assert stored <= set(hashes[-2:]), "the previous list stays until its staged chunks have been reused"
 

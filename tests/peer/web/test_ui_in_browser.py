@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from peer.home.records import GroupKey
 from peer.manifest import FileEntry, Manifest
 from peer.rpc.admin.groups import list_groups
 from peer.sharing.publish import publish_manifest
@@ -382,7 +381,7 @@ async def test_a_folder_of_100_000_files_is_scrolled_and_searched_a_page_at_a_ti
     ana = await devices.add("ana")
     await ana.share(make_file(tmp_path, "route.gpx", 100), "boats")
     engine = ana.internals.engine
-    key = GroupKey("boats", engine.agent.credentials.require_group_id("boats"))
+    key = engine.agent.credentials.require_group("boats")
     manifest = Manifest.of("folder", (FileEntry(f"f{n:06}.jpg", 1, bytes(32)) for n in range(100_000)))
     await publish_manifest(engine, key, "many", manifest, parent_id=0)
     engine.store.fetched.append((key, manifest.id))  # The manifest is local, but no peer has the files.
