@@ -440,7 +440,7 @@ class Engine:
         for folder in folders:
             await self.folders.remove(folder)
         for live in copies:
-            await self.gets.cancel_download(live)
+            await self.gets.stop_download(live, discards=True)
             async with self.copies.suspended(live):
                 await self.copies.forget(live)
         return count

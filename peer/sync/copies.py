@@ -26,8 +26,10 @@ from cluster.api.tasks import finish_in_thread
 from peer.download.context import DownloadContext
 from peer.download.download import Download
 from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest, WorkingCopy
+from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.situation import Failure, Step
+from trimaran.errors import TrimaranError
 from trimaran.reports import OnProgress
 
 log = logging.getLogger("trimaran.peer.sync")
@@ -333,3 +335,12 @@ class WorkingCopies:
             await self._context.offers.refresh(group, share_id)
         elif share_id:
             await self._context.offers.release(group, share_id)
+
+
+def result_of_request(live: LiveCopy, outcome: asyncio.Future[Any]) -> Any:
+    """Return the result of a request whose `outcome` is done, or raise its `TrimaranError`."""
+    if outcome.cancelled():
+        raise errors.cancelled(live.copy)
+    if isinstance(result := outcome.result(), TrimaranError):
+        raise result
+    return result

@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from cluster.api import types as t
@@ -31,28 +30,15 @@ from peer.storage.plan import Selector
 from peer.storage.trash import location
 from peer.sync import errors
 from peer.sync.context import SyncContext
-from peer.sync.copies import LiveCopy
-from peer.sync.situation import Failure, Get, Status, Update
+from peer.sync.copies import LiveCopy, result_of_request
+from peer.sync.situation import Failure, Get, Status, Step, Update
 from peer.sync.steps.identity import bind_to_share, follow_rename
 from peer.sync.steps.update import UpdateResult, discard_download
 from trimaran.errors import TrimaranError, UnavailableError
-from trimaran.reports import DownloadResult, OnProgress, Progress, State, SyncState
+from trimaran.reports import DownloadOptions, DownloadResult, OnProgress, Progress, State, SyncState
 
 PROGRESS_SECONDS: Final = 0.2  # Between reports while a download is young. The interval grows with its age.
 PROGRESS_SECONDS_MAX: Final = 0.5
-
-
-class GetOptions(Struct, frozen=True, kw_only=True):
-    """The options of a `get`. `GetRequest` explains those that are saved."""
-
-    version: int | None = None  # None means the head.
-    replace: bool = False
-    selection: Selection = Selection()
-    umask: int | None = None
-    consent: str | None = None
-    bytes_per_second_max: int = 0
-    checksum: bool = False
-    gives_up: bool = True  # Whether it fails after `Timings.give_up_seconds` without a peer.
 
 
 class Gets:
@@ -86,21 +72,34 @@ class Gets:
         return [live for live in self._copies.named(group, name) if live.has_unfinished_download]
 
     async def get(
-        self, group: str, name: str, folder: Path, options: GetOptions, on_progress: OnProgress
+        self,
+        group: str,
+        name: str,
+        folder: Path,
+        options: DownloadOptions,
+        on_progress: OnProgress,
+        *,
+        number: int | None = None,
+        consent: str | None = None,
+        gives_up: bool = True,
     ) -> DownloadResult:
-        """Bring the working copy in a folder to a version. If the call is cancelled, the download pauses."""
+        """Bring the working copy in a folder to the version `number`, or to the head. If cancelled, the download pauses.
+
+        `GetRequest` explains `consent`. With `gives_up`, the call fails after `Timings.give_up_seconds` without a peer.
+        """
         target, started_at = self.target(group, name, folder), time.monotonic()
-        Selector(options.selection)  # This raises for an invalid pattern.
-        version, key = await self._find_version(group, name, target, options.version)
-        if options.selection.only and version.kind == "file":
+        selection = Selection(tuple(options.only))
+        Selector(selection)  # This raises for an invalid pattern.
+        version, key = await self._find_version(group, name, target, number)
+        if options.only and version.kind == "file":
             raise errors.nothing_selected(group, name)
         request = GetRequest(
             version=version,
-            is_pinned=options.version is not None,
+            is_pinned=number is not None,
             replace=options.replace,
-            selection=options.selection,
+            selection=selection,
             umask=options.umask,
-            consent=options.consent,
+            consent=consent,
         )
         while True:
             async with self._context.lock(("request", group, name)):
@@ -110,64 +109,78 @@ class Gets:
             on_progress(_waiting(version, "queued", "waiting for another download into this folder"))
             await asyncio.sleep(PROGRESS_SECONDS)
 
-        live.bytes_per_second_max = options.bytes_per_second_max
+        live.bytes_per_second_max = options.down_bytes_per_second
         own = live.copy.request
         is_running = isinstance(live.step, Get) and live.step.version_id == version.version_id
         if not (isinstance(own, GetRequest) and is_running and _serves(own, request)):
             # A download that was started with --replace is not resumed with that permission by a plain `get`.
             live.copy.request = request
-        outcome = self._start(live)
+        self._set_paused(live, is_paused=False)
+        outcome = live.expect_outcome()
         live.listeners.append(on_progress)
         try:
-            result = await self._wait(live, outcome, on_progress, gives_up=options.gives_up)
+            result = await self._wait(live, outcome, on_progress, gives_up=gives_up)
         except asyncio.CancelledError:
             if len(live.listeners) == 1 and not self.is_stopping and not outcome.done():
                 await finish_even_if_cancelled(self._interrupt(live))
             raise
         finally:
             live.listeners.remove(on_progress)
+        progress = result.download.progress()
+        on_progress(
+            replace(
+                progress, state=State.COMPLETE, done_bytes=progress.size_bytes, reason_code="", message=""
+            )
+        )
         return await asyncio.to_thread(
-            _result_of, live, result, result.download.progress(), options, time.monotonic() - started_at
+            _result_of, live, result, progress, options, time.monotonic() - started_at
         )
 
-    async def pause(self, group: str, name: str) -> None:
-        paused = [await self._pause(live) for live in self._require_unfinished(group, name)]
-        if not any(paused):
+    async def stop(self, group: str, name: str, *, discards: bool) -> None:
+        """Pause the downloads of a share, or with `discards` cancel them."""
+        stopped = [
+            await self.stop_download(live, discards=discards)
+            for live in self._require_unfinished(group, name)
+        ]
+        if not any(stopped):
             raise errors.no_download(group, name, is_complete=True)
 
     async def resume(self, group: str, name: str) -> None:
         for live in self._require_unfinished(group, name):
-            was_paused = live.copy.is_paused
-            self._start(live)
-            if was_paused:
-                await self._copies.save_if_possible(live)
+            self._set_paused(live, is_paused=False)
+            live.expect_outcome()  # This lets it run even before the reconciler is resumed.
+            await self._copies.save_if_possible(live)
 
-    async def cancel(self, group: str, name: str) -> None:
-        cancelled = [await self.cancel_download(live) for live in self._require_unfinished(group, name)]
-        if not any(cancelled):
-            raise errors.no_download(group, name, is_complete=True)
-
-    async def cancel_download(self, live: LiveCopy) -> bool:
-        """Stop a download, and delete what it has fetched. Return False if it was complete first."""
+    async def stop_download(self, live: LiveCopy, *, discards: bool) -> bool:
+        """Pause a download, or with `discards` delete what it has fetched. Return False if it was complete first."""
         copy, step, base = live.copy, live.step, live.copy.base
         async with self._copies.suspended(live):
             was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
             if not (live.has_unfinished_download or was_cut_off):
                 return False
-            if isinstance(copy.request, GetRequest):
-                copy.request = None
-            if self._copies.folder_of(copy) is not None:
-                copy.is_dismissed = copy.base is None
-                if isinstance(
-                    step, Update
-                ):  # A synced folder must not start the same download again at once.
-                    status = Status(SyncState.WAITING, "cancelled", "its download was cancelled")
-                    live.failures[Update] = Failure(
-                        step, status, time.monotonic() + self._context.timings.rescan_seconds
-                    )
-            live.finish_request(errors.cancelled(copy))
-            await discard_download(self._context, live)
+            if discards:
+                await self._discard(live, step)
+            else:
+                self._set_paused(live, is_paused=True)
+                await self._copies.save_if_possible(live)
+                live.finish_request(errors.paused(copy))
         return True
+
+    async def _discard(self, live: LiveCopy, step: Step | None) -> None:
+        """Cancel the download of a suspended working copy. `step` was running until then."""
+        copy = live.copy
+        if isinstance(copy.request, GetRequest):
+            copy.request = None
+        if self._copies.folder_of(copy) is not None:
+            copy.is_dismissed = copy.base is None
+            # A synced folder must not start the same download again at once.
+            if isinstance(step, Update):
+                status = Status(SyncState.WAITING, "cancelled", "its download was cancelled")
+                live.failures[Update] = Failure(
+                    step, status, time.monotonic() + self._context.timings.rescan_seconds
+                )
+        live.finish_request(errors.cancelled(copy))
+        await discard_download(self._context, live)
 
     def _require_unfinished(self, group: str, name: str) -> list[LiveCopy]:
         if not (found := self.unfinished(group, name)):
@@ -227,13 +240,13 @@ class Gets:
                 return live
         return copies.create(group, version.name, target, version)
 
-    def _start(self, live: LiveCopy) -> asyncio.Future[Any]:
-        """Let a download run, and return the future of its outcome."""
-        live.copy.is_paused = live.copy.is_dismissed = False
+    def _set_paused(self, live: LiveCopy, *, is_paused: bool) -> None:
+        """Pause a download or let it run. Either way, its earlier failures no longer explain its status."""
+        live.copy.is_paused = is_paused
+        live.copy.is_dismissed &= is_paused
         live.failures.pop(Get, None)
         live.failures.pop(Update, None)
         self._copies.touch(live)
-        return live.expect_outcome()
 
     async def _wait(
         self, live: LiveCopy, outcome: asyncio.Future[Any], on_progress: OnProgress, *, gives_up: bool
@@ -246,7 +259,7 @@ class Gets:
             await asyncio.wait(
                 {outcome}, timeout=min(max(PROGRESS_SECONDS, age_seconds / 10), PROGRESS_SECONDS_MAX)
             )
-            if (progress := self._progress(live, outcome)) is None:
+            if outcome.done() or (progress := self._progress(live)) is None:
                 continue
             on_progress(progress)
             is_behind_other = live.download is not None and live.download.is_behind_other
@@ -260,22 +273,10 @@ class Gets:
                 moved_at, done_bytes = time.monotonic(), progress.done_bytes
             elif gives_up and time.monotonic() - moved_at > context.timings.give_up_seconds:
                 await self._give_up(live, progress)
-        if outcome.cancelled():
-            raise errors.cancelled(live.copy)
-        result: UpdateResult | TrimaranError = outcome.result()
-        if isinstance(result, TrimaranError):
-            raise result
+        result: UpdateResult = result_of_request(live, outcome)
         return result
 
-    def _progress(self, live: LiveCopy, outcome: asyncio.Future[Any]) -> Progress | None:
-        if outcome.done():
-            result = None if outcome.cancelled() else outcome.result()
-            if not isinstance(result, UpdateResult):
-                return None
-            progress = result.download.progress()
-            return replace(
-                progress, state=State.COMPLETE, done_bytes=progress.size_bytes, reason_code="", message=""
-            )
+    def _progress(self, live: LiveCopy) -> Progress | None:
         if live.download is not None:
             progress = replace(live.download.progress(), swarm=swarm_snapshot(live.download.driver))
             if (
@@ -312,29 +313,13 @@ class Gets:
     async def _interrupt(self, live: LiveCopy) -> None:
         """Pause the download of an interrupted command. If nothing has been fetched, forget the request."""
         async with self._copies.suspended(live):
-            if not isinstance(live.copy.request, GetRequest) or len(live.listeners) > 1:
-                return
-            with suppress(OSError):
+            if isinstance(live.copy.request, GetRequest) and len(live.listeners) == 1:
                 if live.copy.staging:
                     live.copy.is_paused = True
-                    await self._copies.save(live)
                 else:
                     live.copy.request = None
+                with suppress(OSError):
                     await self._copies.save_or_forget(live)
-
-    async def _pause(self, live: LiveCopy) -> bool:
-        """Pause a download. Return False if it was complete first."""
-        copy, step, base = live.copy, live.step, live.copy.base
-        async with self._copies.suspended(live):
-            was_cut_off = isinstance(step, Update) and (copy.base is base or not copy.is_complete)
-            if not (live.has_unfinished_download or was_cut_off):
-                return False
-            copy.is_paused = True
-            live.failures.pop(Get, None)
-            live.failures.pop(Update, None)
-            await self._copies.save_if_possible(live)
-            live.finish_request(errors.paused(copy))
-        return True
 
 
 def _serves(running: GetRequest, new: GetRequest) -> bool:
@@ -371,14 +356,14 @@ def _waiting(version: t.FileView, code: str, reason: str) -> Progress:
 
 
 def _result_of(
-    live: LiveCopy, result: UpdateResult, progress: Progress, options: GetOptions, seconds: float
+    live: LiveCopy, result: UpdateResult, progress: Progress, options: DownloadOptions, seconds: float
 ) -> DownloadResult:
     """Describe a finished download. If one file of a folder was selected, the path names that file. Blocks."""
     copy, download, manifest = live.copy, result.download, result.download.manifest
     assert manifest is not None
     path, is_file = Path(copy.path), manifest.kind == "file"
-    if options.selection.only and not is_file:
-        selector = Selector(options.selection)
+    if options.only and not is_file:
+        selector = Selector(Selection(tuple(options.only)))
         selected = [entry.path for entry in manifest.files if selector.takes(f"/{entry.path}")]
         if is_file := len(selected) == 1:
             path /= selected[0]

@@ -23,7 +23,7 @@ from peer.paths import PathError, check_share_name
 from peer.storage.trash import location
 from peer.sync import errors
 from peer.sync.context import SyncContext
-from peer.sync.copies import LiveCopy
+from peer.sync.copies import LiveCopy, result_of_request
 from peer.sync.situation import Publish, Resend, Share
 from peer.sync.steps.identity import move_to_trash
 from peer.sync.steps.share import scan_source
@@ -182,12 +182,11 @@ class Shares:
             live.listeners.remove(on_progress)
             if live.copy.request is request:
                 await finish_even_if_cancelled(self._set_request(live, None))
-        result: ShareResult | TrimaranError = (
-            errors.cancelled(live.copy) if outcome.cancelled() else outcome.result()
-        )
-        if isinstance(result, TrimaranError):
+        try:
+            result: ShareResult = result_of_request(live, outcome)
+        except TrimaranError:
             live.copy.request = earlier
-            raise result
+            raise
         return result
 
     async def _set_request(self, live: LiveCopy, request: ShareRequest | None) -> None:

@@ -24,7 +24,7 @@ import msgspec
 
 from cluster.api import types as t
 from cluster.client.errors import TrackerError
-from peer.home.records import Selection, ShareRequest
+from peer.home.records import ShareRequest
 from peer.patterns import Patterns
 from peer.public_links.torrent_file import write_torrent
 from peer.rpc import offline
@@ -33,7 +33,6 @@ from peer.rpc.host import Host, handles
 from peer.storage.secret_files import secret_reason, secrets_found
 from peer.sync import errors
 from peer.sync.changes import ALL_PATHS
-from peer.sync.gets import GetOptions
 from peer.sync.reports import transfer_row
 from state_machine import commands as c
 from state_machine.schema.names import is_key_user, message_error
@@ -258,17 +257,11 @@ async def get(
     host: Host, group: str, name: str, to: Path, choices: r.DownloadOptions, on_progress: r.OnProgress
 ) -> r.DownloadResult:
     r.Limits(down_bytes_per_second=choices.down_bytes_per_second).check()
-    name, version = split_version(name)
-    options = GetOptions(
-        version=version,
-        replace=choices.replace,
-        selection=Selection(tuple(choices.only)),
-        umask=choices.umask,
-        bytes_per_second_max=choices.down_bytes_per_second,
-        checksum=choices.checksum,
-        gives_up=not host.is_persistent,
+    name, number = split_version(name)
+    gets = (await host.engine()).gets
+    return await gets.get(
+        group, name, to, choices, on_progress, number=number, gives_up=not host.is_persistent
     )
-    return await (await host.engine()).gets.get(group, name, to, options, on_progress)
 
 
 async def get_with_consent(
@@ -285,10 +278,10 @@ async def get_with_consent(
     Pass an empty `consent` first. If that raises `ConsentError`, ask the user and repeat the call with the error's
     `consent`.
     """
-    options = GetOptions(
-        replace=True, selection=Selection(only), consent=consent, gives_up=not host.is_persistent
+    gets, options = (await host.engine()).gets, r.DownloadOptions(replace=True, only=only)
+    return await gets.get(
+        group, name, to, options, on_progress, consent=consent, gives_up=not host.is_persistent
     )
-    return await (await host.engine()).gets.get(group, name, to, options, on_progress)
 
 
 @handles(Transfers.list)
@@ -298,7 +291,7 @@ async def ps(host: Host) -> list[r.Transfer]:
 
 @handles(Transfers.pause)
 async def pause(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.engine()).gets.pause(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).gets.stop(*parse_shared_name(shared), discards=False))
 
 
 @handles(Transfers.resume)
@@ -309,7 +302,7 @@ async def resume(host: Host, shared: str) -> r.Done:
 
 @handles(Transfers.cancel)
 async def cancel(host: Host, shared: str) -> r.Done:
-    return await _done(host, (await host.engine()).gets.cancel(*parse_shared_name(shared)))
+    return await _done(host, (await host.engine()).gets.stop(*parse_shared_name(shared), discards=True))
 
 
 async def _done(host: Host, change: Awaitable[None]) -> r.Done:

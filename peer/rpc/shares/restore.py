@@ -21,14 +21,13 @@ from peer.errors import translated_errors
 from peer.manifest import Manifest, ManifestError
 from peer.paths import staging_name
 from peer.rpc.host import Host, handles
-from peer.rpc.shares.files import announce_all_versions, check_message
+from peer.rpc.shares.files import announce_all_versions, check_message, get_with_consent
 from peer.session.engine import Engine
 from peer.sharing.publish import publish_manifest
 from peer.storage.atomic import remove_tree
 from peer.storage.index import Signature, Status
 from peer.storage.staging import Staging
 from peer.storage.trash import Origin, Trash, as_snapshot
-from peer.sync.gets import GetOptions
 from peer.sync.situation import Presence
 from state_machine import commands as c
 from trimaran import reports as r
@@ -94,8 +93,7 @@ async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredF
         if not changes and live.local.disk.presence is Presence.PRESENT:
             with suppress(TrimaranError, TimeoutError):
                 async with asyncio.timeout(engine.timings.restore_wait_seconds):
-                    options = GetOptions(replace=True, consent="")
-                    await engine.gets.get(head.group, head.name, copy.output, options, lambda _: None)
+                    await get_with_consent(host, head.group, head.name, copy.output, (), "", lambda _: None)
                 continue
         why = f", because it has unpublished changes ({format_names(changes)})" if changes else ""
         update = command_line("get", f"{head.group}/{head.name}", output=copy.output, replace=True)
