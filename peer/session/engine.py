@@ -40,7 +40,7 @@ from peer.download.readings import Readings
 from peer.errors import not_signed_in, sentence
 from peer.home.home import Home, owner_of_records
 from peer.home.identity import Identity
-from peer.home.records import FolderConfig, GroupKey, ShareKey
+from peer.home.records import GroupKey, ShareKey
 from peer.home.state_db import StateDatabase
 from peer.public_links.links import PublicLinks
 from peer.public_links.server import PublicLinkServer
@@ -67,7 +67,6 @@ from peer.sync.folders import Folders
 from peer.sync.gets import Gets
 from peer.sync.hooks import Hooks
 from peer.sync.reconciler import Reconciler
-from peer.sync.reports import folder_report
 from peer.sync.rollout import Rollout
 from peer.sync.scanner import Scanner
 from peer.sync.shares import Shares
@@ -78,7 +77,7 @@ from peer.tracker.trackers import Trackers
 from trimaran.errors import Exit, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.home import chosen_address
-from trimaran.reports import Limits, SyncFolder
+from trimaran.reports import Limits
 
 T = TypeVar("T")
 
@@ -173,8 +172,8 @@ class Engine:
         self.scanner: Scanner = Scanner(self, self.copies)
         self.hooks = Hooks(self)
         self.folders = Folders(self)
-        self.reconciler = Reconciler(self)
-        self.rollout = Rollout(self, self.reconciler)
+        self.reconciler: Reconciler = Reconciler(self)
+        self.rollout: Rollout = Rollout(self)
         self.gets = Gets(self)
         self.shares = Shares(self)
         self.agent.announcer.on_forgotten = self.rollout.reporter.repeat
@@ -317,11 +316,6 @@ class Engine:
         for group_key, share_id in {(row.group_key, row.share_id) for row in rows}:
             name, _, group_id = group_key.rpartition("/")
             self.run_in_background(self.offers.refresh(GroupKey(name, int(group_id)), share_id))
-
-    async def folder_report(self, folder: FolderConfig) -> SyncFolder:
-        return await folder_report(
-            self, self.reconciler, folder, self.rollout.reporter.rejection(folder.group.name)
-        )
 
     def serving_report(self) -> str:
         """Describe whether other peers can download from this device, for the Network row of `status`."""

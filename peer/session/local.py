@@ -218,7 +218,7 @@ class LocalSession(AccountSession):
 
     async def ps(self) -> list[Transfer]:
         if (engine := self.engine) is not None:
-            return reports.transfer_rows(engine, engine.reconciler, engine.serving_report())
+            return reports.transfer_rows(engine, engine.serving_report())
         return await asyncio.to_thread(reports.saved_transfer_rows, self.database)
 
     async def status(self) -> PeerStatus:
@@ -241,7 +241,7 @@ class LocalSession(AccountSession):
 
     async def synced_folders(self) -> list[SyncFolder]:
         if (engine := self.engine) is not None:
-            return [await engine.folder_report(folder) for folder in engine.folders.all()]
+            return [await reports.folder_report(engine, folder) for folder in engine.folders.all()]
         user = owner_of_records(self._require_sign_in().user)
         return await asyncio.to_thread(reports.saved_folder_reports, self.database, user)
 

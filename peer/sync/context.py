@@ -12,6 +12,8 @@ from peer.sync.scanner import Scanner
 
 if TYPE_CHECKING:
     from peer.sync.folders import Folders
+    from peer.sync.reconciler import Reconciler
+    from peer.sync.rollout import Rollout
 
 
 class SyncContext(DownloadContext, Protocol):
@@ -21,5 +23,7 @@ class SyncContext(DownloadContext, Protocol):
     scanner: Scanner
     hooks: Hooks
     folders: Folders
+    reconciler: Reconciler
+    rollout: Rollout
 
     def is_in_replica(self, path: Path) -> bool: ...

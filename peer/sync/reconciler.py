@@ -19,7 +19,7 @@ from cluster.api import types as t
 from cluster.api.network.backoff import backoff_seconds
 from cluster.api.tasks import cancel_and_wait
 from peer.errors import translate_system_error
-from peer.home.records import FolderConfig, GetRequest, GroupKey, ShareRequest
+from peer.home.records import FolderConfig, GetRequest, ShareRequest
 from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.sync import errors
@@ -70,7 +70,7 @@ class Reconciler:
         self._loop_task: asyncio.Task[None] | None = None
         self._groups_with_new_peers: set[str] = set()
         self._has_new_peers = asyncio.Event()
-        self.on_reconciled: Callable[[GroupKey], None] = lambda group: None
+
         context.agent.views.subscribe(self._view_changed)
 
     async def load(self) -> None:
@@ -233,7 +233,7 @@ class Reconciler:
     def _reconcile(self, live: LiveCopy) -> None:
         if live.timer is not None:
             live.timer.cancel()
-        self.on_reconciled(live.copy.group)
+        self._context.rollout.touch(live.copy.group)
         self._copies.backing_off.discard(live)
         if live not in self._copies or live.holds:
             return

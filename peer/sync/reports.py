@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,8 +29,7 @@ from peer.swarm.swarm import Swarm
 from peer.sync import errors
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
-from peer.sync.planner import has_version
-from peer.sync.reconciler import Reconciler
+from peer.sync.planner import STARTING, SYNCING, has_version
 from peer.sync.situation import Presence, Status
 from trimaran.formatting import format_names
 from trimaran.hints import command_line
@@ -39,13 +38,15 @@ from trimaran.reports import Conflict, SkippedShare, State, SyncFolder, SyncStat
 UNPUBLISHED_MAX: Final = 100
 NAME_TAKEN: Final = Status(SyncState.BLOCKED, "target-exists", "another file has this name")
 NOT_MIRRORED: Final = "local changes are kept, because this device shares it or it contains another share"
+# Shares with these codes are not skipped. They count as up to date, or their paths are listed as unpublished.
+_LISTED_ELSEWHERE: Final = ("", "synced-elsewhere", "unpublished", "local-changes")
 _WORST_FIRST: Final = (SyncState.BLOCKED, SyncState.WAITING, SyncState.SYNCING, SyncState.SKIPPED)
 
 
 # --- transfers ----------------------------------------------------------------------------------
 
 
-def transfer_rows(context: SyncContext, reconciler: Reconciler, reachability: str) -> list[Transfer]:
+def transfer_rows(context: SyncContext, reachability: str) -> list[Transfer]:
     """Return a row for each working copy, queued share and download of a replica."""
     rows = [
         _download_row(download, str(download.staging_path))
@@ -61,7 +62,7 @@ def transfer_rows(context: SyncContext, reconciler: Reconciler, reachability: st
             or (live.download is not None and live.download.manifest is not None)
         )
         if has_begun and (live.copy.base is not None or live.has_unfinished_download):
-            rows.append(transfer_row(context, reconciler, live))
+            rows.append(transfer_row(context, live))
     return _sorted([replace(row, reachability=reachability) for row in rows])
 
 
@@ -82,9 +83,10 @@ def saved_transfer_rows(database: StateDatabase) -> list[Transfer]:
     return _sorted(rows)
 
 
-def transfer_row(context: SyncContext, reconciler: Reconciler, live: LiveCopy) -> Transfer:
-    copy, status = live.copy, reconciler.status(live)
+def transfer_row(context: SyncContext, live: LiveCopy) -> Transfer:
+    copy, status = live.copy, context.reconciler.status(live)
     folder, head = context.copies.folder_of(copy), context.copies.head_of(live)
+    is_watched, is_behind = folder is not None and folder.publishes, False
     if live.download is not None:
         row = _download_row(live.download, copy.path)
     elif live.has_unfinished_download:
@@ -92,32 +94,29 @@ def transfer_row(context: SyncContext, reconciler: Reconciler, live: LiveCopy) -
     else:
         exists = live.local.disk.presence not in (Presence.DELETED, Presence.AWAY)
         row = _resting_row(copy, live.local.observation.modified, exists=exists)
-        swarm = context.swarms.get((copy.group, row.manifest_id))
-        row = row if swarm is None else _with_uploads(replace(row, peers=len(swarm.connections)), swarm)
-        if folder is not None and folder.publishes and not copy.is_removed:
-            warning = " ".join(live.local.observation.warnings[:1])
-            row = replace(row, reason_code=status.code, reason=status.message or warning)
+        if (swarm := context.swarms.get((copy.group, row.manifest_id))) is not None:
+            row = _with_uploads(replace(row, peers=len(swarm.connections)), swarm)
+        if is_watched and not copy.is_removed:
+            row = replace(row, reason_code=status.code, reason=_reason(live, status))
         if problem := _why_not_seeding(context, live, row):
             row = replace(row, state=State.WAITING, reason_code=problem[0], reason=problem[1])
-    base = copy.base
-    is_behind = (
-        head is not None
-        and base is not None
-        and (head.manifest_id != base.manifest_id or not copy.is_complete)
-    )
+        if head is not None and copy.base is not None and not (copy.is_pinned or copy.pending):
+            is_behind = head.manifest_id != copy.base.manifest_id or not copy.is_complete
     return replace(
         row,
         name=context.copies.name_of(live),
-        has_new_version=is_behind
-        and not copy.is_pinned
-        and not live.has_unfinished_download
-        and copy.pending is None,
+        has_new_version=is_behind,
         is_source=copy.is_source,
         is_removed=copy.is_removed,
         sync_state=status.state if folder is not None else None,
-        is_watched=folder is not None and folder.publishes,
+        is_watched=is_watched,
         is_group_lost=bool(context.agent.views.get(copy.group).lost_reason),
     )
+
+
+def _reason(live: LiveCopy, status: Status) -> str:
+    """Return the message of a status, or else the first warning of the last scan."""
+    return status.message or " ".join(live.local.observation.warnings[:1])
 
 
 def _why_not_seeding(context: SyncContext, live: LiveCopy, row: Transfer) -> tuple[str, str] | None:
@@ -151,8 +150,6 @@ def _row(
         state=state,
         done_bytes=done_bytes,
         size_bytes=version.size_bytes if version else 0,
-        rate_bytes_per_second=0.0,
-        peers=0,
         manifest_id=version.manifest_id if version else "",
         version=version.version if version else 0,
         path=copy.path,
@@ -256,24 +253,34 @@ def _sorted(rows: list[Transfer]) -> list[Transfer]:
 # --- synced folders -----------------------------------------------------------------------------
 
 
-def share_statuses(
-    context: SyncContext, reconciler: Reconciler, folder: FolderConfig
-) -> Iterator[tuple[t.FileView | None, LiveCopy | None, Status]]:
-    """Yield the head, the working copy and the status of each share in a folder. At most one of the first two is None."""
+class FolderShare(NamedTuple):
+    """One share of a synced folder. It has a head, a working copy, or both."""
+
+    name: str
+    head: t.FileView | None
+    live: LiveCopy | None
+    status: Status
+    has_arrived: bool = False  # The head is on disk, although there may be local changes or a hook to run.
+
+
+def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[FolderShare]:
+    """Yield the status of each share in a folder. `sync list` and `rollout` both render this."""
     view, members = context.agent.views.get(folder.group), context.copies.in_folder(folder)
     for live in members:
-        yield view.shares.get(live.copy.share_id), live, reconciler.status(live)
+        head, status = context.copies.head_of(live), context.reconciler.status(live)
+        has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
+        is_present = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
+        has_arrived = has_head and is_present and live.download is None
+        yield FolderShare(context.copies.name_of(live), head, live, status, has_arrived)
     if view.is_listed and not folder.name:
         for share_id in view.shares.keys() - {live.copy.share_id for live in members}:
             head = view.shares[share_id]
             occupants = context.copies.at(f"{folder.path.rstrip('/')}/{head.name}")
-            is_blocked = any(reconciler.status(live).state is SyncState.BLOCKED for live in occupants)
-            yield head, None, NAME_TAKEN if is_blocked else Status(SyncState.SYNCING)
+            is_blocked = any(context.reconciler.status(live).state is SyncState.BLOCKED for live in occupants)
+            yield FolderShare(head.name, head, None, NAME_TAKEN if is_blocked else SYNCING)
 
 
-async def folder_report(
-    context: SyncContext, reconciler: Reconciler, folder: FolderConfig, unlisted_reason: str
-) -> SyncFolder:
+async def folder_report(context: SyncContext, folder: FolderConfig) -> SyncFolder:
     unavailable = await context.folders.why_unavailable(folder)
     trash, top_conflicts = await asyncio.to_thread(_read_folder, context, folder)
     report = replace(
@@ -281,7 +288,7 @@ async def folder_report(
         conflicts=top_conflicts,
         old_versions=len(trash),
         old_versions_bytes=sum(row.size_bytes for row in trash),
-        unlisted_reason=unlisted_reason,
+        unlisted_reason=context.rollout.reporter.rejection(folder.group.name),
     )
     if (problem := _folder_problem(context, folder, unavailable)) is not None:
         here = sum(live.copy.base is not None for live in context.copies.in_folder(folder))
@@ -297,7 +304,7 @@ async def folder_report(
             Conflict(path=str(Path(folder.path, name)), why=issue.message, code=issue.code)
         )
         states.add(SyncState.BLOCKED)
-    for head, live, status in share_statuses(context, reconciler, folder):
+    for name, head, live, status, has_arrived in folder_shares(context, folder):
         if live is not None:
             report.conflicts.extend(_conflicts(context, live, folder))
             disk = live.local.disk
@@ -308,31 +315,26 @@ async def folder_report(
             if live.copy in context.hooks.running:
                 report = replace(report, command_runs_for=live.copy.name)
             if folder.name:
-                message = status.message or " ".join(live.local.observation.warnings[:1])
-                report = replace(
-                    report, name=context.copies.name_of(live), reason_code=status.code, reason=message
-                )
-        # A group folder is up to date without the shares that the user has left out, but a single share is not.
-        if status.state is not SyncState.SKIPPED or folder.name:
-            states.add(status.state)
-        if head is None and status.state is SyncState.SKIPPED:
-            continue
-        name = head.name if head is not None else live.copy.name if live is not None else ""
-        has_arrived = head is not None and live is not None and _has_arrived(live, head, status)
-        if status.code == "hook-failed":
-            report.command_failures.append(SkippedShare(name=name, code=status.code, why=status.message))
-        if has_arrived or status.code == "synced-elsewhere":
-            here += 1
-        elif status.state is SyncState.SYNCING or status.code in ("scanning", "starting", "no-share"):
-            coming += 1
+                report = replace(report, name=name, reason_code=status.code, reason=_reason(live, status))
         is_intentional = status.state is SyncState.SKIPPED
+        # A group folder is up to date without the shares that the user has left out, but a single share is not.
+        if folder.name or not is_intentional:
+            states.add(status.state)
+        if head is None and is_intentional:
+            continue
         since = head.shared_at if head is not None and not is_intentional and not has_arrived else None
         missing_since += filter(None, [since])
-        if _is_skipped(status, has_arrived=has_arrived):
-            skipped = SkippedShare(
-                name=name, code=status.code, why=status.message, is_intentional=is_intentional, since=since
-            )
-            report.skipped.append(skipped)
+        entry = SkippedShare(
+            name=name, code=status.code, why=status.message, is_intentional=is_intentional, since=since
+        )
+        is_here = has_arrived or status.code == "synced-elsewhere"
+        is_coming = status.state is SyncState.SYNCING or status.code in ("scanning", "starting", "no-share")
+        here += is_here
+        coming += is_coming and not is_here
+        if status.code == "hook-failed":
+            report.command_failures.append(entry)
+        elif status.code not in _LISTED_ELSEWHERE and not is_coming:
+            report.skipped.append(entry)
     return replace(
         report,
         sync_state=next((state for state in _WORST_FIRST if state in states), SyncState.UP_TO_DATE),
@@ -362,21 +364,6 @@ def saved_folder_reports(database: StateDatabase, user: str) -> list[SyncFolder]
     return reports
 
 
-def _has_arrived(live: LiveCopy, head: t.FileView, status: Status) -> bool:
-    is_updating = live.download is not None
-    is_there = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
-    return has_version(live.copy, head) and live.copy.is_complete and is_there and not is_updating
-
-
-def _is_skipped(status: Status, *, has_arrived: bool) -> bool:
-    """Whether a status belongs in `SyncFolder.skipped`, as opposed to one of the report's other fields."""
-    if status.state in (SyncState.UP_TO_DATE, SyncState.SYNCING):
-        return False
-    if status.code in ("scanning", "starting", "no-share", "synced-elsewhere", "hook-failed", "unpublished"):
-        return False
-    return not (has_arrived and status.code == "local-changes")
-
-
 def _empty_report(folder: FolderConfig) -> SyncFolder:
     return SyncFolder(
         group=folder.group.name,
@@ -404,7 +391,7 @@ def _folder_problem(context: SyncContext, folder: FolderConfig, unavailable: str
     if view.lost_reason:
         return Status(SyncState.BLOCKED, "access-lost", view.lost_reason)
     if not view.is_listed:
-        return Status(SyncState.WAITING, "starting", "waiting for the file list from the trackers")
+        return STARTING
     if unavailable:
         message = (
             f"{folder.path} is gone, or its disk is not connected ({unavailable}); "

@@ -13,12 +13,9 @@ from cluster.api import types as t
 from cluster.api.tasks import wait_for_event
 from peer.home.records import FolderConfig, GroupKey
 from peer.sync.context import SyncContext
-from peer.sync.copies import LiveCopy
-from peer.sync.planner import has_version
-from peer.sync.reconciler import Reconciler
 from peer.sync.reporter import Findings, Reporter, ShareStatus
-from peer.sync.reports import share_statuses
-from peer.sync.situation import Publish, RunHook, Status
+from peer.sync.reports import FolderShare, folder_shares
+from peer.sync.situation import Publish, RunHook
 from peer.tracker.group_view import GroupView
 from trimaran.reports import SyncState
 
@@ -53,14 +50,14 @@ class LastingReason(Struct):
 class Rollout:
     """For the event loop only."""
 
-    def __init__(self, context: SyncContext, reconciler: Reconciler) -> None:
+    def __init__(self, context: SyncContext) -> None:
         self._context = context
-        self._reconciler = reconciler
+
         self.reporter = Reporter(context)
         self._waits: dict[str, dict[int, LastingReason]] = {}  # By group name and version id.
         self._dirty: set[str] = set()
         self._has_dirty = asyncio.Event()
-        reconciler.on_reconciled = self.touch
+
         context.agent.views.subscribe(self._view_changed)
 
     def _view_changed(self, view: GroupView, share_ids: Collection[int] | None) -> None:
@@ -115,9 +112,9 @@ class Rollout:
 
         found: dict[int, tuple[t.SYNC_STATUS, str]] = {}
         for folder in folders:
-            for head, live, status in share_statuses(context, self._reconciler, folder):
-                if head is not None:
-                    summary = self._summarize(folder, head, live, status)
+            for share in folder_shares(context, folder):
+                if (head := share.head) is not None:
+                    summary = self._summarize(folder, share)
                     known = found.get(head.file_id, summary)
                     found[head.file_id] = min(known, summary, key=lambda pair: _PRECEDENCE.index(pair[0]))
         shares = {}
@@ -129,9 +126,8 @@ class Rollout:
         has_patterns = any(folder.include or folder.exclude for folder in folders)
         self.reporter.note(group, Findings(view.revision, shares, has_patterns))
 
-    def _summarize(
-        self, folder: FolderConfig, head: t.FileView, live: LiveCopy | None, status: Status
-    ) -> tuple[t.SYNC_STATUS, str]:
+    def _summarize(self, folder: FolderConfig, share: FolderShare) -> tuple[t.SYNC_STATUS, str]:
+        _, _, live, status, has_arrived = share
         why = status.message.replace(folder.path, "FOLDER")  # Other members read it.
         if status.code == "deleted-locally":
             return "failed", "deleted on that device"
@@ -139,7 +135,7 @@ class Rollout:
             return "unwanted", "it shares this version itself"
         if status.state is SyncState.SKIPPED:
             return "unwanted", why
-        has_arrived = live is not None and has_version(live.copy, head) and live.copy.is_complete
+
         if status.code in ("secrets", "not-shareable", "unreadable"):  # The message names a private file.
             return ("done", "") if has_arrived else ("failed", "a local file is in the way")
         if status.state is SyncState.BLOCKED:

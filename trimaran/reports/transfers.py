@@ -160,8 +160,8 @@ class Transfer(Struct, frozen=True, kw_only=True):
     state: State
     done_bytes: int
     size_bytes: int
-    rate_bytes_per_second: float
-    peers: int
+    rate_bytes_per_second: float = 0.0
+    peers: int = 0
     manifest_id: str = ""
     path: str = ""
     # As in `Progress`. For a watched folder with unpublished changes: an error code, or "unpublished". For a queued

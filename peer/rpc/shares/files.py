@@ -325,7 +325,7 @@ async def verify(host: Host, shared: str) -> r.Transfer:
         # A download that is restarted hashes its staged files.
         async with engine.copies.suspended(live, cancels=live.download is not None):
             await engine.scanner.scan(live, suspect=ALL_PATHS)
-            rows.append(transfer_row(engine, engine.reconciler, live))
+            rows.append(transfer_row(engine, live))
     if not rows and is_replicated:
         head = await engine.downloads.find_version(group, name)
         return r.Transfer(
@@ -334,8 +334,6 @@ async def verify(host: Host, shared: str) -> r.Transfer:
             state=r.State.COMPLETE,
             done_bytes=head.size_bytes,
             size_bytes=head.size_bytes,
-            rate_bytes_per_second=0.0,
-            peers=0,
             manifest_id=head.manifest_id,
             version=head.version,
         )

@@ -207,7 +207,7 @@ async def _report_receivers(
             inspect_at = loop.time() + max(
                 1.0, engine.timings.rescan_pause_factor * (loop.time() - started_at)
             )
-        for row in [transfer_row(engine, engine.reconciler, live) for live in engine.copies]:
+        for row in [transfer_row(engine, live) for live in engine.copies]:
             if row.state in (r.State.CHANGED, r.State.MISSING):
                 raise ConflictError(
                     f"{row.reason.partition('; the rest')[0]}, so the link no longer works.",

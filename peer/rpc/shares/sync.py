@@ -22,6 +22,7 @@ from peer.rpc.host import Host, handles
 from peer.rpc.shares import files
 from peer.session.engine import Engine
 from peer.sharing.file_rights import FileRights
+from peer.sync.reports import folder_report
 from peer.sync.situation import Publish
 from state_machine.schema.names import is_key_user
 from trimaran import reports as r
@@ -107,7 +108,7 @@ async def add(
     if folder.publishes and folder.name and not heads:
         warnings += await _publish_first_version(engine, folder)
     await engine.rollout.flush(group)
-    return replace(await engine.folder_report(folder), warnings=warnings)
+    return replace(await folder_report(engine, folder), warnings=warnings)
 
 
 async def _resolve_path(engine: Engine, group: str, name: str, path: Path | None) -> str:
@@ -204,7 +205,7 @@ async def _add_send_only(
     )
     folder = replace(folder, group=engine.agent.credentials.require_group(group))
     folder = await engine.folders.add(folder)
-    report = replace(await engine.folder_report(folder), warnings=result.warnings)
+    report = replace(await folder_report(engine, folder), warnings=result.warnings)
     if result.is_waiting:
         return replace(report, reason="no tracker is reachable")
     return replace(report, here=1, reason_code="", reason="") if report.reason_code == "starting" else report
