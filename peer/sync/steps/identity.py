@@ -24,7 +24,6 @@ from peer.errors import translated_errors
 from peer.home.records import Selection, WorkingCopy
 from peer.paths import conflict_copy_path, conflict_label, covering_path
 from peer.storage.atomic import Tree, rename_new
-from peer.storage.hasher import Hasher
 from peer.storage.index import Listing, TrashRow
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
@@ -37,7 +36,13 @@ from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planner import common_ancestor, has_version
 from peer.sync.situation import Adopt, Move, Rebase, Rebind, Record, RenameShare, SetAside, Situation
-from peer.sync.steps.publish import build_manifest, manifest_of_version, recover_rows, tree_of
+from peer.sync.steps.publish import (
+    build_manifest,
+    hash_whole_copy,
+    manifest_of_version,
+    recover_rows,
+    tree_of,
+)
 from peer.sync.steps.update import discard_download, require_safe_name, staging_path
 from trimaran.errors import ConflictError, TrimaranError, UnavailableError, UnfinishedError
 
@@ -100,13 +105,13 @@ async def _adopt_matching_version(context: SyncContext, live: LiveCopy, situatio
     candidates = [version for version in reversed(versions) if version.size_bytes == size_bytes]
     if not candidates or not found.files or str(found.path) != copy.path:
         return
-    hasher = Hasher(found, found.files, copy.group, context.store.index)
-    await hasher.run(context.file_threads, context.cores)
-    listing = Listing.LISTED if folder.publishes else Listing.OWN
-    rows = {path: replace(row, listing=listing) for path, row in hasher.rows.items()}
-    tree, updates = merge.apply_changes({}, {}, rows | dict.fromkeys(found.folders, FOLDER_ROW))
-    if hasher.changed or hasher.issues:
-        return
+    tree, updates = await hash_whole_copy(context, live, found)
+    if not folder.publishes:
+        updates |= {
+            path: replace(row, listing=Listing.OWN)
+            for path, row in updates.items()
+            if row and row != FOLDER_ROW
+        }
     own = await asyncio.to_thread(build_manifest, copy, tree)
     unavailable = None
     for version in candidates:

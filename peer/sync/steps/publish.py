@@ -16,15 +16,15 @@ from typing import Final, Literal
 
 from cluster.api import types as t
 from cluster.api.device import device_name
-from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
+from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled, finish_in_thread
 from cluster.client.errors import TrackerError
 from peer.home.records import FolderConfig, PendingPublish, Selection, WorkingCopy
 from peer.manifest import BusyPath, Manifest, ManifestError
 from peer.sharing.publish import publish_manifest
 from peer.storage.hasher import Hasher
 from peer.storage.index import FOLDER, Row, is_file
-from peer.storage.plan import Selector, Wanted, wanted_of
-from peer.storage.scanner import Scan, ScannedFile
+from peer.storage.plan import FOLDER_ROW, Selector, Wanted, wanted_of
+from peer.storage.scanner import Scan, ScannedFile, raise_for_issues
 from peer.storage.staging import sync_new_files
 from peer.storage.update import recover
 from peer.sync import errors, merge
@@ -34,11 +34,13 @@ from peer.sync.planner import is_parent
 from peer.sync.situation import Confirm, Publish, Resend, Situation
 from peer.sync.snapshots import take_snapshots
 from trimaran.errors import ConflictError, DeniedError, TrimaranError, UnavailableError
+from trimaran.reports import Progress, State
 
 log = logging.getLogger("trimaran.peer.sync")
 
 # Operating systems write changed files to the disk within about half a minute. Younger files need an fsync.
 UNSYNCED_SECONDS: Final = 120.0
+PROGRESS_SECONDS: Final = 0.25
 
 
 async def publish(context: SyncContext, live: LiveCopy, situation: Situation, step: Publish) -> None:
@@ -250,9 +252,7 @@ async def _send(
     return await publish_manifest(
         context,
         copy.group,
-        head.name
-        if head is not None
-        else copy.name,  # The share may have been renamed since `pending` was saved.
+        (head or copy).name,  # The share may have been renamed since `pending` was saved.
         manifest,
         parent_id=pending.parent_id,
         message=pending.message,
@@ -274,6 +274,44 @@ async def _has_head_moved(context: SyncContext, live: LiveCopy, pending: Pending
             return True  # It was renamed, and the next attempt uses the new name.
         return (head.version_id if head is not None else 0) != pending.parent_id
     return True
+
+
+async def hash_whole_copy(
+    context: SyncContext, live: LiveCopy, found: Scan
+) -> tuple[merge.Tree, merge.RowUpdates]:
+    """Hash every file of a scan while reporting the progress, and return the tree and the rows of all its entries.
+
+    Raises `TrimaranError` if a file cannot be read, or changes meanwhile.
+    """
+    copy, loop = live.copy, asyncio.get_running_loop()
+    hasher, started_at = Hasher(found, found.files, copy.group, context.store.index), loop.time()
+    hashing = asyncio.create_task(hasher.run(context.file_threads, context.cores))
+    try:
+        while not hashing.done():
+            await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
+            done_bytes = min(hasher.done_bytes, hasher.size_bytes)
+            rate = done_bytes / max(loop.time() - started_at, 1e-6)
+            progress = Progress(
+                group=copy.group.name,
+                name=copy.name,
+                state=State.HASHING,
+                done_bytes=done_bytes,
+                size_bytes=hasher.size_bytes,
+                rate_bytes_per_second=rate,
+                seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
+            )
+            for listener in live.listeners:
+                listener(progress)
+        hashing.result()
+    finally:
+        await cancel_and_wait(hashing)
+    found.issues = hasher.issues
+    raise_for_issues(found)
+    if hasher.changed:
+        raise errors.source_changed(copy.folder / hasher.changed[0])
+    found.files.clear()  # A large share needs this memory for its manifest.
+    rows = hasher.rows | dict.fromkeys(found.folders, FOLDER_ROW)
+    return await asyncio.to_thread(merge.apply_changes, {}, {}, rows)
 
 
 async def _hash_changes(context: SyncContext, live: LiveCopy) -> dict[str, Row | None]:

@@ -8,24 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from cluster.api import types as t
-from cluster.api.tasks import cancel_and_wait, finish_even_if_cancelled
-from cluster.client.errors import TrackerError
+from cluster.api.tasks import finish_even_if_cancelled
 from peer.errors import translated_errors
 from peer.home.records import Choices, PendingPublish, ShareRequest, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import original_of
 from peer.sharing.fetcher import Fetcher, FetchRequest
 from peer.sharing.file_rights import FileRights
-from peer.storage.hasher import Hasher
-from peer.storage.index import Row, link_target
-from peer.storage.plan import FOLDER_ROW, Selector
+from peer.storage.index import link_target
+from peer.storage.plan import Selector
 from peer.storage.scanner import Scan, raise_for_issues, scan
 from peer.sync import errors, merge
 from peer.sync.changes import scan_options
@@ -33,12 +30,11 @@ from peer.sync.choices import choices_of, save_exclusions, with_options
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.situation import Share, Situation
-from peer.sync.steps.publish import build_manifest, record_version, send_version, tree_of
+from peer.sync.steps.publish import build_manifest, hash_whole_copy, record_version, send_version, tree_of
 from peer.sync.steps.spooled import move_into_place
 from trimaran.errors import ErrorDocument, TrimaranError, UnavailableError
-from trimaran.reports import Progress, ShareResult, State
+from trimaran.reports import ShareResult
 
-PROGRESS_SECONDS: Final = 0.25
 IGNORED_NAMED_MAX: Final = 100
 COMPARE_SECONDS_MAX: Final = 5.0  # The timeout for fetching the head's manifest.
 
@@ -107,12 +103,11 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         request = replace(request, replace=False, force=False)  # The user has not seen this version.
 
     found, choices, result = await scan_source(context, copy, request)
-    rows = await _hash(context, live, found)
-    tree, updates = await asyncio.to_thread(merge.apply_changes, {}, {}, rows)
+    tree, updates = await hash_whole_copy(context, live, found)
     manifest = await asyncio.to_thread(build_manifest, copy, tree)
     if head is not None:
         manifest = await _check_against_head(context, live, request, head, manifest, tree)
-    await _reject_conflict_copies(context, copy, rows)
+    await _reject_conflict_copies(context, copy, tree)
 
     pending = PendingPublish(
         parent_id=head.version_id
@@ -126,8 +121,14 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
         version = await send_version(context, live, manifest, pending)
     except TrimaranError as error:
         copy.is_source = was_source or copy.pending is not None
-        if error.code == "conflict" and not pending.parent_id:
-            await _reject_own_name(context, copy)
+        is_name_taken = error.code == "conflict" and not pending.parent_id
+        if (
+            is_name_taken
+            and head is not None
+            and head.shared_by == context.signed_in_as
+            and await _may_replace(context, head)
+        ):
+            raise errors.own_name_taken(copy) from error
         raise
 
     async def record() -> ShareResult:
@@ -150,7 +151,7 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
             pieces=manifest.pieces,
             files=len(manifest.files),
             version=version.version,
-            warnings=(*result.warnings, *warnings, *_other_senders(context, live)),
+            warnings=(*result.warnings, *warnings),
             saved_at=saved_at,
         )
 
@@ -160,38 +161,6 @@ async def _share(context: SyncContext, live: LiveCopy, request: ShareRequest) ->
     await _forget_moved_sources(context, live)
     await context.offers.flush()
     return result
-
-
-async def _hash(context: SyncContext, live: LiveCopy, found: Scan) -> dict[str, Row]:
-    """Hash every file of a scan while reporting the progress, and return the rows of all its entries."""
-    copy, loop = live.copy, asyncio.get_running_loop()
-    hasher, started_at = Hasher(found, found.files, copy.group, context.store.index), loop.time()
-    hashing = asyncio.create_task(hasher.run(context.file_threads, context.cores))
-    try:
-        while not hashing.done():
-            await asyncio.wait({hashing}, timeout=PROGRESS_SECONDS)
-            done_bytes = min(hasher.done_bytes, hasher.size_bytes)
-            rate = done_bytes / max(loop.time() - started_at, 1e-6)
-            progress = Progress(
-                group=copy.group.name,
-                name=copy.name,
-                state=State.HASHING,
-                done_bytes=done_bytes,
-                size_bytes=hasher.size_bytes,
-                rate_bytes_per_second=rate,
-                seconds_left=(hasher.size_bytes - done_bytes) / rate if rate else None,
-            )
-            for listener in live.listeners:
-                listener(progress)
-        hashing.result()
-    finally:
-        await cancel_and_wait(hashing)
-    found.issues |= hasher.issues
-    raise_for_issues(found)
-    if hasher.changed:
-        raise errors.source_changed(copy.folder / hasher.changed[0])
-    found.files.clear()  # A large share needs this memory for its manifest.
-    return hasher.rows | dict.fromkeys(found.folders, FOLDER_ROW)
 
 
 async def _check_against_head(
@@ -246,8 +215,11 @@ async def _fetch_manifest(
     except (TrimaranError, TimeoutError) as error:
         if not is_required:
             return None
-        rights = await FileRights.ask(context.client, copy.group.name, context.signed_in_as)
-        raise errors.cannot_compare(copy, may_replace=rights.may_replace(head)) from error
+        raise errors.cannot_compare(copy, may_replace=await _may_replace(context, head)) from error
+
+
+async def _may_replace(context: SyncContext, head: t.FileView) -> bool:
+    return (await FileRights.ask(context.client, head.group, context.signed_in_as)).may_replace(head)
 
 
 def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
@@ -271,23 +243,13 @@ def _would_undo(context: SyncContext, live: LiveCopy, head: t.FileView) -> bool:
     )
 
 
-async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, rows: dict[str, Row]) -> None:
+async def _reject_conflict_copies(context: SyncContext, copy: WorkingCopy, tree: merge.Tree) -> None:
     """Refuse to publish a conflict copy that the group does not have. The user has yet to resolve it."""
     if copy.base is None:
         return
-    for path in [path for path in rows if path != copy.top and original_of(path) in rows]:
+    for path in [path for path in tree if path != copy.top and original_of(path) in tree]:
         if await asyncio.to_thread(context.store.index.held_at, copy, path) is None:
             raise errors.unresolved_conflict(copy.folder / path)
-
-
-async def _reject_own_name(context: SyncContext, copy: WorkingCopy) -> None:
-    """Raise a clearer error than that of the trackers if the user's own share has the name."""
-    with suppress(TrackerError):
-        head = (await context.client.show_file(copy.group.name, copy.name)).file
-        if head.shared_by == context.signed_in_as:
-            rights = await FileRights.ask(context.client, copy.group.name, context.signed_in_as)
-            if rights.may_replace(head):
-                raise errors.own_name_taken(copy)
 
 
 def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdates) -> merge.RowUpdates:
@@ -300,16 +262,6 @@ def _changed_rows(context: SyncContext, copy: WorkingCopy, rows: merge.RowUpdate
         if row == old:
             del rows[path]
     return rows
-
-
-def _other_senders(context: SyncContext, live: LiveCopy) -> list[str]:
-    return [
-        f"This device also watches {other.copy.path} as {live.copy.name}. Changes there are published only while it is up to date."
-        for other in context.copies.of_share(live.copy.group, live.copy.share_id)
-        if other is not live
-        and (folder := context.copies.folder_of(other.copy))
-        and folder.mode == "send-only"
-    ]
 
 
 async def _forget_moved_sources(context: SyncContext, live: LiveCopy) -> None:
