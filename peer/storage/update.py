@@ -22,7 +22,7 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import count
@@ -578,13 +578,15 @@ def _set_executable(at: At, *, executable: bool) -> None:
             os.fchmod(file, new_mode)
 
 
-def has_any_file(copy: WorkingCopy, store: Store, tree: Tree, top: str) -> bool:
-    """Whether `top` contains any entry of the working copy with a matching stat signature."""
-    for path, row in store.index.iter_rows(copy):
-        with suppress(OSError):
-            if Signature.of(tree.at(top + path.removeprefix(copy.top)).status()) == row.signature:
-                return True
-    return False
+def unchanged_entries(copy: WorkingCopy, store: Store, top: str) -> Iterator[bool]:
+    """Yield for each file and link of a working copy whether it is below `top`, with the signature of its row."""
+    with Tree(copy.folder) as tree:
+        for path, row in store.index.iter_rows(copy):
+            if row.content != FOLDER:
+                signature = None
+                with suppress(OSError):
+                    signature = Signature.of(tree.at(top + path.removeprefix(copy.top)).status())
+                yield signature == row.signature
 
 
 def recover(copy: WorkingCopy, store: Store) -> None:

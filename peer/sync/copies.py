@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import secrets
 import time
 from bisect import bisect_left, insort
@@ -310,6 +311,15 @@ class WorkingCopies:
             await self.save(live)
         elif self.folder_of(copy) is None:
             await self.forget(live)
+
+    async def vacate(self, occupants: list[LiveCopy]) -> LiveCopy | None:
+        """Forget the downloaded working copies whose files are gone. Stop at the first other one, and return it."""
+        for live in occupants:
+            copy = live.copy
+            if copy.is_source or copy.staging or await asyncio.to_thread(os.path.lexists, copy.path):
+                return live
+            await self.forget(live)
+        return None
 
     async def forget(self, live: LiveCopy) -> None:
         """Delete the record of a working copy. Its files stay on disk, and are no longer served."""

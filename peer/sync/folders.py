@@ -21,11 +21,12 @@ from cluster.api import types as t
 from peer.home.records import FolderConfig, GroupKey, PathIssue, WorkingCopy
 from peer.paths import METADATA_FOLDER, PathError, check_share_name, is_internal_name
 from peer.patterns import DEFAULT_IGNORES, Patterns
-from peer.storage.index import FOLDER, Signature
+from peer.storage.index import FOLDER
 from peer.storage.plan import Selector
 from peer.storage.secret_files import secret_reason
 from peer.storage.staging import file_system_of
 from peer.storage.unsafe_paths import reject_group_folder, reject_homes
+from peer.storage.update import unchanged_entries
 from peer.sync import errors
 from peer.sync.changes import LocalState
 from peer.sync.context import SyncContext
@@ -397,11 +398,5 @@ def _has_any_path(context: SyncContext, copy: WorkingCopy) -> bool:
 
 def _has_most_files(context: SyncContext, copy: WorkingCopy, name: str) -> bool:
     """Whether the entry `name` next to a working copy has over half of its files, unchanged. Blocks."""
-    rows = [(path, row) for path, row in context.store.index.iter_rows(copy) if row.content != FOLDER]
-    matches = 0
-    for path, row in rows:
-        with suppress(OSError):
-            matches += (
-                Signature.of((copy.folder / (name + path.removeprefix(copy.top))).lstat()) == row.signature
-            )
-    return 2 * matches > len(rows)
+    matches = list(unchanged_entries(copy, context.store, name))
+    return 2 * sum(matches) > len(matches)

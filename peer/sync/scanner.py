@@ -18,9 +18,8 @@ from typing import Final
 from cluster.api.tasks import wait_for_event
 from peer.download.context import DownloadContext
 from peer.paths import covering_path
-from peer.storage.atomic import Tree
 from peer.storage.threads import OnRead, read_in_thread
-from peer.storage.update import has_any_file
+from peer.storage.update import unchanged_entries
 from peer.sync.changes import Comparison, Observation
 from peer.sync.copies import LiveCopy, WorkingCopies
 from peer.sync.situation import Presence
@@ -136,11 +135,7 @@ class Scanner:
         if time.monotonic() - live.local.deleted_at < folder.busy_timeout_seconds:
             return False
 
-        def has_own_file() -> bool:
-            with Tree(copy.folder) as tree:
-                return has_any_file(copy, self._context.store, tree, copy.top)
-
-        return not await asyncio.to_thread(has_own_file)
+        return not await asyncio.to_thread(any, unchanged_entries(copy, self._context.store, copy.top))
 
     def _comparison(self, live: LiveCopy) -> Comparison:
         context, folder = self._context, self._copies.effective_folder(live)

@@ -28,7 +28,7 @@ from peer.storage.index import Listing, TrashRow
 from peer.storage.plan import FOLDER_ROW, Selector
 from peer.storage.scanner import scan
 from peer.storage.unsafe_paths import reject_homes
-from peer.storage.update import has_any_file, recover
+from peer.storage.update import recover, unchanged_entries
 from peer.sync import errors, merge
 from peer.sync.changes import scan_options
 from peer.sync.choices import choices_of, save_exclusions
@@ -241,20 +241,13 @@ async def follow_rename(context: SyncContext, live: LiveCopy, name: str) -> None
     copy, copies = live.copy, context.copies
     if copies.others_within(live):
         raise FileExistsError
-    for other in copies.within(str(copy.folder / name)):
-        if (
-            other.copy.is_source
-            or other.copy.staging
-            or await asyncio.to_thread(os.path.lexists, other.copy.path)
-        ):
-            is_leaving = other.copy.is_removed or other.copy.top != copies.name_of(other)
-            raise errors.name_in_use(copy) if is_leaving else FileExistsError
-        await copies.forget(other)
+    if (other := await copies.vacate(copies.within(str(copy.folder / name)))) is not None:
+        is_leaving = other.copy.is_removed or other.copy.top != copies.name_of(other)
+        raise errors.name_in_use(copy) if is_leaving else FileExistsError
 
     def is_lost() -> bool:
         recover(copy, context.store)
-        with Tree(copy.folder) as tree:
-            has_file = any(has_any_file(copy, context.store, tree, top) for top in (copy.top, name))
+        has_file = any(any(unchanged_entries(copy, context.store, top)) for top in (copy.top, name))
         return not has_file and (context.store.index.has_rows(copy) or os.path.lexists(copy.folder / name))
 
     await context.scanner.scan(live)  # This updates the signatures by which the files are recognized.

@@ -96,8 +96,9 @@ async def update(context: SyncContext, live: LiveCopy, situation: Situation, ste
     assert folder is not None and head is not None
     if not folder.name:
         require_safe_name(copy, folder)
-        if not live.is_saved:
-            await _claim_path(context, live)
+        # An automatic download must be alone at its path. Otherwise one share could change another.
+        if not live.is_saved and await context.copies.vacate(context.copies.others_within(live)):
+            raise errors.target_exists(copy, [])
     try:
         await _Updating(context, live, head, step.policy, folder.selection, folder, None).run()
     except TrimaranError as error:
@@ -158,18 +159,6 @@ def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
         copy.name, is_folder=True
     ):
         raise DeniedError(f"{copy.name!r}: {errors.unsafe_path_message(copy)}", code="unsafe-path")
-
-
-async def _claim_path(context: SyncContext, live: LiveCopy) -> None:
-    """Make sure that an automatic download is alone at its path. Otherwise one share could change another."""
-    for other in context.copies.others_within(live):
-        if (
-            other.copy.is_source
-            or other.copy.staging
-            or await asyncio.to_thread(os.path.lexists, other.copy.path)
-        ):
-            raise errors.target_exists(live.copy, [])
-        await context.copies.forget(other)
 
 
 @dataclass
