@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from cluster.api import problems
 from cluster.client.errors import ApiProblem, TrackerError, Unavailable, UnknownOutcome
+from peer.paths import PathError, check_share_name
 from trimaran.errors import (
     ConflictError,
     DeniedError,
@@ -27,6 +28,7 @@ from trimaran.errors import (
     NoSpaceError,
     NotFoundError,
     TrimaranError,
+    UsageError,
     not_utf8,
 )
 from trimaran.hints import command_line
@@ -226,3 +228,14 @@ def translate_system_error(error: OSError) -> TrimaranError | None:
             )
         case _:
             return None
+
+
+def require_valid_name(
+    name: str, check: Callable[[str], None] = check_share_name, hint: str = "Choose another name."
+) -> None:
+    """Raise `UsageError` if `check` rejects a name that the user has chosen."""
+    try:
+        check(name)
+    except PathError as error:
+        message = f"{name[:300]!r} cannot be used as a name: {error.reason}. Nothing was changed."
+        raise UsageError(message, code="bad-name", hint=hint) from error

@@ -11,7 +11,7 @@ from peer.download.errors import no_space
 from peer.errors import is_disk_full
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.manifest import ManifestError
-from peer.paths import PathError
+from peer.paths import PathError, check_name
 from trimaran.errors import (
     ConflictError,
     DeniedError,
@@ -33,12 +33,13 @@ def label(copy: WorkingCopy) -> str:
     return f"{copy.group.name}/{copy.name}" if copy.group.name else copy.name
 
 
-def bad_name(name: str, error: PathError) -> TrimaranError:
-    return IntegrityError(
-        f"{name[:300]!r} cannot be the name of a file here: {error.reason}.",
-        code="bad-name",
-        hint="Nothing was written.",
-    )
+def require_file_name(name: str) -> None:
+    """Raise `IntegrityError` unless a share's name, which a member chose, can be the name of a file."""
+    try:
+        check_name(name)
+    except PathError as error:
+        message = f"{name[:300]!r} cannot be the name of a file here: {error.reason}."
+        raise IntegrityError(message, code="bad-name", hint="Nothing was written.") from error
 
 
 def unsafe_path_message(copy: WorkingCopy) -> str:
@@ -179,11 +180,6 @@ def mass_deletion(copy: WorkingCopy, loss: str) -> TrimaranError:
         again = "add the synced folder again with --allow-mass-deletion"
     message = f"{label(copy)} was not published, because {loss}. If that is intended: {again}"
     return ConflictError(message, code="mass-deletion")
-
-
-def bad_share_name(name: str, error: PathError) -> TrimaranError:
-    message = f"{name[:300]!r} cannot be the name of a share: {error.reason}."
-    return UsageError(message, code="bad-name", hint="Choose another name with --name.")
 
 
 def not_shareable(copy: WorkingCopy, error: ManifestError) -> TrimaranError:

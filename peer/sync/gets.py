@@ -23,7 +23,6 @@ from cluster.client.errors import TrackerError
 from peer.download.snapshot import swarm_snapshot
 from peer.errors import path_as_utf8
 from peer.home.records import GetRequest, GroupKey, Selection
-from peer.paths import PathError, check_name
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.storage.index import Reason
 from peer.storage.plan import Selector
@@ -53,10 +52,7 @@ class Gets:
 
     def target(self, group: str, name: str, folder: Path) -> Path:
         """Return the path of a download into a folder. A path that was shared under another name is its own target."""
-        try:
-            check_name(name)
-        except PathError as error:
-            raise errors.bad_name(name, error) from error
+        errors.require_file_name(name)
         target = Path(os.path.realpath(folder.expanduser()), name)
         path_as_utf8(target)
         is_own_target = any(

@@ -17,9 +17,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from cluster.api.tasks import finish_even_if_cancelled
-from peer.errors import path_as_utf8, translated_errors
+from peer.errors import path_as_utf8, require_valid_name, translated_errors
 from peer.home.records import GetRequest, GroupKey, ShareRequest
-from peer.paths import PathError, check_share_name
 from peer.storage.trash import location
 from peer.sync import errors
 from peer.sync.context import SyncContext
@@ -49,10 +48,7 @@ class Shares:
             names = [self._copies.name_of(live) for live in known if not live.copy.is_removed]
             name = own_name if own_name in names or not names else names[-1]
         name = unicodedata.normalize("NFC", name)
-        try:
-            check_share_name(name)
-        except PathError as error:
-            raise errors.bad_share_name(name, error) from error
+        require_valid_name(name, hint="Choose another name with --name.")
         return real, name
 
     async def share(

@@ -18,9 +18,9 @@ from typing import Annotated, Final
 
 import msgspec
 
-from peer.errors import translate_system_error
+from peer.errors import require_valid_name, translate_system_error
 from peer.home.records import ShareRequest
-from peer.paths import METADATA_FOLDER, PathError, check_name, check_share_name
+from peer.paths import METADATA_FOLDER, check_name
 from peer.rpc.admin import groups, replication
 from peer.rpc.host import Host, handles
 from peer.rpc.shares import conflicts, files
@@ -36,7 +36,6 @@ from trimaran.errors import (
     DeniedError,
     NoSpaceError,
     UnavailableError,
-    UsageError,
 )
 from trimaran.hints import command_line
 from trimaran.spool import Spool
@@ -46,7 +45,7 @@ DOWNLOADS_FOLDER: Final = "Trimaran"  # Relative to the user's home directory.
 
 def group_folder(group: str) -> Path:
     """Create and return the default folder for a group's files. Raises `TrimaranError`."""
-    _check_name(group, check_name)
+    require_valid_name(group, check_name)
     folder = Path("~", DOWNLOADS_FOLDER, group)
     try:
         folder = folder.expanduser()
@@ -64,7 +63,7 @@ def group_folder(group: str) -> Path:
 
 async def save_copy(group: str, name: str, size_bytes: int | None, content: AsyncIterator[bytes]) -> Path:
     """Save an uploaded file in its group's folder, and return the path. Raises `TrimaranError`."""
-    _check_name(name)
+    require_valid_name(name)
     return await _spool(await asyncio.to_thread(group_folder, group), group, name, size_bytes, content)
 
 
@@ -91,7 +90,7 @@ async def save_into(
     """
     copy = live.copy
     for part in path.split("/"):
-        _check_name(part, check_name)
+        require_valid_name(part, check_name)
     if unsafe := first_unsafe_path("share", [path]):
         raise DeniedError(
             f"Other programs act on {unsafe!r} automatically, so it cannot be uploaded.", code="unsafe-path"
@@ -145,7 +144,7 @@ async def prepare_stream(
     host: Host, group: str, name: str, replace: bool, message: str, creates_group: bool, wait: bool
 ) -> str:
     """Check that the share can succeed before the client reads its input, and return the folder to spool it to."""
-    _check_name(name)
+    require_valid_name(name)
     files.check_message(message)
     engine = await host.engine()
     is_offline, is_group_new = await files.check_group(host, group, creates_group=creates_group, wait=wait)
@@ -197,14 +196,3 @@ async def share_spooled(
     done = await replication.wait_for_replicas(host, report, timeout_seconds, on_progress) if wait else report
     warnings = tuple(dict.fromkeys((*report.warnings, *done.warnings)))
     return msgspec.structs.replace(done, is_group_new=is_group_new, warnings=warnings)
-
-
-def _check_name(name: str, check: Callable[[str], None] = check_share_name) -> None:
-    try:
-        check(name)
-    except PathError as error:
-        raise UsageError(
-            f"{name[:300]!r} cannot be the name of a file or folder: {error.reason}. Nothing was done.",
-            code="bad-name",
-            hint="Rename it, and try again.",
-        ) from error

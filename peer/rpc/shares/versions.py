@@ -12,9 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.api import types as t
+from peer.errors import require_valid_name
 from peer.home.records import Selection
 from peer.manifest import Manifest
-from peer.paths import PathError, check_share_name
 from peer.rpc.host import Host, handles
 from peer.storage.index import Reason, TrashRow, is_file
 from peer.storage.plan import Selector, Wanted, wanted_of
@@ -33,14 +33,7 @@ from trimaran.values import parse_shared_name, split_version
 async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     group, name = parse_shared_name(shared)
     new_name = new_name.removeprefix(f"{group}/")
-    try:
-        check_share_name(new_name)
-    except PathError as error:
-        raise usage_error(
-            f"{new_name[:300]!r} cannot be the name of a share: {error.reason}.",
-            "Choose another name.",
-            code="bad-name",
-        ) from error
+    require_valid_name(new_name)
     before: list[t.FileView] = []
     # The rename reports a missing share itself, unless it is a retry of a rename that succeeded.
     with suppress(NotFoundError):

@@ -34,9 +34,7 @@ from peer.download.space import require_quota
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
 from peer.paths import (
-    PathError,
     canonical_name,
-    check_name,
     conflict_label,
     covering_path,
     staging_name,
@@ -151,10 +149,7 @@ def staging_path(copy: WorkingCopy) -> Path:
 
 def require_safe_name(copy: WorkingCopy, folder: FolderConfig) -> None:
     """Reject a share's name, which a member chose, as the name of an entry in a synced group folder."""
-    try:
-        check_name(copy.name)
-    except PathError as error:
-        raise errors.bad_name(copy.name, error) from error
+    errors.require_file_name(copy.name)
     if first_unsafe_path(copy.name) is not None and not Patterns(folder.allow_unsafe).match(
         copy.name, is_folder=True
     ):
