@@ -1,8 +1,8 @@
 """The engine: the composition root of a running peer.
 
 `Engine` creates, starts and stops the components, and routes events between them. Sharing, downloads and sync
-use it as their `SharingContext`, `DownloadContext` and `SyncContext`. Swarm connections and the tracker agent
-report to it through `ConnectionEvents` and `TrackerEvents`, which document the event methods.
+use it as their `SharingContext`, `DownloadContext` and `SyncContext`. The tracker agent
+reports to it through `TrackerEvents`, which documents the event methods.
 
 All components run in one event loop. Blocking work goes to two thread pools: `piece_threads` reads, hashes and writes
 single pieces, and `file_threads` runs long jobs such as hashing a share, so that they do not delay pieces.
@@ -30,7 +30,6 @@ from cluster.api import types as t
 from cluster.api.network.ports import free_port
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.client.errors import TrackerError
-from peer.bitfield import PieceSet
 from peer.download.downloads import Downloads
 from peer.download.driver import DownloadDriver
 from peer.download.drivers import Drivers
@@ -58,10 +57,8 @@ from peer.strategy.bandwidth import RateLimiter
 from peer.swarm.authorization import Authorizer
 from peer.swarm.client import PeerClient
 from peer.swarm.cluster_clock import ClusterClock
-from peer.swarm.connection import SwarmConnection
 from peer.swarm.connections import SwarmConnections
-from peer.swarm.messages import PexPeer
-from peer.swarm.swarm import Swarm, Swarms
+from peer.swarm.swarm import Swarms
 from peer.sync.copies import WorkingCopies
 from peer.sync.folders import Folders
 from peer.sync.gets import Gets
@@ -121,7 +118,6 @@ class Engine:
             peer_id=self.peer_id,
             swarms=self.swarms,
             authorizer=self.authorizer,
-            events=self,
             # These are lambdas because the agent is created below.
             token=lambda group: self.agent.credentials.token(group),
             addresses=lambda: self.agent.announcer.addresses,
@@ -334,36 +330,6 @@ class Engine:
         self.server.uploads.limiter.set_rate(limits.up_bytes_per_second, now)
         self.download_limiter.set_rate(limits.down_bytes_per_second, now)
         self.drivers.update_budgets()
-
-    # --- events of connections (ConnectionEvents) -----------------------------------------------
-
-    def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None:
-        for driver in swarm.drivers:
-            driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
-
-    def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None:
-        self._feed(swarm, ev.Disconnected(peer_id, reached, leaving))
-
-    def on_have(self, swarm: Swarm, connection: SwarmConnection, new: PieceSet) -> None:
-        self._feed(swarm, ev.Have(connection.peer_id, new))
-
-    def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
-        for peer in peers:
-            if peer.peer_id != self.peer_id:
-                self._feed(
-                    swarm,
-                    ev.PeerJoined(
-                        peer.peer_id,
-                        tuple(peer.addresses),
-                        peer.complete,
-                        unverified=True,
-                        named_by=connection.user,
-                    ),
-                )
-
-    def _feed(self, swarm: Swarm, event: ev.Event) -> None:
-        for driver in swarm.drivers:
-            driver.feed(event)
 
     # --- events of trackers (TrackerEvents) -----------------------------------------------------
 

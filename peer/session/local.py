@@ -89,7 +89,8 @@ class LocalSession(AccountSession):
         if self.engine is not None:
             self.engine.gets.is_stopping = True
         await self.events.closing()
-        await self._stop_engine()
+        async with self._engine_lock:
+            await self._stop_engine()
         if self._client is not None:
             await self._client.close()
         await asyncio.to_thread(self.database.close)
@@ -126,10 +127,10 @@ class LocalSession(AccountSession):
             return self.engine
 
     async def _stop_engine(self) -> None:
-        async with self._engine_lock:
-            engine, self.engine = self.engine, None
-            if engine is not None:
-                await engine.stop()
+        """The caller holds `_engine_lock`."""
+        stopped, self.engine = self.engine, None
+        if stopped is not None:
+            await stopped.stop()
 
     async def _set_sign_in(self, sign_in: SignIn | None) -> None:
         """Save the login, or None for a logout. The engine and the web UI's tokens belong to one login, so they are
@@ -139,7 +140,8 @@ class LocalSession(AccountSession):
         self.events.access_ended()
         if self.engine is not None and sign_in is None:
             await self.engine.readings.stop(not_signed_in())
-        await self._stop_engine()
+        async with self._engine_lock:
+            await self._stop_engine()
         await super()._set_sign_in(sign_in)
         if sign_in is None:
             await asyncio.to_thread(clear_saved_permissions, self.database)
@@ -163,9 +165,7 @@ class LocalSession(AccountSession):
 
     async def _use_settings(self, settings: PeerSettings) -> None:
         async with self._engine_lock:
-            engine, self.engine = self.engine, None
-            if engine is not None:
-                await engine.stop()
+            await self._stop_engine()
             self.identity = Identity(self._home, settings.ca, insecure=settings.insecure)
             client, self._client, self._settings = self._client, None, settings
             if client is not None:
@@ -178,9 +178,7 @@ class LocalSession(AccountSession):
         again.
         """
         async with self._engine_lock:
-            engine, self.engine = self.engine, None
-            if engine is not None:
-                await engine.stop()
+            await self._stop_engine()
             # The tokens are bound to the old key.
             await asyncio.to_thread(clear_saved_permissions, self.database)
             await asyncio.to_thread(adopt_next_identity, self._home)

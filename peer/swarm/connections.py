@@ -1,6 +1,6 @@
 """Manages the control connections: WebSockets on which the peers of a swarm announce their pieces.
 
-The engine owns `SwarmConnections` and receives its events. Downloads open connections, the piece server hands
+The engine owns `SwarmConnections`, which reports to the swarm's downloads. Downloads open connections, the piece server hands
 over incoming ones, and `Offers` closes them. Piece data travels separately, through `PeerClient`.
 
 Two peers keep one connection per shared swarm, and either may open it. In the handshake, each sends a `Hello`
@@ -19,7 +19,7 @@ import random
 import ssl
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 import aiohttp
 from aiohttp import web
@@ -28,6 +28,7 @@ from cluster.api.network.addresses import host_and_port
 from cluster.api.tasks import TaskSet, cancel_and_wait
 from cluster.api.tokens import Claims
 from peer.bitfield import BitfieldError, PieceSet, from_wire, to_wire, without
+from peer.strategy import events as ev
 from peer.swarm.address_order import answering_first
 from peer.swarm.authorization import AccessRejectedError, Authorizer
 from peer.swarm.client import Endpoint
@@ -64,15 +65,6 @@ MAINTENANCE_SECONDS: Final = 10.0
 SEEDER_CONNECTIONS_MAX: Final = 64  # The limit on seeder-to-seeder connections, across all swarms.
 
 
-class ConnectionEvents(Protocol):
-    """Receives connection events. The methods run on the event loop, and must neither block nor raise."""
-
-    def on_connected(self, swarm: Swarm, connection: SwarmConnection) -> None: ...
-    def on_disconnected(self, swarm: Swarm, peer_id: str, *, reached: bool, leaving: bool) -> None: ...
-    def on_have(self, swarm: Swarm, connection: SwarmConnection, new: PieceSet) -> None: ...
-    def on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None: ...
-
-
 class PeerRejectedError(Exception):
     """One of the two peers does not accept the connection."""
 
@@ -90,7 +82,6 @@ class SwarmConnections:
         peer_id: str,
         swarms: Swarms,
         authorizer: Authorizer,
-        events: ConnectionEvents,
         token: Callable[[str], str | None],
         addresses: Callable[[], Iterable[str]],
         tls: Callable[[], ssl.SSLContext] | None,
@@ -98,7 +89,7 @@ class SwarmConnections:
         self._peer_id = peer_id
         self._swarms = swarms
         self._authorizer = authorizer
-        self._events = events
+
         self._token = token
         self._addresses = addresses
         self._tls = tls
@@ -148,14 +139,14 @@ class SwarmConnections:
     # --- Outgoing connections ---
 
     def open(self, swarm: Swarm, group: str, endpoint: Endpoint) -> None:
-        """Start connecting. The result is `on_connected`, also for an existing connection, or
-        `on_disconnected`.
+        """Start connecting. The swarm's downloads get `on_connected`, also for an existing connection, or
+        `Disconnected`.
         """
         key = (swarm, endpoint.peer_id)
         if key in self._opening or endpoint.peer_id == self._peer_id:
             return
         if (connection := swarm.connections.get(endpoint.peer_id)) is not None:
-            self._events.on_connected(swarm, connection)
+            swarm.report_connected(connection)
             return
         task = asyncio.create_task(self._open(swarm, group, endpoint))
         self._opening[key] = task
@@ -181,7 +172,7 @@ class SwarmConnections:
             self._readers.start(self._read(swarm, connection))
             return
         if endpoint.peer_id not in swarm.connections:
-            self._events.on_disconnected(swarm, endpoint.peer_id, reached=reached, leaving=False)
+            swarm.feed(ev.Disconnected(endpoint.peer_id, reached))
 
     async def _connect(self, swarm: Swarm, group: str, peer_id: str, address: str) -> SwarmConnection:
         token = self._token(group)
@@ -261,7 +252,7 @@ class SwarmConnections:
         self._add(swarm, connection)
         connection.announced = announced
         _send_have(swarm, connection)  # Announce pieces that were verified during the handshake.
-        self._events.on_connected(swarm, connection)
+        swarm.report_connected(connection)
         return connection
 
     def _check_hello(self, swarm: Swarm, hello: Hello, peer_id: str, group: str) -> tuple[Claims, PieceSet]:
@@ -319,7 +310,7 @@ class SwarmConnections:
                 if not swarm.connections:
                     del self._active_swarms[swarm]
                 swarm.seed_picker.peer_disconnected(peer_id)
-                self._events.on_disconnected(swarm, peer_id, reached=True, leaving=connection.is_leaving)
+                swarm.feed(ev.Disconnected(peer_id, leaving=connection.is_leaving))
 
     def _handle(self, swarm: Swarm, connection: SwarmConnection, frame: Frame) -> None:
         if isinstance(frame, HaveFrame):
@@ -327,11 +318,11 @@ class SwarmConnections:
             if new:
                 connection.have |= new
                 swarm.seed_picker.peer_has(connection.peer_id, new)
-                self._events.on_have(swarm, connection, new)
+                swarm.feed(ev.Have(connection.peer_id, new))
                 if connection.have == swarm.all_pieces:
                     self._peer_exchange.introduce_second_seeder(swarm, connection)
         elif isinstance(frame, PexFrame):
-            self._events.on_pex(swarm, connection, frame.peers)
+            self._on_pex(swarm, connection, frame.peers)
         elif isinstance(frame, TokenFrame):
             connection.claims = self._authorizer.check(frame.token, connection.peer_id, connection.group)
         elif isinstance(frame, GoneFrame):
@@ -339,6 +330,16 @@ class SwarmConnections:
             connection.close()
         else:
             raise FrameError("a second hello")
+
+    def _on_pex(self, swarm: Swarm, connection: SwarmConnection, peers: list[PexPeer]) -> None:
+        for peer in peers:
+            if peer.peer_id != self._peer_id:
+                addresses = tuple(peer.addresses)
+                swarm.feed(
+                    ev.PeerJoined(
+                        peer.peer_id, addresses, peer.complete, unverified=True, named_by=connection.user
+                    )
+                )
 
     # --- Sending ---
 

@@ -78,6 +78,15 @@ class Swarm:
         """The names under which the trackers list the version, whether this peer offers it or only reads it."""
         return sorted(self.names.union(self.read_names))
 
+    def feed(self, event: Event) -> None:
+        """Report an event to the running downloads."""
+        for driver in self.drivers:
+            driver.feed(event)
+
+    def report_connected(self, connection: SwarmConnection) -> None:
+        for driver in self.drivers:
+            driver.on_connected(connection.peer_id, connection.addresses, connection.have, connection.user)
+
     def has(self, index: int) -> bool:
         return bool(self.have >> index & 1)
 

@@ -100,8 +100,8 @@ async def test_peer_exchange_introduces_connected_peers_and_newcomers(
     heard: dict[str, set[str]] = {"ben": set(), "cleo": set()}
     for name, who in (("ben", ben), ("cleo", cleo)):
         monkeypatch.setattr(
-            who.internals.engine,
-            "on_pex",
+            who.internals.engine.connections,
+            "_on_pex",
             lambda swarm, connection, told, to=name: heard[to].update(peer.peer_id for peer in told),
         )
     bens, cleos = ben.peer_id, cleo.peer_id
