@@ -140,7 +140,7 @@ SAMPLES: dict[str, Sample] = {
     ),
     "show_rollout": Sample("/v1/groups/boats/files/hull.bin/rollout"),
     "list_replicas": Sample("/v1/groups/boats/replicas"),
-    "put_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}"),
+    "put_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}", {"tracker_request": "a" * 64}),
     "accept_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}/accepted"),
     "remove_replica": Sample(f"/v1/groups/boats/replicas/{ANNAS}"),
     "list_assignments": Sample(f"/v1/groups/boats/replicas/{ANNAS}/assignments", {"names": ["hull.bin"]}),

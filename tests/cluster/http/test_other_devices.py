@@ -17,7 +17,7 @@ from testkit.trackers.in_memory import Reply, Trackers, file_body, peer_id, runn
 
 ACTS_AS_PEER: dict[str, dict[str, Any] | None] = {
     "announce": {"addresses": [], "facts": [], "whole": True},
-    "put_replica": None,
+    "put_replica": {},
     "put_sync_report": {"report": {"seen_revision": 1}, "after_revision": 1},
     "list_assignments": {"names": []},
     "change_claims": {},
