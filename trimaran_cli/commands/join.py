@@ -24,6 +24,7 @@ from trimaran_cli.client import CommandClient
 from trimaran_cli.commands.common.arguments import check_name
 from trimaran_cli.commands.common.prompts import ask_text, confirm, with_name
 from trimaran_cli.commands.files.replica import offer_replica
+from trimaran_cli.commands.start import suggest_autostart
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output
 
@@ -113,6 +114,7 @@ def join(
     with CommandClient(common) as client:
         # This suggests storing the group's files on this device for redundancy, and may prompt.
         offer_replica(client, out, report)
+    suggest_autostart(out, common.home_folder)
 
 
 def _group_lines(report: JoinResult) -> list[str]:

@@ -17,6 +17,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from state_machine.schema.names import is_key_user
+from trimaran.daemon.autostart import has_autostart
 from trimaran.hints import command_line, shell_line
 from trimaran.home import BACKGROUND_LOG, has_tracker
 from trimaran.reports import StartResult
@@ -94,6 +95,7 @@ def start(
             )
         else:
             _print_report(out, report, common.home_folder / BACKGROUND_LOG if map_port else None)
+            suggest_autostart(out, common.home_folder)
 
     if not foreground:
         begin()
@@ -101,6 +103,14 @@ def start(
     from trimaran_cli.foreground import run_in_foreground  # noqa: PLC0415 - the engine takes long to load
 
     return run_in_foreground(options, begin, out.note)
+
+
+def suggest_autostart(out: Output, home: Path) -> None:
+    """Tell a user at a terminal how to start the daemon at each login, unless that is set up already."""
+    if sys.stdin.isatty() and not has_autostart(home):
+        out.note(
+            f"To keep sharing after a reboot, start at each login: {command_line('start', at_login=True)}"
+        )
 
 
 def _print_report(out: Output, report: StartResult, router_log: Path | None) -> None:

@@ -37,11 +37,14 @@ def test_several_paths_go_to_the_only_group(
 
     ben = person("ben")
     ben.variables["XDG_CONFIG_HOME"] = str(tmp_path)
-    ben.answer("join", ana.answer("invite", "create", "crew")["link"], "--name", "ben")
+    link = ana.answer("invite", "create", "crew")["link"]
+    assert "start --at-login" in ben.on_terminal("join", link, "--name", "ben")
     assert [file["name"] for file in ben.answer("ls")] == ["a", "b", "c"]
     assert "invite create --tracker" in ana.run("status").stdout
     assert "invite create --tracker" not in ben.run("status").stdout, "it would fail"
-    said = ben.run("start", "--at-login").stdout
+    assert "start --at-login" in ben.on_terminal("start")
+    said = ben.on_terminal("start", "--at-login")
+    assert "start --at-login" not in said
     assert str(next(tmp_path.glob("systemd/user/*.service"))) in said
     assert "loginctl enable-linger" in said
 
