@@ -41,7 +41,7 @@ from trimaran.errors import DeniedError, TrimaranError, usage_error
 from trimaran.hints import command_line
 from trimaran.home import has_tracker, other_homes, primary_home
 from trimaran.rpc.method import RPC_METHODS
-from trimaran.values import parse_shared_name, split_version
+from trimaran.values import parse_path_in_group, split_version
 
 S = TypeVar("S")
 # A stolen browser token must not be able to weaken revocation or redundancy.
@@ -211,7 +211,7 @@ class Actions:
             case "replicas.add" if arguments.get("folder") is not None:
                 return arguments | {"folder": str(await check_directory(_parse(arguments["folder"], str)))}
             case "client.restore":  # Two-way folders apply the restored version.
-                group, typed = parse_shared_name(_parse(arguments.get("shared"), str))
+                group, typed, _ = parse_path_in_group(_parse(arguments.get("shared"), str))
                 share_name, _ = split_version(typed)
                 copies = (await self._host.engine()).copies
                 for live in copies.named(group, share_name):

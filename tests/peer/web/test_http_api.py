@@ -21,7 +21,7 @@ from peer.web.access import is_same_user
 from peer.web.browsing import LISTED_MAX, LocalArguments, list_local
 from peer.web.welcome import welcome
 from testkit.peers.devices import Device, Devices
-from testkit.peers.web_ui import WebUiClient
+from testkit.peers.web_ui import WebUiClient, web_ui
 from testkit.waiting import eventually, until
 from trimaran.errors import DeniedError, NotFoundError, TrimaranError
 from trimaran.rpc.method import RPC_METHODS
@@ -371,7 +371,7 @@ async def test_an_upload_never_overwrites_a_file(
 
 
 OPERATOR_ACTIONS = {
-    "replicas.approve": {"group": "boats", "device": "ana", "tracker": True},
+    "replicas.approve": {"group": "boats", "device": "ana/laptop", "tracker": True},
     "devices.list": {"user": "ben"},
     "devices.lost": {"device": "ben/laptop"},
 }
@@ -421,6 +421,10 @@ async def test_an_upload_into_a_folder_is_published_and_stays_inside_the_share(
         assert (await upload("site/photos", name))["result"]["path"] == str(site / "photos" / name)
     await eventually(lambda: ana.ls("boats"), lambda files: files[0].size_bytes == 8)
 
+    restore = {"shared": "boats/site@1/photos/a.txt"}
+    assert (await page.ask("POST", "/api/do/client.restore", json=restore))[0] == 200
+    await eventually(lambda: ana.ls("boats"), lambda files: files[0].size_bytes == 7)
+
     (home_folder / "outside").mkdir()
     (site / "link").symlink_to("../outside")
     for folder, name in (
@@ -432,6 +436,38 @@ async def test_an_upload_into_a_folder_is_published_and_stays_inside_the_share(
         assert "error" in await upload(folder, name), folder
     assert list((home_folder / "outside").iterdir()) == []
     assert sorted(path.name for path in site.iterdir()) == ["link", "photos"]
+
+
+@pytest.mark.parametrize(("name", "inside"), [("plan.txt", ""), ("plans", "a.txt")])
+@pytest.mark.parametrize(("keep", "expected"), [("copy", "Ana's text"), ("original", "Ben's")])
+async def test_a_conflict_in_a_single_synced_share_can_be_resolved(
+    devices: Devices, ana: Device, home_folder: Path, name: str, inside: str, keep: str, expected: str
+) -> None:
+    ben = await devices.add("ben")
+    # The local name differs from the share's name, as it does after a rename.
+    anas, bens = home_folder / "ana" / f"my-{name}", home_folder / "ben" / name
+    for file in (anas, bens / inside):
+        file.parent.mkdir(parents=True)
+    (bens / inside).write_text("first")
+    await ben.share(bens, "boats")
+    await ana.sync.add(f"boats/{name}", anas, mode="two-way")
+    await until((anas / inside).exists)
+    await ana.stop()
+    (anas / inside).write_text("Ana's text")
+    (bens / inside).write_text("Ben's")
+    await ben.share(bens, "boats", replace=True)
+    await ana.start()
+
+    async with web_ui(ana) as page:
+        (issue,) = (await page.document("unsynced/boats", lambda found: found["issues"]))["issues"]
+        assert (issue["name"], issue["remedy"]) == (name, "choose")
+        arguments = {"group": "boats", "name": name, "path": issue["path"], "keep": keep}
+        assert (await page.ask("POST", "/api/do/ui.resolve_conflict", json=arguments))[0] == 200
+    await ana.until_sync(lambda folder: folder.sync_state == "up-to-date" and not folder.conflicts)
+    assert (anas / inside).read_text() == expected
+    await eventually(
+        lambda: ben.ls("boats"), lambda files: [file.size_bytes for file in files] == [len(expected)]
+    )
 
 
 async def test_start_at_login_can_be_switched_on_and_off(
