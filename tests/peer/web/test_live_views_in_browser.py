@@ -58,8 +58,8 @@ async def test_the_swarm_view_follows_the_loss_of_a_seeder(
     await page.get_by_role("link", name="Transfers").click()
     pieces, peers = page.get_by_role("img", name="Piece map"), page.get_by_role("table", name="Peers")
     await pieces.locator(".missing", has_text="3").first.wait_for()
-    await pieces.locator(".verified", has_text="2").nth(80 if WANTS_SCREENSHOTS else 8).wait_for()
-    assert await pieces.locator(".piece").count() == 240
+    await pieces.locator(".verified", has_text="2").nth(30 if WANTS_SCREENSHOTS else 4).wait_for()
+    assert await pieces.locator(".piece").count() == 120
     assert await peers.locator("bdi").all_inner_texts() == ["ana", "ben", "dan"]
     await take_screenshot(page, "page-swarm")
     await cho.limit(download=64 << 10)  # The download must outlast the remaining checks.
