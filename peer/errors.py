@@ -145,7 +145,7 @@ def is_outage(error: TrackerError) -> bool:
 
 
 def is_session_unknown(error: BaseException | None) -> bool:
-    """Whether the trackers do not know the key that signed the session (its `kid`), as after a restore.
+    """Whether the key that signed the session (its `kid`) is unknown or retired, as after a restore.
 
     Such a session was not revoked, so the daemon may log in again with its saved password.
     """

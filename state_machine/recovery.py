@@ -76,6 +76,7 @@ def begin_new_cluster(state: State, node_id: str, tokens_end_ms: int) -> None:
     # Forget all recorded CA rotations. Clients must accept the first node's CA, even if it is not the latest
     # CA of the old cluster.
     state.new_cas.drop_where(lambda _key, _noted_ms: True)
+    state.tracker_devices.discard(node_id)  # The first node may have moved to another device.
     for key_id, key in list(state.signing_keys.items()):
         state.signing_keys.put(key_id, replace(key, node_id=node_id))
 

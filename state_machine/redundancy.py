@@ -32,11 +32,14 @@ def replica_views(
 ) -> list[ReplicaView]:
     """Return a view of each replica of the group, including pending replicas. `node_ids` are the cluster's members."""
 
+    members = {device.peer_id for node_id, device in state.tracker_devices.items() if node_id in node_ids}
+    invites = state.invites_of(TrackerGrant).values()
+    approved = {invite.grant.peer_id for invite in invites if invite.expires_ms > now_ms}
+
     def tracker_state(peer_id: str, request: str) -> TrackerState:
-        if copy_counter.peer(peer_id).node_id in node_ids:
+        if peer_id in members:
             return "member"
-        invite = state.valid_invite(TrackerGrant, "", request, now_ms)
-        if invite is not None and invite.grant.peer_id == peer_id:
+        if peer_id in approved:
             return "approved"
         return "requested" if request else ""
 

@@ -6,6 +6,7 @@ new key passes through the operator's client, and never through the Raft log.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from cluster.api.invite_links import pin_of
@@ -32,12 +33,15 @@ async def rotate_ca(client: TrackerClient, on_note: Callable[[str], None]) -> tu
                 hint="Finish the upgrade first.",
             )
         # One node generates the new CA. Each attempt gets a fresh key, so a repeated command starts over.
-        key_pem = (await client.next_ca(nodes[0].address)).key_pem
+        new_ca = await client.next_ca(nodes[0].address)
+        key_pem = new_ca.key_pem
         # First every node reissues its certificates from the new CA. Only then do the nodes publish it,
         # which makes clients trust only the new CA, and revokes all invites and access keys.
         for node in nodes:
             await client.use_ca(node.address, key_pem, publish=False)
             on_note(f"{node.id} has certificates from the new CA.")
+        # Until a removed node's signing keys have expired, its thief could create new invites.
+        await asyncio.sleep(new_ca.wait_seconds)
         for node in nodes:
             await client.use_ca(node.address, key_pem, publish=True)
     except (Unavailable, UnknownOutcome) as error:

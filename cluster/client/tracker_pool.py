@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -150,6 +150,10 @@ class TrackerPool:
     def spread(self) -> None:
         """Try the trackers in a random order from now on, to balance the load of many clients."""
         self._candidates.spread()
+
+    async def pin(self, node_keys: Collection[str]) -> None:
+        if self._trusted_ca is not None:
+            await asyncio.to_thread(self._trusted_ca.pin, node_keys)
 
     async def close(self) -> None:
         self._next_discovery_at = float("inf")

@@ -72,6 +72,11 @@ class TrustedCa(ssl.SSLContext):
         self._node_keys = node_keys
         self._load()
 
+    def pin(self, node_keys: Collection[str]) -> None:
+        """Accept only nodes with these key fingerprints in new connections. Blocks."""
+        self._node_keys = node_keys
+        self._load()
+
     def _load(self) -> None:
         """Build the inner context from the CA file, or from the system's CAs if `ca` is None."""
         inner = certificates.tracker_context(self._ca, self._client_certificate)

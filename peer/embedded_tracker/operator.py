@@ -38,8 +38,8 @@ def require_operator(home: Path) -> None:
 async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
     """Yield a client with the operator certificate of the home's tracker, which is issued on first use.
 
-    The client starts with the home's own node, because another one may be on the stolen device that is about to be
-    removed. Tracker errors in the block become `TrimaranError`.
+    The client is pinned to the home's own node, because the thief of another one has the CA's key, and can impersonate
+    any node. Tracker errors in the block become `TrimaranError`.
     """
     require_operator(options.home_folder)
     config = load_config(tracker_folder(options.home_folder), environment={})
@@ -48,6 +48,8 @@ async def home_operator(options: HomeOptions) -> AsyncIterator[TrackerClient]:
         if not node.operator.exists():
             await issue_operator_certificate(options, node.path, stored_sign_in(options).user, None)
         async with tracker_client(options, certificate=(node.operator, node.operator_key)) as client:
+            own_key = certificates.load_certificate(node.certificate).public_key()
+            await client.pin([certificates.key_fingerprint(own_key)])
             yield client
 
 

@@ -104,12 +104,17 @@ class Credentials:
             except OSError as error:
                 log.warning("the end of the session could not be saved: %s", error)
 
-    def renew_session_soon(self) -> None:
-        """Schedule a session renewal after a signing key was retired, because that key may have signed the
-        session.
+    def renew_before(self, expiry_ms: int) -> None:
+        """Schedule renewals after a signing key was retired, because it may have signed the session and the tokens.
+
+        `expiry_ms` is the Unix time at which that key expires. Only a CA rotation leaves no time for jitter.
         """
         self._is_session_due = True
-        self._certify_at = time.monotonic() + random.uniform(0, self._certify_seconds)  # noqa: S311 - jitter
+        self._certify_at = time.monotonic()
+        if expiry_ms - self._clock.now_ms() > 2000 * self._certify_seconds:
+            self._certify_at += random.uniform(0, self._certify_seconds)  # noqa: S311 - jitter
+        else:
+            self.renew_all_tokens()
 
     # --- tokens ---------------------------------------------------------------------------------
 

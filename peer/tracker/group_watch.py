@@ -414,8 +414,8 @@ class GroupWatch:
             self._events.join_requests_changed()
         if collection == "keys":
             self._keys_wanted.set()
-            if event.type == "key.retired":
-                self._credentials.renew_session_soon()
+            if event.type == "key.retired" and isinstance(event.value, dict):
+                self._credentials.renew_before(event.value.get("valid_until") or 0)
         elif event.type == "peer.unreachable":
             self._announcer.confirm()
         elif event.type.startswith(("request.", "peer.tracker_approved")):

@@ -59,6 +59,9 @@ class RevokeAllInvites(Command, tag="invite.revoke_all"):
     """
 
     token_expiry_ms: Milliseconds = 0
+    node_ids: tuple[
+        str, ...
+    ] = ()  # The nodes that have the new key. The devices of all others are forgotten.
 
 
 class EnterGroup(Command, tag="group.enter"):

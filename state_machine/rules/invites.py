@@ -128,7 +128,7 @@ def _announce_approval(state: State, draft: Draft, peer_id: str, secret_hash: st
         for group in sorted(state.role_groups_by_peer.get(peer_id, ()))
         if (replica := state.replicas.get(group, peer_id)) and replica.tracker_request == secret_hash
     ]
-    if not groups or (peer := state.peers.get(peer_id)) is None:
+    if not groups or (peer := state.peers.get(peer_id)) is None or peer.is_locked_out:
         raise RuleError(Error.INVITE_INVALID)
     draft.emit("peer.tracker_approved", f"/users/{peer.user}/peers/{peer_id}", {})
     for group in groups:
@@ -259,6 +259,7 @@ def revoke_invite(state: State, command: RevokeInvite, draft: Draft) -> dict[str
 def revoke_all_invites(state: State, command: RevokeAllInvites, draft: Draft) -> None:
     """Revoke the invites of every type, including access keys. This is part of a CA rotation."""
     drop_invites(state, draft, state.all_invites(*GRANTS), command.token_expiry_ms)
+    state.tracker_devices.drop_where(lambda node_id, _: node_id not in command.node_ids)
 
 
 def prune_invites(

@@ -36,7 +36,7 @@ from .groups.members import add_member
 from .operators import add_operator_action
 from .permissions import drop_invites, drop_request, require_user
 from .registry import rule
-from .tracker_owners import may_invite_newcomers
+from .tracker_owners import may_invite_newcomers, record_tracker_device
 from .users import add_user, check_new_user, end_session
 from .validation import check_hash
 
@@ -152,11 +152,16 @@ def redeem_tracker_invite(state: State, command: RedeemTrackerInvite, draft: Dra
     if grant.only_for is not None and grant.only_for != (node.node_id, node.raft):
         raise RuleError(Error.INVITE_FOR_OTHER_NODE, node=grant.only_for[0], address=grant.only_for[1])
     if grant.peer_id:
-        peer = state.peers.get(grant.peer_id)
-        if peer is None or peer.is_locked_out or command.account is not None:
+        # The device has the CA's key from now on, even if its node never starts. It must not escape that record by
+        # using the node id of another device.
+        record_tracker_device(state, node.node_id, grant.peer_id)
+        device = state.tracker_devices.get(node.node_id)
+        if device is None or device.peer_id != grant.peer_id or command.account is not None:
             raise RuleError(Error.INVITE_INVALID)
-        # The device has the CA's key from now on, even if its node never starts.
-        state.peers.put(grant.peer_id, replace(peer, node_id=node.node_id))
+        # A request is used once, so that it does not reappear when an operator removes the node.
+        for group in sorted(state.role_groups_by_peer.get(grant.peer_id, ())):
+            if (replica := state.replicas.get(group, grant.peer_id)) is not None:
+                state.replicas.put(group, grant.peer_id, replace(replica, tracker_request=""))
     # `account` is the name and password hash of a new user. A repeated redemption does not create it again.
     if grant.used_by is None and command.account is not None:
         check_new_user(state, *command.account)

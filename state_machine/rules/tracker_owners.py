@@ -19,7 +19,7 @@ from state_machine.draft import Draft
 from state_machine.rules.registry import rule
 from state_machine.schema.invites import NEVER_MS, AccountGrant, AnyGrant, Invite, TrackerGrant
 from state_machine.schema.names import is_key_user
-from state_machine.state.rows import Member, TrackerOwner
+from state_machine.state.rows import Member, TrackerDevice, TrackerOwner
 from state_machine.state.state import State
 
 from .permissions import drop_invites
@@ -32,8 +32,7 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
     An owner without an account gets an account invite that never expires, in order to register.
     """
     # A founder's device logs in only after the first claim, so the node repeats the claim to record it.
-    if (peer := state.peers.get(command.peer_id)) is not None:
-        state.peers.put(command.peer_id, replace(peer, node_id=command.node_id))
+    record_tracker_device(state, command.node_id, command.peer_id)
     if command.node_id in state.tracker_owners:
         return
     # "open" is also the default, so only the operator audit log shows that someone has chosen it. The action
@@ -61,6 +60,12 @@ def claim_tracker(state: State, command: ClaimTracker, draft: Draft) -> None:
                 )
             )
     state.tracker_owners.put(command.node_id, TrackerOwner(user, command.is_founder))
+
+
+def record_tracker_device(state: State, node_id: str, peer_id: str) -> None:
+    """Record on which device a node runs. The first record is final, so that a stolen node cannot blame another."""
+    if node_id not in state.tracker_devices and (peer := state.peers.get(peer_id)) is not None:
+        state.tracker_devices.put(node_id, TrackerDevice(peer_id, peer.user, peer.name, peer.bound_ms))
 
 
 @rule

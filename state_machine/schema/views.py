@@ -61,7 +61,8 @@ class OwnPeerView(Struct, frozen=True, kw_only=True):
         None  # The id of the peer that invited this device, or that invited `added_through`.
     )
     added_through: str | None = None  # The name of the inviting device, if that device has been removed.
-    node_id: str = ""  # The tracker that the device runs or has run, or "".
+    node_ids: list[str] = []  # The trackers whose data the device has. It then has the CA's private key.
+    is_removed: bool = False  # The device is listed only because it still has that key.
 
 
 class SwarmPeer(Struct, frozen=True, kw_only=True):

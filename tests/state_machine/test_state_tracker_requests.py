@@ -34,19 +34,49 @@ def test_only_an_operator_makes_a_request_redeemable(world: World) -> None:
     assert world.no(approval(world.peer["two"])).error is Error.INVITE_INVALID  # That device has not asked.
     world.ok(approval(world.peer["mem"]))
     world.ok(JOIN)
-    assert [view.node_id for _, view in queries.own_peers(world.state, "mem", "")] == ["n2"]
+    assert [view.node_ids for _, view in queries.own_peers(world.state, "mem", "")] == [["n2"]]
+    replica = world.state.replicas.get("g", world.peer["mem"])
+    assert replica is not None and not replica.tracker_request
 
 
-@pytest.mark.parametrize("loss", ["removed", "lost", "disabled"])
-def test_an_approval_is_void_once_its_device_is_locked_out(world: World, loss: str) -> None:
+def test_a_device_is_known_to_have_the_ca_key_until_a_rotation_without_its_node(world: World) -> None:
+    def removed() -> list[list[str]]:
+        return [view.node_ids for view in queries.removed_tracker_devices(world.state, "mem")]
+
+    world.ok(approval(world.peer["mem"]))
+    world.ok(JOIN)
+    world.ok(c.ClaimTracker("n2", "two", False, None, world.peer["two"]))  # The thief blames another device.
+    world.ok(c.RemovePeer(world.peer["mem"], "mem", 9, 99, 99))
+    assert removed() == [["n2"]]
+    world.ok(c.RevokeAllInvites(99, ("n1", "n2")))
+    assert removed() == [["n2"]]
+    world.ok(c.RevokeAllInvites(99, ("n1",)))
+    assert removed() == []
+
+
+def test_an_approved_device_cannot_use_the_node_id_of_another(world: World) -> None:
+    world.ok(c.ClaimTracker("n2", "two", False, None, world.peer["two"]))
+    world.ok(approval(world.peer["mem"]))
+    assert world.no(JOIN).error is Error.INVITE_INVALID
+
+
+@pytest.mark.parametrize("loss", ["removed", "lost", "disabled", "left"])
+@pytest.mark.parametrize("is_redeemed", [False, True])
+def test_an_approval_is_void_once_its_device_is_locked_out(
+    world: World, loss: str, is_redeemed: bool
+) -> None:
     peer_id = world.peer["mem"]
     world.ok(approval(peer_id))
+    if is_redeemed:
+        world.ok(JOIN)
     commands: dict[str, c.AnyCommand] = {
         "removed": c.RemovePeer(peer_id, "mem", 9, 99, 99),
         "lost": c.RecoverUser("mem", RECOVERY, 99, 9, 99, peer_id, 99),
         "disabled": c.DisableUser("mem"),
+        "left": c.LeaveGroup(group="g", actor="mem"),
     }
     world.ok(commands[loss])
+    assert not world.state.invites_of(TrackerGrant), "the leader admits the node of every redeemed invite"
     assert world.no(JOIN).error is Error.INVITE_INVALID
 
 

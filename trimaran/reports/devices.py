@@ -45,7 +45,8 @@ class OwnDevice(Struct, frozen=True, kw_only=True):
     # The peer id of the device whose invite added this one, or added `added_through`.
     added_by: str | None = None
     added_through: str | None = None  # The name of a removed device that added this one.
-    node_id: str = ""  # The tracker that the device runs or has run, or "".
+    node_ids: list[str] = []  # The trackers whose data the device has. It then has the CA's private key.
+    is_removed: bool = False  # The device is listed, to operators, only because it still has that key.
 
 
 class LostDevice(Struct, frozen=True, kw_only=True):
@@ -53,10 +54,14 @@ class LostDevice(Struct, frozen=True, kw_only=True):
 
     user: str
     device: str
-    node_id: str  # The tracker that was removed, or "" if the device ran none.
+    node_ids: list[
+        str
+    ]  # The device's trackers. Repeat the call if there are some and the CA was not rotated.
     is_ca_rotated: bool
-    link: str  # The device invite with which the replacement logs in as `user`.
-    expires_at: str
+    # The device invite with which the replacement logs in as `user`. None if the device had been removed before, and
+    # `user` has another one from which to invite the replacement.
+    link: str | None
+    expires_at: str | None
     warnings: list[str]  # What is left to do or to check, in whole sentences.
 
 

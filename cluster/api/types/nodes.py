@@ -105,6 +105,8 @@ class ShowCa(Operation[bytes]):
 
 class CaKeyResponse(ApiResponse, frozen=True, kw_only=True):
     key_pem: str  # The CA's private key, followed by its certificates.
+    # How long the signing keys of removed nodes stay valid. Publish the CA only afterwards.
+    wait_seconds: int = 0
 
 
 @Route("POST", "/v1/cluster/ca", Access.OPERATOR, retry="safe")

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from cluster.api import problems as kinds
 from cluster.api import types as t
@@ -25,14 +26,26 @@ from cluster.service.service import Service
 from state_machine.commands import RevokeAllInvites, RevokeInvite
 from state_machine.schema.invites import ALL, TrackerGrant
 
+# How long running peers have to renew the sessions and tokens that a removed node has signed.
+RENEWAL_SECONDS: Final = 5
+
 
 @handler
 async def next_ca(service: Service, request: Request, _: t.NextCa) -> t.CaKeyResponse:
-    """Revoke all tracker invites, then generate the new CA and return its private key."""
+    """Revoke all tracker invites, then generate the new CA and return its private key.
+
+    The signing keys of removed nodes expire within seconds, because a stolen one can forge any user's session.
+    """
     with _rotation(service) as rotation:
         if service.machine.state.invites_of(TrackerGrant):
             await service.write_idempotent(RevokeInvite(invite_type="tracker", invite_id=ALL))
-        return t.CaKeyResponse(key_pem=await rotation.next_ca())
+        until_ms, removed = service.wall_ms() + RENEWAL_SECONDS * 1000, service.removed_signers()
+        for node_id in removed:
+            for retirement in service.retirements(node_id, until_ms):
+                await service.write_idempotent(retirement)
+        return t.CaKeyResponse(
+            key_pem=await rotation.next_ca(), wait_seconds=RENEWAL_SECONDS if removed else 0
+        )
 
 
 @handler
@@ -41,7 +54,9 @@ async def use_ca(service: Service, request: Request, args: t.UseCa) -> t.Done:
     with _rotation(service) as rotation:
         await rotation.use_ca(args.key_pem, publish=args.publish)
     if args.publish:
-        await service.write_idempotent(RevokeAllInvites(service.token_expiry_ms()))
+        await service.write_idempotent(
+            RevokeAllInvites(service.token_expiry_ms(), tuple(sorted(service.members())))
+        )
     return t.Done()
 
 

@@ -106,22 +106,22 @@ async def remove_node(service: Service, request: Request, args: t.RemoveNode) ->
     membership change, a retry completes the remaining steps.
     """
     node_id = args.id
-    if node_id in service.members():
+    was_member = node_id in service.members()
+    if was_member:
         deadline_seconds = service.settings.membership_seconds
         await _change_membership(service.consensus.remove_node(node_id, deadline_seconds=deadline_seconds))
-    # A former member that still has keys to retire is an interrupted removal, which continues below.
-    elif not service.retirements(node_id):
+    retirements = service.retirements(node_id)
+    for retirement in retirements:
+        await service.write_idempotent(retirement)
+    revoked = await revoke_operators_of(service, node_id, request.operator)
+    if not (was_member or retirements or revoked):
         raise ProblemError(
             kinds.NOT_FOUND,
             f"The cluster has no node {node_id!r}.",
             field="id",
             hint=f"List the nodes: {command_line('cluster status')}",
         )
-    for retirement in service.retirements(node_id):
-        await service.write_idempotent(retirement)
-    return t.RemoveNodeResponse(
-        revoked_operators=await revoke_operators_of(service, node_id, request.operator)
-    )
+    return t.RemoveNodeResponse(revoked_operators=revoked)
 
 
 @handler

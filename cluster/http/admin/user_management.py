@@ -77,10 +77,10 @@ async def export_user(service: Service, request: Request, args: t.ExportUser) ->
     is_first_page = cursor_key(request) is None
     asked_to_join = [group.name for group in queries.own_groups(state, name) if group.requested]
     # An operator has no session, so no peer is marked as the current one.
-    bound_peers = queries.own_peers(state, name, session_id="") if is_first_page else []
+    peers = [view for _bound_ms, view in queries.own_peers(state, name, session_id="")]
     return t.UserExportResponse(
         user=user,
-        peers=[view for _bound_ms, view in bound_peers],
+        peers=queries.removed_tracker_devices(state, name) + peers if is_first_page else [],
         asked_to_join=asked_to_join if is_first_page else [],
         files=[view for view in views if isinstance(view, t.FileView)],
         logs=[view for view in views if isinstance(view, t.GroupLogView)],

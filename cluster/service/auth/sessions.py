@@ -230,6 +230,8 @@ class Sessions:
             detail = _DETAIL_BY_FAULT.get(error.fault, "The session is not valid.")
             if error.fault is TokenFault.KEY_UNKNOWN:
                 raise MaybeStaleError(kinds.UNAUTHENTICATED, detail, field="kid") from None
+            if error.fault is TokenFault.KEY_RETIRED:  # The field tells the device that it may log in again.
+                raise ProblemError(kinds.UNAUTHENTICATED, detail, field="kid") from None
             raise _unauthenticated(detail) from None
 
     def is_active(self, claims: SessionClaims) -> bool:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from cluster.api import types as t
 from peer.embedded_tracker.node import node_id_of
 from peer.embedded_tracker.operator import home_operator
@@ -20,15 +22,20 @@ from state_machine.schema.names import is_peer_id
 from trimaran import reports as r
 from trimaran.errors import NotFoundError
 from trimaran.hints import command_line
+from trimaran.home import has_tracker
 from trimaran.rpc.devices import Devices
 
 
 @handles(Devices.list)
 async def list_devices(host: Host, user: str) -> list[t.OwnPeerView]:
-    if user in ("", stored_sign_in(host.options).user):
+    is_own = user == stored_sign_in(host.options).user
+    if not user or (is_own and not has_tracker(host.options.home_folder)):
         return (await host.read(t.ListPeers())).peers
+    # Only an operator sees the removed devices that still have the CA's key.
+    own_id = (await host.engine()).peer_id
     async with home_operator(host.options) as operator:
-        return (await operator.export_user(user)).peers
+        peers = (await operator.export_user(user)).peers
+    return [replace(peer, current=peer.peer_id == own_id) for peer in peers]
 
 
 def find_device(devices: list[t.OwnPeerView], typed: str, hint: str) -> t.OwnPeerView:

@@ -6,7 +6,8 @@ The device is treated as stolen. If it ran a tracker, it has the private key of 
 2. The CA is rotated, which revokes every invite.
 3. The device is removed with its credentials and replicas, and the invite is created.
 
-Only the device's row records that it ran a tracker. It is removed last, so an interrupted call can be repeated.
+Step 3 runs even if the others fail. The trackers list the device until a rotation has succeeded, so the call can be
+repeated, also for a device that its user or a thief has already removed.
 
 An *operator* administers the cluster, and the user of a device that runs a tracker is one. Users need no operator for
 their own device, unless it ran a tracker.
@@ -17,19 +18,17 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from cluster.api import types as t
 from cluster.api.invite_links import hash_of
 from cluster.client.ca_rotation import rotate_ca
-from cluster.client.client import TrackerClient
-from cluster.client.errors import TrackerError
 from cluster.client.link_addresses import new_link
-from peer.embedded_tracker.node import node_id_of
-from peer.embedded_tracker.operator import home_operator
+from peer.embedded_tracker.operator import home_operator, require_operator
 from peer.errors import translated_errors
 from peer.home.account import stored_sign_in
 from peer.rpc.admin import devices, invites
 from peer.rpc.host import Host, handles
 from trimaran import reports as r
-from trimaran.errors import ConflictError, NotFoundError, TrimaranError
+from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UnavailableError
 from trimaran.hints import command_line
 from trimaran.rpc.devices import Devices
 
@@ -38,47 +37,46 @@ INVITE_SECONDS: Final = 86_400  # The longest lifetime of a device invite. A rep
 
 @handles(Devices.lost)
 async def lost(host: Host, device: str) -> r.LostDevice:
-    own_user = stored_sign_in(host.options).user
     user, _, typed = device.rpartition("/")
-    user = user or own_user
-    listed = await devices.list_devices(host, user)
-    names = {peer.peer_id: peer.name or peer.peer_id for peer in listed}
-    found = devices.find_device(
-        listed, typed, f"The devices of {user}: {', '.join(names.values()) or 'none'}"
-    )
-    if found.current or found.node_id == node_id_of(host.options.home_folder):
+    user = user or stored_sign_in(host.options).user
+    try:
+        listed = await devices.list_devices(host, user)
+    except UnavailableError as error:
+        raise UnavailableError(
+            f"{error.message} Nothing was changed.",
+            code=error.code,
+            hint="A majority of the trackers must be online. If the device ran one of only two, restore the other "
+            "from its own data first, as the backup guide describes.",
+        ) from error
+    # Removed devices are listed first, so a repeated call never selects a replacement with the same name.
+    found = devices.find_device(listed, typed, f"The devices of {user}: {_names(listed) or 'none'}")
+    if found.current:
         raise ConflictError("That is the device that you are using. Nothing was changed.", code="conflict")
 
-    is_ca_rotated = False
-    warnings: list[str] = []
-    if found.node_id:
-        async with home_operator(host.options) as operator:
-            is_ca_rotated, warnings = await _evict_tracker(operator, found.node_id)
-
-    if user == own_user:
-        await devices.remove(host, found.peer_id)
-        invite = await invites.create(
-            host, group="", device=True, uses=1, valid_seconds=INVITE_SECONDS, ask=None, read_only=False
-        )
-        link, expires_at = str(invite.link), invite.expires_at
-    else:
-        async with home_operator(host.options) as operator:
-            new = await new_link(operator, "device", user)
-            response = await operator.recover_user(user, hash_of(new.secret), INVITE_SECONDS, found.peer_id)
-        link, expires_at = str(new), response.invite.expires_at
-    assert expires_at is not None, "a device invite always expires"
+    is_ca_rotated, warnings = False, []
+    if found.node_ids:
+        require_operator(host.options.home_folder)
+        try:
+            warnings.append(await _evict_trackers(host, found.node_ids))
+            is_ca_rotated = True
+        except TrimaranError as error:
+            warnings.append(
+                f"The CA was not rotated, so the lost device still controls the cluster. {error.message} "
+                "When all other trackers are online, declare the device lost again."
+            )
+    link, expires_at = await _remove_and_invite(host, user, found, listed)
 
     # The list is read again, because a thief may have added a device meanwhile.
     with suppress(TrimaranError):
         listed = await devices.list_devices(host, user)
-    if others := [peer.name or peer.peer_id for peer in listed if peer != found and not peer.current]:
+    if others := [peer for peer in listed if not peer.current]:
         warnings.append(
-            f"{user} still has these devices: {', '.join(others)}. Declare any that a thief has added lost as well."
+            f"{user} still has these devices: {_names(others)}. If a thief has one, declare it lost too."
         )
     return r.LostDevice(
         user=user,
-        device=names[found.peer_id],
-        node_id=found.node_id,
+        device=found.name or found.peer_id,
+        node_ids=found.node_ids,
         is_ca_rotated=is_ca_rotated,
         link=link,
         expires_at=expires_at,
@@ -86,24 +84,45 @@ async def lost(host: Host, device: str) -> r.LostDevice:
     )
 
 
-async def _evict_tracker(operator: TrackerClient, node_id: str) -> tuple[bool, list[str]]:
-    """Remove a node and rotate the CA. Return whether the rotation succeeded, and warnings.
+def _names(listed: list[t.OwnPeerView]) -> str:
+    return ", ".join(peer.name or peer.peer_id for peer in listed)
 
-    A failed rotation is only a warning, because the device's credentials must be revoked regardless.
-    """
-    # The node is unknown if it never joined, or if an interrupted call has removed it.
-    with suppress(NotFoundError), translated_errors():
-        await operator.remove_node(node_id)
+
+async def _evict_trackers(host: Host, node_ids: list[str]) -> str:
+    """Remove nodes and rotate the CA. Return a reminder of what to check. Raises `TrimaranError`."""
+    async with home_operator(host.options) as operator:
+        for node_id in node_ids:
+            # The node is unknown if it never joined, or if an earlier call has removed it.
+            with suppress(NotFoundError), translated_errors():
+                await operator.remove_node(node_id)
+        # The node list comes from this device's own node, and the new key goes only to the keys in it.
+        nodes = (await operator.list_nodes()).nodes
+        await operator.pin([node.key_fingerprint for node in nodes if node.id not in node_ids])
+        _, remaining = await rotate_ca(operator, lambda note: None)
+        operators = [row.name for row in (await operator.list_operators()).operators if not row.revoked_at_ms]
     # A thief was an operator too, and the operators and nodes that a thief has added survive a rotation.
-    operators = [row.name for row in (await operator.list_operators()).operators if not row.revoked_at_ms]
-    try:
-        _, node_ids = await rotate_ca(operator, lambda note: None)
-    except (TrackerError, TrimaranError) as error:
-        return False, [
-            f"The CA was not rotated, so the lost device can still impersonate a tracker. {error.message} "
-            f"When all trackers are online, run: {command_line('cluster rotate-ca')}"
-        ]
-    return True, [
-        f"These trackers have the new CA key: {', '.join(node_ids)}. The operators are: {', '.join(operators)}. "
-        f"If you do not recognize one of them, see what a thief has changed: {command_line('cluster log')}"
-    ]
+    return (
+        f"These trackers have the new CA key: {', '.join(remaining)}. The operators are: {', '.join(operators)}. "
+        f"If the device was stolen, check what the thief has changed: {command_line('cluster log')}"
+    )
+
+
+async def _remove_and_invite(
+    host: Host, user: str, device: t.OwnPeerView, listed: list[t.OwnPeerView]
+) -> tuple[str | None, str | None]:
+    """Remove a device unless it is removed already. Return the invite for its replacement, and its expiry."""
+    if user == stored_sign_in(host.options).user:
+        if not device.is_removed:
+            await devices.remove(host, device.peer_id)
+        invite = await invites.create(
+            host, group="", device=True, uses=1, valid_seconds=INVITE_SECONDS, ask=None, read_only=False
+        )
+        return str(invite.link), invite.expires_at
+    # Without a device to remove, an operator's invite locks out all devices of the user.
+    if device.is_removed and not all(peer.is_removed for peer in listed):
+        return None, None
+    async with home_operator(host.options) as operator:
+        new = await new_link(operator, "device", user)
+        peer_id = None if device.is_removed else device.peer_id
+        response = await operator.recover_user(user, hash_of(new.secret), INVITE_SECONDS, peer_id)
+    return str(new), response.invite.expires_at

@@ -27,7 +27,7 @@ from peer.rpc.shares import conflicts, files
 from peer.sharing.file_rights import FileRights
 from peer.storage.atomic import Tree, rename_new
 from peer.storage.trash import Trash, make_trash
-from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder
+from peer.storage.unsafe_paths import first_unsafe_path, reject_group_folder, reject_homes
 from peer.sync.copies import LiveCopy
 from trimaran import reports as r
 from trimaran.client import Client
@@ -95,6 +95,7 @@ async def save_into(
         raise DeniedError(
             f"Other programs act on {unsafe!r} automatically, so it cannot be uploaded.", code="unsafe-path"
         )
+    await asyncio.to_thread(reject_homes, host.home.folder, Path(copy.path, path))
     # The spool is outside the working copy, so that a partial upload is never published.
     await asyncio.to_thread(make_trash, copy.folder)
     spooled = await _spool(

@@ -24,13 +24,15 @@ import { isAccessKey } from "/roles.js";
  * Confirm and remove a device. Returns the messages for `useActionWithOutcome`, or null if cancelled.
  * `showOutcome` displays the first messages before the slower follow-up request has finished.
  */
-async function removeDevice({ peer_id, node_id }, name, showOutcome) {
+async function removeDevice({ peer_id, node_ids }, name, showOutcome) {
+  const trackerWarning =
+    node_ids.length > 0 &&
+    "Its tracker keeps control of the cluster until someone declares it lost, under People on a device with a tracker.";
   const impact = await callAction("devices.impact", { peer_id });
   const text = [
     "It is locked out immediately, along with any copy of its home folder. Your unused device invites are revoked.",
     "Files that it has downloaded remain on its disk.",
-    node_id &&
-      "Its tracker keeps control of the cluster. To remove that too, choose “This device is lost” instead, on a device with a tracker.",
+    trackerWarning,
   ];
   if (!(await confirmAction({ title: `Remove the device ${name}?`, yes: "Remove", text, impact }))) {
     return null;
@@ -43,9 +45,6 @@ async function removeDevice({ peer_id, node_id }, name, showOutcome) {
   ];
   showOutcome(messages);
   const followUp = await callAction("devices.residual_access", {}).catch(() => null);
-  const trackerWarning =
-    node_id &&
-    `If it was stolen, run \`trimaran cluster remove ${node_id}\` on a device with a tracker, and then: trimaran cluster rotate-ca`;
   return [...messages, describeUnconfirmedPeers(followUp?.unconfirmed, name), trackerWarning];
 }
 
@@ -55,7 +54,7 @@ const nameOf = (device) => device.name || device.peer_id.slice(0, 12);
 async function declareLost(user, device) {
   const text = html`It is locked out permanently, and its replicas no longer count. The files on its disk stay readable.
     ${
-      device.node_id &&
+      device.node_ids.length > 0 &&
       html` <strong>It ran a tracker, so it has the cluster's CA key. The tracker is removed and the key is replaced,
       ${" "}which revokes all unused invites and all access keys of every group.</strong>`
     }
@@ -78,9 +77,13 @@ async function declareLost(user, device) {
   await showDialog(
     (close) => html`<${Dialog} title=${`${user}/${result.device} is locked out`} onClose=${close}>
     ${result.is_ca_rotated && html`<p>Its tracker was removed, and the CA key was replaced.</p>`}
-    <p>Open Trimaran on the replacement, and paste this invite. It logs one device in as <strong>${user}</strong>,
-      ${" "}until ${formatTime(result.expires_at)}, so give it to nobody else.</p>
-    <${CopyField} text=${result.link} label="Link"/>
+    ${
+      result.link
+        ? html`<p>Open Trimaran on the replacement, and paste this invite. It logs one device in as <strong>${user}</strong>,
+          ${" "}until ${formatTime(result.expires_at)}, so give it to nobody else.</p>
+          <${CopyField} text=${result.link} label="Link"/>`
+        : html`<p>${user} can invite the replacement under Settings, on another device.</p>`
+    }
     ${result.warnings.map((warning) => html`<p class="note waiting"><span>${highlightCommands(warning)}</span></p>`)}
     <div class="buttons"><button onClick=${() => close()}>Done</button></div><//>`,
   );
@@ -101,7 +104,7 @@ export function LostDeviceDialog({ user, onClose }) {
       (
         device,
       ) => html`<div class="row" key=${device.peer_id}><span class="grow"><strong><bdi>${nameOf(device)}</bdi></strong><br/>
-      <span class="quiet">${deviceStatus(device)}, added ${formatTime(device.since)}${device.node_id && ", runs a tracker"}</span></span>
+      <span class="quiet">${deviceStatus(device)}, added ${formatTime(device.since)}${device.node_ids.length > 0 && ", has the CA key"}</span></span>
       <button class="danger" aria-label=${`This device is lost: ${nameOf(device)}`}
         onClick=${() => choose(device)}>This device is lost</button></div>`,
     )}<//>`;
@@ -118,6 +121,9 @@ function AddDeviceDialog({ me, onClose }) {
 function deviceStatus(device) {
   if (device.current) {
     return "This device";
+  }
+  if (device.is_removed) {
+    return "Removed";
   }
   return device.running ? "Online" : "Offline";
 }

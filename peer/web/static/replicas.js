@@ -208,7 +208,8 @@ export function Redundancy({ group, files }) {
     report.needs_tracker &&
     device.is_operator &&
     (replica.accepted || isAdmin(group));
-  const pending = replicas?.find(
+  // All requests are shown, so that one that nobody wants to approve does not hide the others.
+  const pending = replicas?.filter(
     (replica) => mayApproveTracker(replica) || (!replica.accepted && isAdmin(group)),
   );
 
@@ -225,8 +226,9 @@ export function Redundancy({ group, files }) {
     const met = report.checks.filter((check) => !check.problem).length;
     text = `No redundancy yet: ${met} of ${report.checks.length} steps done.`;
   }
-  const approve = () => run(() => approveDevice(name, pending, mayApproveTracker(pending)));
-  const actions = html`${pending && html`<button class="small" onClick=${approve}>Approve ${nameOf(pending)}</button>`}
+  const approveButton = (replica) => html`<button class="small" key=${replica.peer_id}
+    onClick=${() => run(() => approveDevice(name, replica, mayApproveTracker(replica)))}>Approve ${nameOf(replica)}</button>`;
+  const actions = html`${pending?.map(approveButton)}
     ${canHelp && html`<button class="small" onClick=${() => setDialog("add")}>Use this device</button>`}`;
   const sizeBytes = files.reduce((sum, file) => sum + file.size_bytes, 0);
   return html`<div class=${`safety ${text && !isSafe ? "marked" : ""}`} role="group" aria-label="Redundancy">

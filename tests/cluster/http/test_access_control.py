@@ -24,6 +24,7 @@ from cluster.api.tokens import (
 )
 from cluster.client.idempotency import new_key
 from cluster.consensus import MembershipError, MembershipUnknownError
+from state_machine import commands as c
 from state_machine import limits
 from testkit.trackers.in_memory import PASSWORD, Trackers, file_body, manifest_id, peer_id, running
 from testkit.waiting import until
@@ -338,6 +339,12 @@ async def test_retrying_a_node_removal_retires_the_remaining_keys(
     assert (await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")).status == 200
     assert (await keys(trackers))[key_id].valid_until_ms is not None
     assert (await trackers.call("DELETE", "/v1/cluster/nodes/n2", key="")).status == 404, "nothing is left"
+
+
+async def test_retrying_a_node_removal_revokes_the_remaining_operators(trackers: Trackers) -> None:
+    await trackers[0].service.write_idempotent(c.PutOperator("a" * 64, "thief", "n7", 1, 1 << 60))
+    reply = await trackers.call("DELETE", "/v1/cluster/nodes/n7", key="")
+    assert (reply.status, reply.json["revoked_operators"]) == (200, ["thief"])
 
 
 async def test_the_leader_retires_leftover_keys_of_removed_nodes(tmp_path: Path) -> None:

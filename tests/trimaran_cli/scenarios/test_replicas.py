@@ -51,6 +51,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert ana.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.NOT_FOUND
     follow_hint(ben, redundancy(ana))  # Ben's device asks to become a replica and a tracker.
     assert ben.rejection("replica", "approve", "crew", "ben/bens", "--tracker")[0] == Exit.DENIED
+    assert ana.rejection("replica", "approve", "crew", "bens", "--tracker")[0] == Exit.USAGE
     assert not has_tracker(ben.home)
     follow_hint(ana, redundancy(ana))  # Ana approves both.
     assert "1 of 2 replicas, on ben/bens" in redundancy(ana)
@@ -79,7 +80,7 @@ def test_three_devices_tolerate_the_loss_of_any_one(person: Callable[[str], Pers
     assert ben.rejection("device", "lost", "bens")[0] == Exit.CONFLICT
     old_ca = (ben.home / "tracker/ca/ca.key").read_bytes()
     lost = ben.answer("device", "lost", "ana/anas")
-    assert (lost["node_id"], lost["is_ca_rotated"]) == ("anas-1", True)
+    assert (lost["node_ids"], lost["is_ca_rotated"]) == (["anas-1"], True)
     assert (
         old_ca
         != (ben.home / "tracker/ca/ca.key").read_bytes()

@@ -125,7 +125,7 @@ def lost(
 
     The device's credentials and replicas are removed. If it ran a tracker, that is removed too and the CA is rotated, which
     revokes all unused invites and all access keys of the cluster. For such a device, or for another user's, run this on a
-    device with a tracker. The exit code is not 0 if the rotation failed.
+    device with a tracker. The exit code is not 0 if the rotation failed; run the command again.
 
     For example:
 
@@ -138,17 +138,20 @@ def lost(
     out = Output.of(common)
     with CommandClient(common) as client:
         report = client.devices.lost(device)
-    out.result(report, report.link)
+    out.result(report, report.link or f"{report.user} can invite the replacement from another device.")
     out.note(f"Removed {report.user}/{report.device}.")
     if report.is_ca_rotated:
-        out.note(f"Removed its tracker {report.node_id}, and rotated the CA.")
-    out.note(
-        f"This invite logs one device in as {report.user}, until {format_time(report.expires_at)}. "
-        f"On the replacement, run: {command_line('join')}"
-    )
+        out.note(f"Removed its tracker {', '.join(report.node_ids)}, and rotated the CA.")
+    elif not report.node_ids:
+        out.note("No tracker is recorded for it, so the CA was not rotated.")
+    if report.expires_at:
+        out.note(
+            f"This invite logs one device in as {report.user}, until {format_time(report.expires_at)}. "
+            f"On the replacement, run: {command_line('join')}"
+        )
     for warning in report.warnings:
         out.note(warning)
-    if report.node_id and not report.is_ca_rotated:
+    if report.node_ids and not report.is_ca_rotated:
         raise UnfinishedError(
             "The device is removed, but the CA was not rotated.", code="rotation-unfinished"
         )
