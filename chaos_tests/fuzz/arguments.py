@@ -257,7 +257,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "password_hash key_fingerprint": _one_of(*_HASHES[:2]),
     "ca_pin": _one_of(_HASHES[0]),
     "session_id": _one_of(*(f"s{number}" for number in range(20))),
-    "node_id": _one_of(*_NODES),
+    "node_id node_ids": _one_of(*_NODES),
     "key_id": _one_of("k1", "k2", "k3"),
     "public_key": _one_of(b"a" * 32, b"b" * 32),
     "machine": _one_of("m1", "m2", "m3", "m4"),
