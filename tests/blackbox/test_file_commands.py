@@ -81,7 +81,7 @@ def test_a_send_only_folder_is_listed_and_can_be_removed(ana: Person, tmp_path: 
     (folder / "poster").write_text("first")
     for wrong in (
         ("crew", "--mode=send-only"),
-        ("crew/campaign", "--exec=id"),
+        ("crew/campaign", "--mode=two-way", "--exec=id"),
         ("crew/campaign", "--mode=send-only", "--exec=id"),
     ):
         assert error_code(ana, "sync", "add", wrong[0], str(folder), *wrong[1:]) == "usage"
@@ -136,10 +136,13 @@ def test_key_create_prints_only_the_key_on_stdout(ana: Person, tmp_path: Path) -
 
 
 def test_status_prints_labelled_rows(ana: Person, tmp_path: Path) -> None:
+    (tmp_path / "plan").write_text("A group without files has no redundancy row.")
+    ana.answer("share", str(tmp_path / "plan"))
     ana.answer("sync", "add", "crew", str(tmp_path / "synced"))
+    wait_until(lambda: (tmp_path / "synced/plan").exists(), 60, "the download")
     wait_until(lambda: ana.answer("sync", "list")[0]["sync_state"] == "up-to-date", 60, "the first scan")
     rows = dict(re.findall(r"^(\S.*?) {3,}(.*)$", ana.run("status").stdout, re.MULTILINE))
     assert rows.keys() - {"Network"} == {"User", "Daemon", "Trackers", "Redundancy", "Sync"}
     assert rows["User"] == "ana on laptop"
     assert rows["Trackers"].startswith("1 of 1 online; failover needs 3.")
-    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (two-way): up to date, 0 shares present"
+    assert rows["Sync"] == f"crew in {tmp_path / 'synced'} (two-way): up to date, 1 share present"

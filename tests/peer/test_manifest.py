@@ -25,7 +25,6 @@ from peer.chunks import (
 )
 from peer.compression import DecompressionError, compress, decompress, zstd
 from peer.manifest import (
-    GIB,
     KIB,
     MANIFEST_BYTES_MAX,
     MIB,
@@ -42,6 +41,7 @@ from peer.swarm.pieces import PieceError, unpack
 from state_machine.limits import PIECES_PER_FILE_MAX
 from testkit.peers.manifests import Content, Shared
 
+GIB = 1024 * MIB
 HASH = b"h" * 32
 NOISE = blake3(b"noise").digest(MIB)
 

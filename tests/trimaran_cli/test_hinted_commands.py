@@ -89,6 +89,8 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
         options = {keyword.arg: value(keyword.value) for keyword in call.keywords if keyword.arg}
         if len(options) < len(call.keywords):  # `**{type: True}` selects the type of an invite.
             options["device"] = True
+        if "tracker" in options:  # This is a flag, also where its value is computed.
+            options["tracker"] = True
         lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
     for line in lines:
         parsed(line)

@@ -15,7 +15,7 @@ import pytest
 
 from cluster.api.durable_files import write_durably
 from peer.home.home import Home
-from peer.home.records import Copy, GroupKey, Mode, Offer, Update, Version
+from peer.home.records import FolderConfig, GroupKey, WorkingCopy
 from peer.home.state_db import StateDatabase
 from trimaran.errors import Exit, TrimaranError
 
@@ -27,26 +27,23 @@ def full(database: StateDatabase, is_full: bool) -> None:
 
 
 def test_the_database_keeps_its_content(tmp_path: Path) -> None:
-    version = Version(manifest_id="m" * 64, number=1, kind="file", size_bytes=5, shared_by="u")
-    copy = Copy(id=1, user="u", group=GroupKey("g", 7), name="n", path="/x", version=version)
-    other = msgspec.structs.replace(
-        copy, id=2, path="/y", version=None, update=Update(version=version, mode=Mode.ADD)
-    )
-    offer = Offer(user="u", group=copy.group, name="n", manifest_id="m" * 64, pieces=1, have=b"\x80")
+    copy = WorkingCopy(id=1, user="u", group=GroupKey("g", 7), name="n", path="/x", is_paused=True)
+    other = msgspec.structs.replace(copy, id=2, path="/y", hook_output=frozenset({"build"}))
+    folder = FolderConfig(group=copy.group, path="/", mode="mirror", exclude=("*.iso",))
     database = StateDatabase(tmp_path / "state.db")
     database.put_copy(copy)
     database.put_copy(other)
-    database.put_offer(offer)
+    database.put_folder("u", folder)
     database.put_pending("publish/g/n", "key", b"body")
     database.close()
     database = StateDatabase(tmp_path / "state.db")
-    assert repr((database.copies(), database.offers())) == repr(([copy, other], [offer]))
+    assert repr((database.copies(), database.folders("u"))) == repr(([copy, other], [folder]))
     assert database.pending("publish/g/n") == ("key", b"body")
     database.settle("publish/g/n")
     assert database.pending("publish/g/n") is None
     database.delete_copy(other)
-    database.delete_offer(offer)
-    assert repr((database.copies(), database.offers())) == repr(([copy], []))
+    database.delete_folder("u", folder)
+    assert repr((database.copies(), database.folders("u"))) == repr(([copy], []))
     database.close()
     (tmp_path / "bad.db").write_bytes(b"not a database, whatever its name says" * 100)
     with pytest.raises(TrimaranError) as rejected:

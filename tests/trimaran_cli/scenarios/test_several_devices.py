@@ -117,7 +117,7 @@ def test_stolen_device_is_locked_out_with_all_derived_credentials(ana: Person, d
     attic.answer("join", laptop.answer("invite", "create", "--device")["link"])
     unused = laptop.answer("invite", "create", "--device")["link"]
 
-    assert desktop.rejection("device", "remove", "lptop")[1] == "You have no device lptop."
+    assert desktop.rejection("device", "remove", "lptop")[1] == "There is no device lptop."
     said = desktop.run("device", "remove", "laptop", "--yes").stderr
     assert re.findall(r"(\w+), since .*: trimaran device remove (\w+)", said) == [("attic", "attic")]
     assert re.search(r"attic .* laptop \(removed\)", desktop.run("device", "list").stdout)
