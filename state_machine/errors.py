@@ -228,7 +228,7 @@ def read_only_hint(group: str, user: str) -> str:
 
 def _editors_hint(params: Any) -> str:
     share = f"{params.group}/{params.name}"
-    return f"Its owner can let all members edit it: {command_line('editors', share, 'all')}"
+    return f"Its owner can let all members edit it: {command_line('sync editors', share, 'all')}"
 
 
 def _name_exists_hint(params: Any) -> str:

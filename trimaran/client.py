@@ -22,7 +22,7 @@ import tempfile
 import unicodedata
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import BinaryIO, Concatenate, Literal, ParamSpec, Self, TypeVar
+from typing import BinaryIO, Concatenate, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -309,14 +309,6 @@ class Client(RpcNamespace):
         """Rename a share within its group (its owner, and admins). Synced folders follow the rename.
 
         Version numbers are never reused under one name, so the versions may get new numbers; see `renumbered`.
-        """
-
-    @rpc(web_ui=True)
-    def editors(self, shared: str, editors: Literal["owner", "all"] | None = None) -> r.SharedFile:
-        """Set who may publish versions of a share (its owner, and admins), and return the share.
-
-        With "all", every member who may write can edit the share, but cannot delete or rename it. With None,
-        nothing changes. The group's setting `editors` can allow more than this setting.
         """
 
     @rpc(web_ui=True)

@@ -62,5 +62,5 @@ class FileRights(Struct, frozen=True):
             f"{file.group} already has a file {file.name}, and only {file.owner} or an admin may replace it. {outcome}",
             code="denied",
             hint="Choose another name with --name. Its owner can let all members edit it: "
-            + command_line("editors", f"{file.group}/{file.name}", "all"),
+            + command_line("sync editors", f"{file.group}/{file.name}", "all"),
         )

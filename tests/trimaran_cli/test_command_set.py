@@ -19,10 +19,10 @@ from trimaran_cli.cli.renamed import RENAMED
 TOP_LEVEL_MAX = 36
 COMMANDS = """
     start | stop | status | ui | config | share | unshare | get | cat | send | diff | verify | demo
-    ls | log | mv | editors | rm | restore | rollout | join | register | login | logout | passwd
+    ls | log | mv | rm | restore | rollout | join | register | login | logout | passwd
     trash list restore empty
     transfer list pause resume cancel
-    sync add remove list
+    sync add remove list editors
     replica add remove list approve export
     group create list join leave delete log config
     member list accept remove unban role

@@ -8,6 +8,7 @@ and `routing` applies if the device uses several tracker clusters. Docstrings ap
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Literal
 
 from trimaran import reports as r
 from trimaran.rpc.method import AnyPath, Routing, RpcNamespace, rpc
@@ -51,6 +52,14 @@ class Sync(RpcNamespace):
 
         `allow_secrets`, `allow_mass_deletion` and `dereference` are as in `Client.share`. A version that is published
         while other files are still being written runs no hook, unless they keep changing for `busy_timeout_seconds`.
+        """
+
+    @rpc(web_ui=True)
+    def editors(self, shared: str, editors: Literal["owner", "all"] | None = None) -> r.SharedFile:
+        """Set who may publish versions of a share (its owner, and admins), and return the share.
+
+        With "all", every member who may write can edit the share, but cannot delete or rename it. With None,
+        nothing changes. The group's setting `editors` can allow more than this setting.
         """
 
     @rpc(web_ui=True)

@@ -51,7 +51,6 @@ COMMANDS: dict[str, dict[str, str]] = {
         "log files.history:log": "List the versions of a share, oldest first.",
         "diff files.history:diff": "List the files that differ between two versions.",
         "mv files.history:mv": "Rename a share within its group.",
-        "editors files.history:editors": "Show or set who may publish versions of a share.",
         "unshare files.share:unshare": "Stop serving a share from this device. No file is deleted.",
         "rm files.history:rm": "Delete a share, or one version of it, from its group.",
         "restore files.history:restore": "Bring back an earlier version or a deleted share.",

@@ -34,7 +34,6 @@ _TAKE_SHARE = [
     "diff",
     "restore",
     "mv",
-    "editors",
     "unshare",
     "rm",
     "rollout",
@@ -44,7 +43,7 @@ _TAKE_SHARE = [
 ]
 # Matches "COMMAND POSITION PREVIOUS-WORD" wherever a name may follow. Elsewhere, Tab starts no process.
 _NAME_POSITIONS = (
-    "^(get|cat|ls|log|diff|restore|mv|editors|unshare|rm|rollout|verify) 2 "
+    "^(get|cat|ls|log|diff|restore|mv|unshare|rm|rollout|verify) 2 "
     "|^(group|member|invite|key|link|replica|sync|transfer) 3 | (-g|--group)$"
 )
 # These wrappers are appended to the generated scripts, and try `names` first. Bash needs `-o default` to fall back to

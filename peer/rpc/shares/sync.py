@@ -220,7 +220,7 @@ async def _publish_first_version(engine: Engine, folder: FolderConfig) -> tuple[
             await asyncio.sleep(POLL_SECONDS)
         if live.copy.base is not None:
             shared = f"{folder.group.name}/{folder.name}"
-            restrict = command_line("editors", shared, "owner")
+            restrict = command_line("sync editors", shared, "owner")
             return (
                 f"Every member of {folder.group.name} can edit {folder.name}. To restrict that: {restrict}",
             )

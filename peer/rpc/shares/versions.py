@@ -26,6 +26,7 @@ from trimaran.client import Client
 from trimaran.errors import ConflictError, NotFoundError, TrimaranError, UsageError, usage_error
 from trimaran.hints import command_line
 from trimaran.rpc import files as declared
+from trimaran.rpc.sync import Sync
 from trimaran.values import parse_shared_name, split_version
 
 
@@ -53,7 +54,7 @@ async def rename(host: Host, shared: str, new_name: str) -> r.RenamedFile:
     return replace(msgspec.convert(answer.file, r.RenamedFile, from_attributes=True), renumbered=renumbered)
 
 
-@handles(Client.editors)
+@handles(Sync.editors)
 async def set_editors(host: Host, shared: str, editors: Literal["owner", "all"] | None) -> t.FileView:
     group, name = parse_shared_name(shared)
     if editors is None:

@@ -183,7 +183,7 @@ export function confirmRemoval(group, files) {
 }
 
 const toggleEditors = (file) =>
-  callAction("client.editors", { shared: shareRef(file), editors: file.editors === "all" ? "owner" : "all" });
+  callAction("sync.editors", { shared: shareRef(file), editors: file.editors === "all" ? "owner" : "all" });
 
 const rename = (file) =>
   showPrompt({

@@ -169,7 +169,7 @@ export async function sharePath(target, { path, name, sync }) {
       const { exclude, allow_secrets } = answers;
       await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
       if (!existing.size) {
-        await callAction("client.editors", { shared, editors: "all" });
+        await callAction("sync.editors", { shared, editors: "all" });
       }
     }
     const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";

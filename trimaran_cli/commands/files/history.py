@@ -1,4 +1,4 @@
-"""The commands for the history of a share: `log`, `diff`, `mv`, `editors`, `rm` and `restore`.
+"""The commands for the history of a share: `log`, `diff`, `mv`, `rm` and `restore`.
 
 A share is a named file or folder in a group, with numbered versions (GROUP/NAME@N). The trackers store the
 history and check permissions, and devices store the content: members as working copies, and replicas with the
@@ -10,7 +10,7 @@ replica has but the trackers lost in a restore from a backup.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated
 
 from cyclopts import Parameter
 
@@ -131,32 +131,6 @@ def mv(
             f"Change the scripts that name a version. To see all numbers: {command_line('log', renamed)}",
         ]
     out.result(file, lambda: out.lines(*lines))
-
-
-def editors(
-    shared: SharedName,
-    who: Annotated[
-        Literal["owner", "all"] | None, Parameter(help="The new value. By default, show the current one.")
-    ] = None,
-    /,
-    *,
-    common: CommonOptions = DEFAULTS,
-) -> None:
-    """Show or set who may publish versions of a share: its owner, or all members who may write.
-
-    A share that two-way sync has created starts with `all`, and every other share with `owner`. Admins and access keys
-    that write can always publish, and so can all members if the group's setting `editors` is `all`. An editor cannot
-    delete or rename the share, or withdraw the versions of others.
-
-    For example:
-
-        trimaran editors crew/campaign all
-    """
-    with CommandClient(common) as client:
-        file = client.editors(shared, who)
-    out = Output.of(common)
-    editors = "all members who may write" if file.editors == "all" else f"its owner, {file.owner}"
-    out.result(file, lambda: out.lines(f"Editors of {file.group}/{file.name}: {editors}."))
 
 
 def rm(

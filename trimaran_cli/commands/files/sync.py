@@ -11,7 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
@@ -21,7 +21,7 @@ from trimaran.hints import command_line
 from trimaran.reports import SyncFolder, SyncMode
 from trimaran.values import parse_size, parse_time
 from trimaran_cli.client import CommandClient, show_each_cluster
-from trimaran_cli.commands.common.arguments import Yes, check_name
+from trimaran_cli.commands.common.arguments import SharedName, Yes, check_name
 from trimaran_cli.commands.common.prompts import confirm
 from trimaran_cli.common_options import DEFAULTS, CommonOptions
 from trimaran_cli.output import Output, abridged
@@ -206,6 +206,33 @@ def remove(shared: Synced, /, *, common: CommonOptions = DEFAULTS) -> None:
     with CommandClient(common) as client:
         client.sync.remove(shared)
     Output.of(common).result({"removed": shared}, f"Stopped syncing {shared}. The files stay.")
+
+
+@app.command
+def editors(
+    shared: SharedName,
+    who: Annotated[
+        Literal["owner", "all"] | None, Parameter(help="The new value. By default, show the current one.")
+    ] = None,
+    /,
+    *,
+    common: CommonOptions = DEFAULTS,
+) -> None:
+    """Show or set who may publish versions of a share: its owner, or all members who may write.
+
+    A share that two-way sync has created starts with `all`, and every other share with `owner`. Admins and access keys
+    that write can always publish, and so can all members if the group's setting `editors` is `all`. An editor cannot
+    delete or rename the share, or withdraw the versions of others.
+
+    For example:
+
+        trimaran sync editors crew/campaign all
+    """
+    with CommandClient(common) as client:
+        file = client.sync.editors(shared, who)
+    out = Output.of(common)
+    editors = "all members who may write" if file.editors == "all" else f"its owner, {file.owner}"
+    out.result(file, lambda: out.lines(f"Editors of {file.group}/{file.name}: {editors}."))
 
 
 @app.command(name="list")
