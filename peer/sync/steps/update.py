@@ -509,7 +509,7 @@ class _Updating:
         if request is not None:
             live.finish_request(self._result)
         else:
-            log.info("%s@%d has arrived", errors.label(copy), self.version.version)
+            log.info("synced %s@%d", errors.label(copy), self.version.version)
 
 
 @dataclass(frozen=True)
