@@ -198,7 +198,9 @@ def _successor(situation: Situation) -> t.FileView | None:
     if copy.base is None:
         return other if folder is not None and not copy.share_id else None
     # Any member can publish the manifest of a deleted share. Only its author may thereby bring the content back.
-    is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, copy.base.shared_by)
+    # Files that were shared from here are the user's own, even if somebody else published the same content first.
+    author = situation.user if copy.is_source and folder is None else copy.base.shared_by
+    is_same = (other.manifest_id, other.shared_by) == (copy.base.manifest_id, author)
     return other if is_same else None
 
 

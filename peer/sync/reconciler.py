@@ -127,6 +127,7 @@ class Reconciler:
             folder=folder,
             view=view,
             disk=live.local.disk,
+            user=self._context.signed_in_as,
             failures=live.failures,
             now=now,
             busy_seconds=busy_seconds,

@@ -176,6 +176,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     folder: FolderConfig | None  # None if the working copy is not synced.
     view: GroupView
     disk: DiskState
+    user: str = ""  # The signed-in user, as the trackers name the author of a version.
     failures: Mapping[type, Failure] = {}  # The latest failure of each type of step.
     now: float = 0.0  # On the clock of `Failure.retry_at`.
     exclusion: str = ""  # "excluded" or "not-included" if the folder's patterns leave out the whole share.
