@@ -15,7 +15,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from state_machine import limits
-from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Version
+from state_machine.schema.fields import FileName, InRequest, Number, PeerId, Version, matching
 from state_machine.schema.operations import ApiResponse, Done, Operation, Route
 from state_machine.schema.sync_reports import SyncReport
 from state_machine.schema.timestamps import Milliseconds
@@ -35,7 +35,7 @@ class PutReplica(Command, Operation[Done], tag="replica.put"):
     peer_id: Annotated[str, InRequest(PeerId)]
     actor: str = ""
     at_ms: Milliseconds = 0
-    tracker_request: Annotated[str, Meta(max_length=64)] = ""
+    tracker_request: Annotated[str, InRequest(Annotated[str, matching("([0-9a-f]{64})?")])] = ""
 
 
 @Route("PUT", "/v1/groups/{group}/replicas/{peer_id}/accepted")
