@@ -164,16 +164,21 @@ export async function sharePath(target, { path, name, sync }) {
     if (!report) {
       return;
     }
+    // A share has only one two-way folder on a device, and the group's folder receives every new share.
+    const groupFolder = sync && target.synced?.mode === "two-way" && target.synced.folder;
     if (sync) {
       const shared = `${group}/${name}`;
       const { exclude, allow_secrets } = answers;
-      await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
+      if (!groupFolder) {
+        await callAction("sync.add", { shared, path, mode: "two-way", exclude, allow_secrets });
+      }
       if (!existing.size) {
         await callAction("sync.editors", { shared, editors: "all" });
       }
     }
     const status = report.is_waiting ? "will be shared when a tracker is reachable" : "is shared";
-    showToast([`${name} ${status}.`, ...report.warnings].join(" "));
+    const where = groupFolder ? [`From now on, edit it in your synced folder, ${groupFolder}.`] : [];
+    showToast([`${name} ${status}.`, ...where, ...report.warnings].join(" "));
   });
 }
 

@@ -578,8 +578,9 @@ async def test_two_way_sync_and_watched_folders(
     await page.get_by_role("menuitem", name="A folder").click()
     await button(page.get_by_role("dialog"), "site").click()
     await button(page.get_by_role("dialog"), "Share site").click()
-    await page.get_by_text("site is shared.").wait_for()
-    make_file(home_folder, "site/index.html", 20)
+    await page.get_by_text("site is shared. From now on, edit it in your synced folder").wait_for()
+    await until((home_folder / "work/site/index.html").exists)
+    make_file(home_folder, "work/site/index.html", 20)
     expected = {"plan.txt": ("owner", 10), "site": ("all", 20)}
     await eventually(editors_and_sizes, lambda found: found == expected)
 
