@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from chaos_tests.downloads.campaign import Violation, run_seeds
 from chaos_tests.downloads.unreliable_disk import UnreliableDisk
 from peer.storage import update
+from peer.storage.atomic import At
 from peer.storage.staging import Staging
 
 
 def test_downloads_survive_an_unreliable_disk() -> None:
     run_seeds(range(25))
+
+
+def overwrite(new: At, old: At) -> bool:
+    """Pretend to exchange two entries, but lose the old one."""
+    os.rename(new.name, old.name, src_dir_fd=new.folder, dst_dir_fd=old.folder)
+    return True
 
 
 DEFECTS = {
@@ -27,7 +36,7 @@ DEFECTS = {
     ),
     "nothing is synced": (Staging, "sync", lambda _: None),
     "the cache is trusted after a failed sync": (UnreliableDisk, "_drop_cache", lambda *_: None),
-    "the old file is overwritten": (update, "exchange", lambda new, old: not update._move_to_trash(new, old)),
+    "the old file is overwritten": (update, "exchange", overwrite),
 }
 
 
