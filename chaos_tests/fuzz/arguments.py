@@ -256,6 +256,7 @@ _SOURCES: Final[dict[str, Source]] = {
     "only_for": lambda draw: (draw.rng.choice(_NODES), _ADDRESSES[0]),
     "password_hash key_fingerprint": _one_of(*_HASHES[:2]),
     "ca_pin": _one_of(_HASHES[0]),
+    "tracker_request": _one_of("", *_HASHES),
     "session_id": _one_of(*(f"s{number}" for number in range(20))),
     "node_id node_ids": _one_of(*_NODES),
     "key_id": _one_of("k1", "k2", "k3"),
