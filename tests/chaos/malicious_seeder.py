@@ -18,7 +18,6 @@ from testkit.peers.piece_requester import Member
 class MaliciousSeeder:
     def __init__(self, member: Member, group: str, name: str, manifest: Manifest) -> None:
         self.member, self.group, self.name, self.manifest = member, group, name, manifest
-        self.victim_ids: set[str] = set()  # Ids of the peers that received a corrupt piece.
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> None:
@@ -51,9 +50,6 @@ class MaliciousSeeder:
         return web.Response(body=self.manifest.encode())
 
     async def _piece(self, request: web.Request) -> web.Response:
-        peer_id = certificates.peer_id_of(request.get_extra_info("ssl_object"))
-        assert peer_id is not None
-        self.victim_ids.add(peer_id)
         return self._corrupt_piece(int(request.match_info["index"]))
 
     async def _next(self, request: web.Request) -> web.Response:

@@ -146,6 +146,8 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
     assert manifest.pieces == pieces
     liar = MaliciousSeeder(liar_member, GROUP, SOURCE, manifest)
     await liar.start()
+    # A victim may get every piece from other peers, or cancel its request to the malicious seeder in the endgame.
+    witnesses: set[str] = set()
 
     async def download_as_new_member(number: int) -> None:
         """Download the file as a new member. The daemon runs in this process, to save startup time."""
@@ -161,6 +163,8 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
         await victim.start()
         try:
             report = await victim.get(f"{GROUP}/{SOURCE}", folder)
+            if any(liar_member.peer_id in swarm.banned for swarm in victim.internals.engine.swarms):
+                witnesses.add(name)
         finally:
             await victim.stop()
         assert report.verified
@@ -168,10 +172,10 @@ async def test_a_ban_needs_reports_from_several_members(setup: Setup) -> None:
 
     try:
         await asyncio.gather(*(download_as_new_member(number) for number in range(REPORTERS)))
-        # A victim may have got every piece from other peers.
-        for number in range(REPORTERS, 2 * REPORTERS):
-            if len(liar.victim_ids) < REPORTERS:
+        for number in range(REPORTERS, 4 * REPORTERS):
+            if len(witnesses) < REPORTERS:
                 await download_as_new_member(number)
+        assert len(witnesses) >= REPORTERS
 
         async def is_banned() -> bool:
             return {peer.peer_id for peer in (await owner.list_bans(GROUP)).peers} == {liar_member.peer_id}
