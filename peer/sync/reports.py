@@ -268,6 +268,9 @@ def folder_shares(context: SyncContext, folder: FolderConfig) -> Iterator[Folder
     view, members = context.agent.views.get(folder.group), context.copies.in_folder(folder)
     for live in members:
         head, status = context.copies.head_of(live), context.reconciler.status(live)
+        if folder.name and not (folder.publishes and live.copy.share_id):
+            # The working copy is about to be bound to the share with this name, which must not count as unwanted.
+            head = view.by_name(folder.name) or head
         has_head = head is not None and has_version(live.copy, head) and live.copy.is_complete
         is_present = live.local.disk.presence is Presence.PRESENT and status.state is not SyncState.SKIPPED
         has_arrived = has_head and is_present and live.download is None
