@@ -327,12 +327,19 @@ class Client(RpcNamespace):
 
     @rpc(web_ui=True)
     def restore(
-        self, shared: str, *, message: str = "", file_id: int | None = None, orphaned: bool = False
+        self,
+        shared: str,
+        *,
+        previous: bool = False,
+        message: str = "",
+        file_id: int | None = None,
+        orphaned: bool = False,
     ) -> r.RestoredFile:
         """Bring back an earlier version or a deleted share.
 
         GROUP/NAME@N publishes the content of version N as a new version with this `message`. GROUP/NAME@N/PATH does
-        so for one file or folder. Online devices must have the content between them.
+        so for one file or folder. Online devices must have the content between them. With `previous`, N is the last
+        complete version before the current one.
 
         GROUP/NAME restores a deleted share with its history (admins): the latest of that name, or the one with
         `file_id`. `warnings` says if no online device has it.
@@ -351,6 +358,7 @@ class Client(RpcNamespace):
         *,
         key: str = "",
         wait: bool = False,
+        expect: int = 0,
         timeout_seconds: float | None = None,
         on_progress: Callable[[r.Rollout], None] | None = None,
     ) -> r.Rollout:
@@ -361,7 +369,7 @@ class Client(RpcNamespace):
         With `wait`, return when all devices are done, except those that exclude the share or have been offline for an
         hour. The call then raises `ConflictError` (`rollout-failed`) if a device has failed and none is downloading,
         `NotFoundError` (`no-followers`) if no device syncs the group, and `UnfinishedError` after `timeout_seconds`.
-        The error's `details` name the devices.
+        The error's `details` name the devices. With `expect`, the call also waits until at least that many are done.
         """
 
     # --- send links and torrents, which need no account -----------------------------------------

@@ -42,10 +42,20 @@ POLL_SECONDS: Final = 0.2
 
 @handles(Client.restore)
 async def restore(
-    host: Host, shared: str, message: str, file_id: Annotated[int, msgspec.Meta(ge=0)] | None, orphaned: bool
+    host: Host,
+    shared: str,
+    previous: bool,
+    message: str,
+    file_id: Annotated[int, msgspec.Meta(ge=0)] | None,
+    orphaned: bool,
 ) -> t.FileView | r.RestoredFile:
     group, typed_name, path = parse_path_in_group(shared)
     name, number = split_version(typed_name)
+    if previous:
+        if number is not None:
+            raise usage_error("Specify either NAME@N or --previous. Nothing was restored.")
+        number = await _previous_number(host, group, name)
+        message = message or f"Restore version {number}"
     if number is None and not message and not path:
         if orphaned:
             return await (await host.engine()).replicas.publish_orphans(group, name)
@@ -73,6 +83,15 @@ async def restore(
             await engine.offers.flush()
     response = await host.write(c.RevertFile(group, name, number, message=message))
     return await _update_send_only_folders(host, response.file)
+
+
+async def _previous_number(host: Host, group: str, name: str) -> int:
+    """Return the number of the version before the head. Half-written versions are skipped, as mirrors skip them."""
+    history = (await host.read(t.ListVersions(group, name))).versions
+    for version in reversed(history[:-1]):
+        if not version.is_busy:
+            return version.version
+    raise NotFoundError(f"{group}/{name} has no earlier version. Nothing was restored.", code="not-found")
 
 
 async def _update_send_only_folders(host: Host, head: t.FileView) -> r.RestoredFile:

@@ -39,6 +39,7 @@ async def rollout(
     shared: str,
     key: str,
     wait: bool,
+    expect: Annotated[int, msgspec.Meta(ge=0)],
     timeout_seconds: Annotated[float, msgspec.Meta(ge=0)] | None,
     on_progress: Callable[[r.Rollout], None],
 ) -> r.Rollout:
@@ -47,6 +48,8 @@ async def rollout(
         raise usage_error(
             "That is not the name of an access key.", "Pass the key's name, as in: --key servers"
         )
+    if expect and not wait:
+        raise usage_error("--expect requires --wait.", "Add: --wait")
     group, typed = parse_shared_name(shared)
     started_at = asyncio.get_running_loop().time()
     name, version = split_version(typed)
@@ -56,7 +59,7 @@ async def rollout(
     pause_seconds, is_stale = POLL_SECONDS, False
     with suppress(TimeoutError):
         async with asyncio.timeout_at(None if timeout_seconds is None else started_at + timeout_seconds):
-            while not _has_ended(report):
+            while not _has_ended(report, expect):
                 on_progress(report)
                 pause_seconds = min(pause_seconds * 1.1, POLL_SECONDS_MAX)
                 await asyncio.sleep(pause_seconds)
@@ -67,11 +70,13 @@ async def rollout(
                     is_stale = True
             return report
     stale_note = " No tracker has been reachable since then." if is_stale else ""
+    expected = f" Expected at least {expect}." if report.done < expect else ""
+    again = _again(report, wait=True, expect=expect or None)
     raise UnfinishedError(
-        f"Timed out. {report.sentence}{stale_note}",
+        f"Timed out. {report.sentence}{expected}{stale_note}",
         code="timeout",
         details=_details(report),
-        hint=f"The rollout continues. To wait again: {_again(report, wait=True)}",
+        hint=f"The rollout continues. To wait again: {again}",
     )
 
 
@@ -81,11 +86,12 @@ async def _ask(host: Host, group: str, name: str, version: int | None, key: str)
     return msgspec.structs.replace(msgspec.convert(answer, r.Rollout, from_attributes=True), key=key)
 
 
-def _has_ended(report: r.Rollout) -> bool:
+def _has_ended(report: r.Rollout, expect: int) -> bool:
     """Return whether the rollout has succeeded, or False while it is in progress. Raises `TrimaranError` if it
     failed.
 
-    A device that went offline recently may be restarting, so it is waited for unless another device has failed.
+    A device that went offline recently may be restarting, so it is waited for unless another device has failed. The
+    same holds for devices that have yet to report, while fewer than `expect` are done.
     """
     if report.fetching:
         return False
@@ -99,7 +105,7 @@ def _has_ended(report: r.Rollout) -> bool:
             details=_details(report),
             hint=f"Failed commands and downloads are retried. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
         )
-    if report.off > report.long_offline:
+    if report.off > report.long_offline or report.done < expect:
         return False
     if report.is_list_full:
         raise ConflictError(
@@ -124,8 +130,6 @@ def _details(report: r.Rollout) -> tuple[str, ...]:
     return (*lines, f"and {more} more") if more else tuple(lines)
 
 
-def _again(report: r.Rollout, *, wait: bool = False) -> str:
+def _again(report: r.Rollout, **options: object) -> str:
     version = f"{report.group}/{report.name}@{report.version}"
-    if wait:
-        return command_line("rollout", version, key=report.key or None, wait=True)
-    return command_line("rollout", version, key=report.key or None)
+    return command_line("rollout", version, key=report.key or None, **options)

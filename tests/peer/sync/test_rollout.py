@@ -302,3 +302,34 @@ def test_many_files_of_one_member_do_not_affect_the_sync_status_of_others(
         assert set(wrong.values()) == {"unwanted"}, "so its holdings decide"
     else:
         assert set(wrong.values()) == {"fetching"} and "f3" not in wrong
+
+
+async def test_expect_waits_for_devices_that_have_not_reported(
+    devices: Devices, plan: Path, tmp_path: Path
+) -> None:
+    ana, ben, cho = await devices.add("ana"), await devices.add("ben"), await devices.add("cho")
+    await ana.share(plan)
+    await fails("usage", ana.rollout("boats/plan.odt", expect=2))
+    waiting = asyncio.create_task(ana.rollout("boats/plan.odt", wait=True, expect=2))
+    await ben.sync.add("boats", tmp_path / "ben-mirror", mode="mirror")
+    assert (await wait(ana)).done == 1
+    error = await fails("timeout", ana.rollout("boats/plan.odt", wait=True, expect=2, timeout_seconds=0))
+    assert "--expect 2" in error.hint
+
+    await cho.sync.add("boats", tmp_path / "cho-mirror", mode="mirror")
+    assert (await waiting).done == 2
+
+
+async def test_restore_previous_goes_back_one_version(devices: Devices, plan: Path, tmp_path: Path) -> None:
+    ana, ben = await devices.add("ana"), await devices.add("ben")
+    await ana.share(plan)
+    await fails("not-found", ana.restore("boats/plan.odt", previous=True))
+    await ben.sync.add("boats", tmp_path / "crew", mode="mirror")
+    for text in ("second", "third"):
+        await publish(ana, plan, text)
+        await wait(ana)
+
+    await fails("usage", ana.restore("boats/plan.odt@1", previous=True))
+    assert (await ana.restore("boats/plan.odt", previous=True)).version == 4
+    await wait(ana)
+    assert (tmp_path / "crew/plan.odt").read_text() == "second"

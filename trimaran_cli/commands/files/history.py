@@ -198,8 +198,9 @@ def restore(
     shared: Annotated[str, Parameter(name="GROUP/NAME", help="A deleted share, NAME@N or NAME@N/PATH.")],
     /,
     *,
+    previous: Annotated[bool, Parameter(help="Go back to the version before the current one.")] = False,
     message: Annotated[
-        str, Parameter(name=["--message", "-m"], help="With @N: one line for the history.")
+        str, Parameter(name=["--message", "-m"], help="With @N or --previous: one line for the history.")
     ] = "",
     file_id: FileId = None,
     orphaned: Orphaned = False,
@@ -211,6 +212,8 @@ def restore(
     folder. Online devices must have the content between them, in a replica, a working copy or a trash. Synced folders
     update automatically, and other working copies with `get --replace`.
 
+    `--previous` selects the version before the current one. It publishes a new version too, so running it twice undoes it.
+
     GROUP/NAME restores a deleted share with its history (admins). Any device that still has it offers it again.
 
     Trackers that were restored from a snapshot have lost the later versions. Replicas keep those, and list them in
@@ -218,13 +221,14 @@ def restore(
 
     For example:
 
+        trimaran restore crew/model --previous
         trimaran restore crew/model@3 -m "Version 4 fails on long inputs"
         trimaran restore crew/campaign@12/brief.odt
         trimaran restore crew/dataset
     """
     out = Output.of(common)
     with CommandClient(common) as client:
-        share = client.restore(shared, message=message, file_id=file_id, orphaned=orphaned)
+        share = client.restore(shared, previous=previous, message=message, file_id=file_id, orphaned=orphaned)
     out.result(share, f"Restored {shared} as version {share.version}.")
     for warning in share.warnings:
         out.note(warning)

@@ -31,6 +31,9 @@ def rollout(
     *,
     key: Annotated[str, Parameter(metavar="NAME", help="Count only the devices of this access key.")] = "",
     wait: Annotated[bool, Parameter(help="Wait until all devices have it, or one has failed.")] = False,
+    expect: Annotated[
+        int, Parameter(metavar="N", help="Also wait until at least this many devices are done.")
+    ] = 0,
     timeout: Annotated[
         str, Parameter(metavar="TIME", help="Give up waiting after this time, like 30m, with exit code 7.")
     ] = "",
@@ -44,11 +47,12 @@ def rollout(
     `--wait` exits with 0 when all devices are done, with 5 when one has failed and no other is downloading, and with 3 if no
     device syncs the group. It does not wait for devices that exclude the share or have been offline for an hour.
 
-    Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`.
+    Every syncing device counts, including members' laptops. In a release job, select your servers with `--key`. A server
+    that is still starting is not listed yet, so pass their number to `--expect`.
 
     For example:
 
-        trimaran rollout prod/model --key servers --wait --timeout 30m
+        trimaran rollout prod/model --key servers --wait --expect 4 --timeout 30m
     """
     if timeout and not wait:
         raise usage_error("--timeout requires --wait.", "Add: --wait")
@@ -67,7 +71,9 @@ def rollout(
 
     timeout_seconds = parse_time(timeout, "--timeout") if timeout else None
     with CommandClient(common) as client:
-        report = client.rollout(shared, key=key, wait=wait, timeout_seconds=timeout_seconds, on_progress=note)
+        report = client.rollout(
+            shared, key=key, wait=wait, expect=expect, timeout_seconds=timeout_seconds, on_progress=note
+        )
     out.result(report, lambda: _print_report(out, report))
 
 
