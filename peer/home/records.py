@@ -72,6 +72,7 @@ class FolderConfig(Struct, frozen=True, kw_only=True):
     quota_bytes: int = 0  # The quota for the group's files in the folder, including their trash.
     since_revision: int = 0  # Versions that were published up to this revision are skipped.
     command: str = ""  # The hook: a shell command that runs after each version.
+    check: str = ""  # A shell command that must accept each version before a mirror switches to it.
     allow_secrets: tuple[str, ...] = ()  # Paths that may be published although they look like secrets.
     allow_unsafe: tuple[str, ...] = ()  # Unsafe paths, such as `.vscode`, that may be received.
     allow_mass_deletion: bool = False

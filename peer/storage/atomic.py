@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
 import shutil
 import stat
@@ -25,6 +26,7 @@ _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 # Flag values as (Linux renameat2(2), macOS renameatx_np(2)).
 _NO_REPLACE: Final = (1, 4)
 _EXCHANGE: Final = (2, 2)
+_FICLONE: Final = 0x40049409  # See ioctl_ficlone(2).
 # On macOS, the last two are different errors.
 _UNSUPPORTED: Final = (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
 
@@ -187,6 +189,19 @@ def _rename(source: At, target: At, flags: tuple[int, int]) -> bool:
         code = ctypes.get_errno()
         if code not in _UNSUPPORTED:
             raise OSError(code, os.strerror(code), target.name)
+    return False
+
+
+def reflink(source: int, target: Path) -> bool:
+    """Create the absolute path `target` as a copy-on-write clone of an open file.
+
+    Returns False if the file system cannot do that, and may then leave an empty file. Raises OSError.
+    """
+    if hasattr(_libc, "fclonefileat"):  # macOS, which ignores the directory descriptor for an absolute path.
+        return not _libc.fclonefileat(source, -1, bytes(target), 0)
+    with target.open("xb") as file, suppress(OSError):
+        fcntl.ioctl(file, _FICLONE, source)
+        return True
     return False
 
 

@@ -36,7 +36,7 @@ T = TypeVar("T")
 MANIFEST_BYTES_CACHED: Final = 40 << 20  # The total `memory_bytes` of the manifests in the LRU cache.
 FETCHED_KEPT_MAX: Final = 4_096
 LIST_BYTES_CACHED: Final = 32 << 20
-# The subfolder of a staging folder in which a new folder is assembled, so that it appears atomically.
+# The subfolder of a staging folder in which a whole working copy is assembled, so that it appears atomically.
 NEW_TREE: Final = "tree"
 _STAGED_NAME: Final = re.compile("[0-9a-f]{64}")
 _SOURCES_MAX: Final = 4  # The maximum number of other files to try for one chunk.

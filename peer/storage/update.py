@@ -10,6 +10,8 @@ file system, named by their hashes. The *trash* is a folder next to the working 
   from the signatures. A replacement is one atomic exchange. During a conflict, or on a file system without exchange,
   it takes two renames, and the path is empty in between.
 
+A mirror with `--check` applies these renames to a tree in the staging folder, and then switches to that tree at once.
+
 Unchanged files and folders are not touched, and symlinks below the working copy's parent are never followed. No file
 is deleted: whatever is at a path at the moment of the rename goes to the trash or becomes a conflict copy.
 
@@ -61,6 +63,7 @@ from peer.storage.index import (
 from peer.storage.plan import FOLDER_ROW, OTHER, Found, Plan, Policy, Step, Wanted
 from peer.storage.staging import SYNC_EACH_MAX, Staging
 from peer.storage.store import NEW_TREE, Store, opened
+from peer.storage.switch import cannot_switch, link_tree, switch, walk
 from peer.storage.threads import OnRead
 from peer.storage.trash import (
     TRASH,
@@ -213,10 +216,13 @@ class Updater:
         self._unstorable_links = 0
         self._claimed: set[str] = set()  # Staged files that are already assigned to a target path.
 
-    def apply_plan(self, plan: Plan, is_trusted: Callable[[bytes], bool]) -> Outcome:
+    def apply_plan(
+        self, plan: Plan, is_trusted: Callable[[bytes], bool], *, is_atomic: bool = False
+    ) -> Outcome:
         """Execute the plan. `is_trusted(file_hash)` says whether content is known to belong to the group.
 
-        Raises OSError, after which the caller must call `recover`.
+        With `is_atomic`, all paths change in one rename, or none does and TrimaranError is raised. After that error or
+        an OSError, the caller must call `recover`.
         """
         outcome = self._outcome
         outcome.issues |= plan.issues
@@ -249,14 +255,24 @@ class Updater:
                 tree.at(f"{TRASH}/{row.stored}", folder_mode=0o700)
             for step in plan.keeps:
                 self._run_step(step, self._keep, tree, is_trusted)
+            target = tree
+            # A new working copy is assembled in the staging folder too, so that it appears at once.
+            if (is_atomic or self._is_new_folder(puts)) and self._staging is not None:
+                make_folder(At(self._staging.folder, NEW_TREE), 0o700)
+                staging = stack.enter_context(Tree(self._staging.folder))
+                target = stack.enter_context(Tree(staging.at(f"{NEW_TREE}/.").folder))
+            if is_atomic:
+                self._changed_folders.update(link_tree(tree, target, self._copy.top))
             for step in drops:
-                self._run_step(step, self._drop, tree, trash)
-            if self._is_new_folder(puts) and self._staging is not None:
-                self._put_new_folder(puts, tree, self._staging, set_aside)
-            else:
-                for step in puts:
-                    self._run_step(step, self._put, tree, trash, set_aside)
-            self._sync(tree)
+                self._run_step(step, self._drop, target, trash)
+            for step in puts:
+                self._run_step(step, self._put, target, trash, set_aside)
+            self._sync(target)
+            if is_atomic:
+                self._switch(target, tree)
+            elif target is not tree:
+                rename_new(target.at(self._copy.top), tree.at(self._copy.top))
+                sync_open_folder(tree.root)
             if self._trashed:
                 sync_open_folder(trash)
             # This comes last, to catch as many late writes through an open descriptor as possible.
@@ -478,15 +494,22 @@ class Updater:
             and not os.path.lexists(self._copy.path)
         )
 
-    def _put_new_folder(self, puts: list[Step], tree: Tree, staging: Staging, set_aside: _SetAside) -> None:
-        """Assemble a new working copy inside the staging folder, and move it into place with one rename."""
-        make_folder(At(staging.folder, NEW_TREE), 0o700)
-        with Tree(staging.folder) as outer, Tree(outer.at(f"{NEW_TREE}/.").folder) as inner:
-            for step in puts:
-                self._run_step(step, self._put, inner, -1, set_aside)
-            self._sync(inner)
-            rename_new(inner.at(self._copy.top), tree.at(self._copy.top))
-        self._changed_folders = {""}
+    def _switch(self, assembled: Tree, live: Tree) -> None:
+        """Exchange the working copy with the assembled tree, unless a step has failed."""
+        top = self._copy.top
+        for path, issue in self._outcome.issues.items():
+            raise cannot_switch(f"{path}: {issue.message}")
+        switch(assembled.at(top), live.at(top))
+        sync_open_folder(live.root)
+        # The old tree is deleted with the staging folder. A file without a second link was created there just now.
+        with Tree(assembled.root) as old:
+            for path, status in walk(old, top):
+                if status.st_nlink == 1 and stat.S_ISREG(status.st_mode):
+                    found = Found(OTHER, Signature.of(status))
+                    row = self._trash_row(Step(path, None, found, Reason.CHANGED), found)
+                    make_trash(self._copy.folder)
+                    self._store.index.put_trash([row])
+                    rename_new(old.at(path), live.at(f"{TRASH}/{row.stored}"))
 
     def _sync(self, tree: Tree) -> None:
         if len(self._changed_folders) > SYNC_EACH_MAX and sync_file_system(tree.root):

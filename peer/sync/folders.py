@@ -84,7 +84,8 @@ class Folders:
             if not folder.name:
                 reject_group_folder(folder.group.name, path)
             await asyncio.to_thread(reject_homes, context.home.folder, path / METADATA_FOLDER)
-        await asyncio.to_thread(check_command, folder.command, path)
+        for command in (folder.command, folder.check):
+            await asyncio.to_thread(check_command, command, path)
         for other in self.all():
             overlaps = path.is_relative_to(other.path) or Path(other.path).is_relative_to(path)
             # A two-way folder would publish the files of the other one, perhaps to another group.

@@ -1,4 +1,4 @@
-"""Runs the hooks of synced folders (`sync add --exec`), one at a time for each folder.
+"""Runs the hooks of synced folders (`sync add --exec`) and their checks (`--check`), one at a time for each folder.
 
 A hook outlives the daemon, because half a deployment is worse than a whole one. The next daemon waits for it.
 """
@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from cluster.api import types as t
 from cluster.api.tasks import finish_in_thread
 from peer.home.records import FolderConfig, WorkingCopy
 from peer.sharing.context import SharingContext
@@ -35,15 +36,6 @@ class Hooks:
         """Run a folder's hook for the base version of a working copy. Return why it failed, or "" if it did not."""
         assert copy.base is not None
         file = self._state_file(folder)
-        variables = {
-            "TRIMARAN_EVENT_GROUP": copy.group.name,
-            "TRIMARAN_EVENT_NAME": copy.name,
-            "TRIMARAN_EVENT_VERSION": str(copy.base.version),
-            "TRIMARAN_EVENT_PATH": copy.path,
-            "TRIMARAN_HOME": str(
-                self._context.home.folder
-            ),  # With this, `trimaran` in the hook finds this daemon.
-        }
         async with self._context.lock(file):
             inherited = self._inherited.setdefault(file, await _wait_for_end(file))
             if (inherited.mark, inherited.exit_code) == (mark, 0):
@@ -51,15 +43,48 @@ class Hooks:
                 return ""
             self.running.add(copy)
             try:
-                process = await finish_in_thread(
-                    hook_process.start, file, mark, folder.command, variables, Path(folder.path)
-                )
-                threading.Thread(target=process.wait, daemon=True).start()  # This only reaps the process.
-                return (await _wait_for_end(file)).failure
-            except OSError as error:
-                return f"the command could not start: {error.strerror}"
+                return await self._execute(file, mark, folder.command, folder, copy, copy.base, copy.path)
             finally:
                 self.running.discard(copy)
+
+    async def check(self, folder: FolderConfig, copy: WorkingCopy, version: t.FileView, path: Path) -> str:
+        """Run a folder's check on the copy of a version at `path`. Return why it failed, or "" if it did not.
+
+        The caller runs one check at a time for each folder. Cancelling the call kills the check.
+        """
+        file = self._state_file(folder).with_suffix(".check")
+        await asyncio.to_thread(hook_process.end, file)  # A killed daemon may have left one running.
+        try:
+            return await self._execute(file, "", folder.check, folder, copy, version, str(path))
+        finally:
+            await finish_in_thread(hook_process.end, file)
+
+    async def _execute(
+        self,
+        file: Path,
+        mark: str,
+        command: str,
+        folder: FolderConfig,
+        copy: WorkingCopy,
+        version: t.FileView,
+        path: str,
+    ) -> str:
+        variables = {
+            "TRIMARAN_EVENT_GROUP": copy.group.name,
+            "TRIMARAN_EVENT_NAME": copy.name,
+            "TRIMARAN_EVENT_VERSION": str(version.version),
+            "TRIMARAN_EVENT_PATH": path,
+            # With this, `trimaran` in the command finds this daemon.
+            "TRIMARAN_HOME": str(self._context.home.folder),
+        }
+        try:
+            process = await finish_in_thread(
+                hook_process.start, file, mark, command, variables, Path(folder.path)
+            )
+        except OSError as error:
+            return f"the command could not start: {error.strerror}"
+        threading.Thread(target=process.wait, daemon=True).start()  # This only reaps the process.
+        return (await _wait_for_end(file)).failure
 
     async def end(self, folder: FolderConfig) -> None:
         """Kill a folder's hook if it is running. The user may be replacing a command that hangs."""

@@ -24,6 +24,7 @@ from peer.patterns import Patterns
 from peer.sharing.fetcher import NO_PEER_ONLINE
 from peer.sync import errors
 from peer.sync import situation as s
+from peer.sync.check import FINAL_CODES
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
 from peer.sync.planner import PAUSED, STARTING, next_step, status_of
@@ -383,7 +384,9 @@ class Reconciler:
             )
         elif isinstance(step, s.Share):
             seconds = timings.peer_retry_seconds if step.request.is_queued and is_transient else math.inf
-        elif status is not None and (status.state is SyncState.SKIPPED or status.code == "bad-manifest"):
+        elif status is not None and (
+            status.state is SyncState.SKIPPED or status.code in ("bad-manifest", *FINAL_CODES)
+        ):
             seconds = math.inf
         elif not is_transient and not isinstance(step, s.Move):
             seconds = timings.rescan_seconds

@@ -378,6 +378,7 @@ def _empty_report(folder: FolderConfig) -> SyncFolder:
         max_size_bytes=folder.max_size_bytes,
         quota_bytes=folder.quota_bytes,
         command=folder.command,
+        check=folder.check,
     )
 
 

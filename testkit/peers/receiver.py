@@ -52,6 +52,7 @@ class Receiver:
         self.staging: Staging | None = None
         self.fetched_bytes = 0
         self.now = 1e9
+        self.is_atomic = False  # Whether updates switch in one rename, as in a mirror with a check.
         self._policy = Policy.MERGE  # The policy of the latest plan.
 
     def close(self) -> None:
@@ -96,7 +97,7 @@ class Receiver:
     def apply(self, plan: Plan) -> Outcome:
         rows = self.store.index.rows(self.copy)
         updater = Updater(self.copy, rows, self.store, self.staging, self.now, self._policy, umask=0o022)
-        outcome = updater.apply_plan(plan, lambda _: True)
+        outcome = updater.apply_plan(plan, lambda _: True, is_atomic=self.is_atomic)
         self.store.index.change(self.copy, outcome.rows)
         return outcome
 

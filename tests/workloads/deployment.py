@@ -6,6 +6,7 @@ Every command that the workload tests use is spelled out in this module only.
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -62,6 +63,11 @@ class Device:
     def start(self) -> None:
         self.cli.answer("start")
 
+    def start_with(self, script: Path, *arguments: str) -> Process:
+        """Run the daemon in the foreground, through a script that passes its last arguments to the command line."""
+        command = [sys.executable, str(script), *arguments, "start", "--foreground", "--json"]
+        return Process(command, self.folder / "daemon.log", environment=self.cli.environment)
+
     def stop(self) -> None:
         self.cli.answer("stop")
 
@@ -82,13 +88,21 @@ class Device:
         return self.cli.answer("sync", "add", f"{GROUP}/{path.name}", str(path), "--mode", "send-only")
 
     def sync(
-        self, *, mirror: bool = False, hook: str = "", exclude: str = "", from_now: bool = False
+        self,
+        *,
+        mirror: bool = False,
+        hook: str = "",
+        check: str = "",
+        exclude: str = "",
+        from_now: bool = False,
     ) -> None:
         """Receive the group's shares in the folder `synced`."""
         arguments = ["sync", "add", GROUP, str(self.synced)]
         arguments += ["--mode", "mirror" if mirror else "receive-only"]
         if hook:
             arguments += ["--exec", hook]
+        if check:
+            arguments += ["--check", check]
         if exclude:
             arguments += ["--exclude", exclude]
         if from_now:
@@ -138,9 +152,18 @@ class Device:
     def count_versions(self, name: str) -> int:
         return len(self.cli.answer("log", f"{GROUP}/{name}"))
 
-    def try_rollout(self, name: str, timeout_seconds: int = TIMEOUT_SECONDS) -> str | None:
+    def restore_previous(self, name: str) -> None:
+        self.cli.answer("restore", f"{GROUP}/{name}", "--previous")
+
+    def rollout(self, name: str) -> Any:
+        return self.cli.answer("rollout", f"{GROUP}/{name}")
+
+    def try_rollout(
+        self, name: str, timeout_seconds: int = TIMEOUT_SECONDS, *, expect: int = 0
+    ) -> str | None:
         """Wait for the rollout of a share. Returns the error code, or None if every device is done."""
-        return self._error_code("rollout", f"{GROUP}/{name}", "--wait", "--timeout", f"{timeout_seconds}s")
+        options = "--wait", "--expect", str(expect), "--timeout", f"{timeout_seconds}s"
+        return self._error_code("rollout", f"{GROUP}/{name}", *options)
 
 
 class Deployment:

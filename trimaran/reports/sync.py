@@ -30,7 +30,7 @@ class SkippedShare(Struct, frozen=True, kw_only=True):
     Codes are those of errors (such as "no-space", "over-quota" and "target-exists"), those of `Progress.reason_code`, and
     "excluded", "not-included", "too-large", "shared-earlier", "deleted-locally", "synced-elsewhere", "pinned", "paused",
     "removed", "rename-blocked", "unsafe-path", "local-changes", "unpublished", "stale-copy", "ahead", "busy-paths",
-    "mass-deletion", "hook-failed" and "too-many-versions".
+    "mass-deletion", "hook-failed", "checking", "check-failed", "cannot-switch" and "too-many-versions".
     """
 
     name: str
@@ -68,6 +68,7 @@ class SyncFolder(Struct, frozen=True, kw_only=True):
     reason: str = ""  # Why syncing is stalled. Empty while it works.
     reason_code: str = ""  # For example "starting", "directory-missing", "access-lost" or "group-replaced".
     command: str = ""  # The hook that runs after each version.
+    check: str = ""  # The command that must accept each version of a mirror.
     command_runs_for: str | None = None  # The share for which the hook is running.
     command_failures: list[SkippedShare] = []  # The shares for which the hook failed and will be retried.
     unlisted_reason: str = ""  # Why `rollout` does not list this device.

@@ -28,6 +28,7 @@ class Sync(RpcNamespace):
         quota_bytes: int = 0,
         from_now: bool = False,
         command: str = "",
+        check: str = "",
         allow_secrets: Sequence[str] = (),
         allow_unsafe: Sequence[str] = (),
         allow_mass_deletion: bool = False,
@@ -49,6 +50,9 @@ class Sync(RpcNamespace):
         for shares that are already present. It gets `TRIMARAN_EVENT_GROUP`, `_NAME`, `_VERSION` and `_PATH`. If it
         fails, members can read its last line. Unsafe paths, such as `.vscode`, are skipped unless `allow_unsafe`
         matches them.
+
+        In "mirror", the shell runs `check` on a disposable copy of each version, with the same variables. If it
+        succeeds, the version replaces the old one in a single rename. Otherwise the old one stays (`check-failed`).
 
         `allow_secrets`, `allow_mass_deletion` and `dereference` are as in `Client.share`. A version that is published
         while other files are still being written runs no hook, unless they keep changing for `busy_timeout_seconds`.

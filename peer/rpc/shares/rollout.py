@@ -103,7 +103,7 @@ def _has_ended(report: r.Rollout, expect: int) -> bool:
             f"The rollout failed on {format_names(names)}. {report.sentence}",
             code="rollout-failed",
             details=_details(report),
-            hint=f"Failed commands and downloads are retried. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
+            hint=f"Downloads and --exec commands are retried, but a version that --check has rejected needs a new one. Undo any local change, pause or pinned version on that device, then check again: {_again(report)}",
         )
     if report.off > report.long_offline or report.done < expect:
         return False

@@ -49,6 +49,7 @@ async def add(
     quota_bytes: Count,
     from_now: bool,
     command: str,
+    check: str,
     allow_secrets: tuple[str, ...],
     allow_unsafe: tuple[str, ...],
     allow_mass_deletion: bool,
@@ -73,6 +74,7 @@ async def add(
         max_size_bytes=max_size_bytes,
         quota_bytes=quota_bytes,
         command=command.strip(),
+        check=check.strip(),
         allow_secrets=allow_secrets,
         allow_unsafe=allow_unsafe,
         allow_mass_deletion=allow_mass_deletion,
@@ -131,6 +133,8 @@ async def _default_mode(engine: Engine, group: str) -> r.SyncMode:
 
 
 def _check_options(folder: FolderConfig, *, from_now: bool) -> None:
+    if folder.check and folder.mode != "mirror":
+        raise usage_error("--check needs --mode mirror. Nothing was changed.")
     if not folder.publishes and (folder.allow_secrets or folder.dereference or folder.allow_mass_deletion):
         raise usage_error(
             "--allow-secret, --dereference and --allow-mass-deletion need a mode that publishes. Nothing was changed."
@@ -156,7 +160,7 @@ def _check_options(folder: FolderConfig, *, from_now: bool) -> None:
 async def _warnings(engine: Engine, folder: FolderConfig, heads: list[t.FileView]) -> tuple[str, ...]:
     """Return what the user should know before a folder starts to sync these existing shares."""
     group = folder.group.name
-    if folder.command:
+    if folder.command or folder.check:
         rights = await FileRights.ask(engine.client, group, engine.signed_in_as)
         editable = sorted(head.name for head in heads if "all" in (head.editors, rights.editors))
         if editable:

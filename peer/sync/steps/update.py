@@ -29,7 +29,7 @@ from cluster.api import types as t
 from cluster.api.device import device_name
 from cluster.api.tasks import finish_even_if_cancelled, finish_in_thread
 from peer.download.download import Download
-from peer.download.errors import bad_manifest
+from peer.download.errors import bad_manifest, stalled
 from peer.download.space import require_quota
 from peer.home.records import FolderConfig, GetRequest, PathIssue, Selection, WorkingCopy
 from peer.manifest import Manifest, ManifestError
@@ -45,6 +45,7 @@ from peer.storage.atomic import Tree, remove_tree
 from peer.storage.index import FOLDER, Listing, Reason, Row, TrashRow, disk_bytes, is_file
 from peer.storage.plan import LocalChanges, Plan, Policy, Selector, Wanted, agrees, make_plan, wanted_of
 from peer.storage.staging import file_system_of
+from peer.storage.switch import cannot_switch
 from peer.storage.threads import OnRead
 from peer.storage.trash import is_evictable_version
 from peer.storage.unsafe_paths import first_unsafe_path, iter_unsafe_paths, reject_homes
@@ -52,6 +53,7 @@ from peer.storage.untracked import untracked
 from peer.storage.update import DiskInspector, Outcome, Updater, clashing_paths, recover
 from peer.sync import errors
 from peer.sync.changes import is_away
+from peer.sync.check import FINAL_CODES, check_version
 from peer.sync.consent import NAMED_MAX, require_consent
 from peer.sync.context import SyncContext
 from peer.sync.copies import LiveCopy
@@ -87,6 +89,8 @@ class _Work(NamedTuple):
     needed: list[int]  # The indexes in the manifest of the files to stage.
     trusted: set[bytes]  # Content that is in place already, and may be served.
     takes_all: bool  # Whether the selection leaves nothing out.
+    wanted: dict[str, Wanted]
+    checked_by: FolderConfig | None  # The folder whose check must pass before the plan is applied.
 
 
 async def update(context: SyncContext, live: LiveCopy, situation: Situation, step: Update) -> None:
@@ -112,8 +116,9 @@ async def get(context: SyncContext, live: LiveCopy, situation: Situation, step: 
     updating = _Updating(context, live, version, policy, request.selection, None, request)
     try:
         await updating.run()
-    except TrimaranError:
-        if live.copy.request is request and not updating.has_begun:  # There is nothing to resume.
+    except TrimaranError as error:
+        can_resume = updating.has_begun and error.code not in FINAL_CODES
+        if live.copy.request is request and not can_resume:
             live.copy.request = None
             with suppress(OSError):
                 await discard_download(context, live)
@@ -255,6 +260,10 @@ class _Updating:
                     work = await download.check_files(partial(self._plan, manifest, complete_plans))
                 await self._claim_quota(work.plan)
                 has_all = await self._stage(download, work)
+                if work.checked_by is not None:
+                    if not has_all:
+                        raise stalled("missing-pieces", "no online peer has the rest of this version")
+                    await check_version(self.context, work.checked_by, self._copy, download, work.wanted)
                 complete_plans += has_all
                 if await finish_even_if_cancelled(self._apply(manifest, work, has_all, complete_plans)):
                     return
@@ -304,7 +313,21 @@ class _Updating:
         adopts_as_is = self.policy is Policy.ADD or (self.folder is not None and bool(self.folder.name))
         if not adopts_as_is:
             needed += [item.number for item in _kept_files(plan) if item.content not in trusted]
-        return _Work(plan, rows, needed, trusted, takes_all)
+        return _Work(plan, rows, needed, trusted, takes_all, wanted, self._checking_folder(plan, rows))
+
+    def _checking_folder(self, plan: Plan, rows: Mapping[str, Row]) -> FolderConfig | None:
+        """Return the synced folder if it has a check, and the plan does more than revert local changes.
+
+        The check also applies to `get`, so that the web UI cannot bypass it.
+        """
+        folder = self.context.copies.folder_of(self._copy)
+        if folder is None or not folder.check:
+            return None
+        for path, issue in plan.issues.items():
+            if issue.code != "keeps-changing":
+                raise cannot_switch(f"{path}: {issue.message}")
+        steps = chain(plan.drops, plan.puts, plan.keeps)
+        return None if all(agrees(rows.get(step.path), step.new) for step in steps) else folder
 
     def _unsafe(self, wanted: Mapping[str, Wanted], rows: Mapping[str, Row]) -> dict[str, PathIssue]:
         """Return the unsafe paths that an automatic update would change."""
@@ -443,7 +466,7 @@ class _Updating:
         if self.folder is not None and self.folder.publishes and copy.base != self.version and work.rows:
             # From here on, local changes to other paths can be published even if this download stalls.
             copy.base, copy.is_complete = self.version, False
-        needs_staging = bool(work.needed) or any(
+        needs_staging = bool(work.needed or work.checked_by) or any(
             step.new and step.new.content != FOLDER for step in work.plan.puts
         )
         if needs_staging and not copy.staging:
@@ -470,7 +493,7 @@ class _Updating:
         def apply_plan() -> Outcome:
             umask = self.request.umask if self.request else None
             updater = Updater(copy, work.rows, context.store, staging, now, self.policy, umask)
-            outcome = updater.apply_plan(work.plan, is_trusted)
+            outcome = updater.apply_plan(work.plan, is_trusted, is_atomic=work.checked_by is not None)
             copy.base, copy.issues = self.version, outcome.issues
             context.store.index.change(copy, outcome.rows, saves_copy=True)
             return outcome

@@ -99,6 +99,50 @@ def test_crash_at_any_system_call_leaves_whole_files_and_loses_nothing(
             break
 
 
+@pytest.mark.parametrize("renames", ["exchange"], indirect=True)
+@pytest.mark.parametrize(
+    "following",
+    [pytest.param(NEW, id="resumed"), pytest.param(OLD, id="rolled back", marks=pytest.mark.long)],
+)
+def test_an_atomic_update_is_all_or_nothing_at_any_crash(
+    tmp_path: Path, following: Content, renames: str
+) -> None:
+    before, after = {**OLD, **MINE}, {**MINE, **NEW}
+    for number, ben in receivers(tmp_path, OLD, MINE):
+        ben.is_atomic, inode = True, (ben.target / "same").stat().st_ino
+        is_killed = is_killed_in_update(ben, NEW, Policy.REPLACE, number)
+        assert ben.content() in (before, after), number
+        ben.get(following, Policy.REPLACE)
+        # The journal has no row for a new empty folder, so that becomes untracked. Only a mirror removes it.
+        assert ben.content() in ({**MINE, **following}, {**MINE, **following, "hollow": None}), number
+        assert (ben.target / "same").stat().st_ino == inode, number
+        # Only the file that the user had overwritten is not available locally.
+        assert ben.fetched_bytes == (len(b"old edited") if following is OLD else 0), number
+        assert set(before.values()) <= {*ben.content().values(), *ben.trashed()}, number
+        if not is_killed:
+            assert number > 30
+            break
+
+
+@pytest.mark.parametrize("renames", ["exchange"], indirect=True)
+def test_a_file_that_is_created_during_an_atomic_update_is_not_lost(tmp_path: Path, renames: str) -> None:
+    for number, ben in receivers(tmp_path, {"a": b"old"}, {}):
+        ben.is_atomic = True
+        written: list[int] = []
+
+        def write_log(
+            call: int, number: int = number, ben: Receiver = ben, written: list[int] = written
+        ) -> None:
+            if call == number:
+                written.append((ben.target / "log").write_bytes(b"late"))
+
+        with before_each_call(write_log):
+            ben.get({"a": b"new"}, Policy.REPLACE)
+        if not written:
+            break
+        assert b"late" in (*ben.content().values(), *ben.trashed()), number
+
+
 def test_files_that_were_dropped_before_a_kill_return_with_the_next_version(
     tmp_path: Path, renames: str
 ) -> None:

@@ -223,6 +223,8 @@ async def test_actions_are_validated_and_cannot_change_commands_or_mirrors(
     assert (await page.ask("POST", "/api/do/sync.add", json=mirror))[0] == 400
     elsewhere = {"shared": "boats", "path": str(tmp_path / "elsewhere")}
     assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"command": "id"}))[0] == 400
+    for folder in (elsewhere, mirror):
+        assert (await page.ask("POST", "/api/do/sync.add", json=folder | {"check": "id"}))[0] == 400
     assert (await page.ask("POST", "/api/do/sync.add", json=elsewhere | {"allow_unsafe": ["*"]}))[0] == 400
     await ana.sync.add("boats/note", tmp_path / "deployed", mode="mirror")
     assert (await page.ask("POST", "/api/do/sync.remove", json={"shared": "boats/note"}))[0] == 400

@@ -73,6 +73,10 @@ def add(
             help="Run this after each version, in receive-only and mirror mode.",
         ),
     ] = "",
+    check: Annotated[
+        str,
+        Parameter(metavar="COMMAND", help="In mirror mode, switch to a version only if this accepts it."),
+    ] = "",
     allow_secret: Annotated[
         tuple[str, ...],
         Parameter(metavar="PATTERN", help="Send these files although they look secret. May be repeated."),
@@ -119,6 +123,9 @@ def add(
     least once for each version, including those already present, and the next update waits for it. If it fails or takes an
     hour, it is retried, and members can read its last line in `rollout`.
 
+    `--check` runs in the same way, but before a version is in place, and on a disposable copy of it. If the check succeeds,
+    the version replaces the old one in a single rename. Otherwise the old one stays, and `rollout` reports the failure.
+
     To change options, run the command again with all the options that you want.
 
     For example:
@@ -146,6 +153,7 @@ def add(
                 quota_bytes=quota_bytes,
                 from_now=from_now,
                 command=command,
+                check=check,
                 allow_secrets=allow_secret,
                 allow_unsafe=allow_unsafe,
                 allow_mass_deletion=allow_mass_deletion,
@@ -272,6 +280,8 @@ def _print_folders(out: Output, reports: list[SyncFolder]) -> None:
     for report in reports:
         details = [f"include: {pattern}" for pattern in report.include]
         details += [f"exclude: {pattern}" for pattern in report.exclude]
+        if report.check:
+            details.append(f"check: {report.check}")
         if report.command:
             running = f" (running for {report.command_runs_for})" if report.command_runs_for else ""
             details.append(f"exec: {report.command}{running}")

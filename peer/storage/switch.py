@@ -1,0 +1,80 @@
+"""Primitives for replacing a whole working copy with one rename.
+
+The next tree is assembled in the staging folder. It starts as hard links to the live files, which costs no space, and
+keeps local files such as logs. The update changes that tree only by renames, so the live files stay as they are. It
+is then exchanged with the live tree. No other program is given the path of the hard links.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+
+from peer.storage.atomic import At, Tree, exchange, make_folder, rename_new
+from trimaran.errors import ConflictError, TrimaranError
+
+
+def cannot_switch(why: str) -> TrimaranError:
+    return ConflictError(f"cannot switch versions in one rename: {why}", code="cannot-switch")
+
+
+def walk(tree: Tree, top: str) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the path and `lstat` result of everything at and below `top`, parents first. Raises OSError."""
+    paths = [top]
+    while paths:
+        path = paths.pop()
+        with suppress(FileNotFoundError):
+            status = tree.at(path).status()
+            if stat.S_ISDIR(status.st_mode):
+                paths += [f"{path}/{name}" for name in os.listdir(tree.at(f"{path}/.").folder)]  # noqa: PTH208
+            yield path, status
+
+
+def link_tree(live: Tree, assembled: Tree, top: str) -> Iterator[str]:
+    """Recreate `top` with hard links, like `cp -al`, and yield the new folders. Raises OSError and TrimaranError."""
+    for path, status in walk(live, top):
+        source, target = live.at(path), assembled.at(path)
+        if not stat.S_ISDIR(status.st_mode):
+            _link(source, target)
+        elif status.st_dev != os.fstat(live.root).st_dev:
+            raise cannot_switch("it has a mount point")
+        else:
+            make_folder(target, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)
+            with suppress(PermissionError):
+                os.chown(target.name, status.st_uid, status.st_gid, dir_fd=target.folder)
+            yield path
+
+
+def _link(source: At, target: At) -> None:
+    try:
+        os.link(
+            source.name,
+            target.name,
+            src_dir_fd=source.folder,
+            dst_dir_fd=target.folder,
+            follow_symlinks=False,
+        )
+    except FileNotFoundError:
+        pass  # The file was deleted during the walk.
+    except OSError as error:
+        if error.errno not in (errno.EXDEV, errno.EPERM, errno.EOPNOTSUPP):
+            raise
+        raise cannot_switch(
+            "it has a mount point or another user's file, or the file system lacks hard links"
+        ) from error
+
+
+def switch(new: At, live: At) -> None:
+    """Move `new` to `live` with one rename. What was at `live` ends up at `new`. Raises OSError and TrimaranError."""
+    try:
+        if not exchange(new, live):
+            raise cannot_switch("the file system lacks an atomic exchange")
+    except FileNotFoundError:  # This is the first version.
+        rename_new(new, live)
+    except OSError as error:
+        if error.errno not in (errno.EBUSY, errno.EXDEV):
+            raise
+        raise cannot_switch("it is a mount point, or part of a container image") from error

@@ -1,0 +1,82 @@
+"""Runs the `--check` command of a mirror, between the download of a version and the switch to it.
+
+The command gets a disposable copy of the version. The copy shares no inode with the live files or with the staged ones,
+so nothing that the command does to it is deployed or served. The result is not saved: after a crash, it runs again.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from cluster.api.tasks import finish_in_thread
+from peer.download.download import Download
+from peer.download.space import require_disk_space
+from peer.home.records import FolderConfig, WorkingCopy
+from peer.storage.atomic import reflink, remove_tree
+from peer.storage.index import FOLDER, link_target
+from peer.storage.plan import Wanted
+from peer.storage.store import opened
+from peer.storage.threads import OnRead
+from peer.sync.context import SyncContext
+from trimaran.errors import ConflictError
+from trimaran.reports import State
+
+# After these errors, the same version is not tried again until the daemon restarts or the folder is added again.
+FINAL_CODES: Final = ("check-failed", "cannot-switch")
+_COPY_BATCH_BYTES: Final = 4 << 20
+
+
+async def check_version(
+    context: SyncContext,
+    folder: FolderConfig,
+    copy: WorkingCopy,
+    download: Download,
+    wanted: Mapping[str, Wanted],
+) -> None:
+    """Run a folder's check on a completely staged version. Raises `TrimaranError` if it fails, and `OSError`."""
+    # The name is unique, because a check that has outlived its daemon may still write to the path that it was given.
+    scratch = download.staging_path / f"check-{secrets.token_hex(4)}"
+    require_space = partial(require_disk_space, context, copy.group, copy.folder, is_automatic=True)
+
+    def copy_version(on_read: OnRead) -> None:
+        assert download.staging is not None
+        scratch.mkdir()
+        for path, item in sorted(wanted.items()):
+            target = scratch / path
+            if item.content == FOLDER:
+                target.mkdir()
+            elif (link := link_target(item.content)) is not None:
+                target.symlink_to(link)
+            else:
+                is_staged = download.staging.has(item.content)
+                source = download.staging_path / item.content.hex() if is_staged else copy.folder / path
+                # The hook may have deleted an unchanged file, which then stays deleted.
+                if is_staged or source.exists():
+                    _copy_file(source, target, require_space, on_read)
+                    target.chmod(0o755 if item.executable else 0o644)
+
+    async with context.lock(("check", folder.path)):
+        try:
+            await download.check_files(copy_version)
+            download.set_state(State.VERIFYING, "the check is still running", "checking")
+            failure = await context.hooks.check(folder, copy, download.version, scratch / copy.top)
+        finally:
+            await finish_in_thread(remove_tree, scratch)
+    if failure:
+        raise ConflictError(f"rejected by --check: {failure}", code="check-failed")
+
+
+def _copy_file(source: Path, target: Path, require_space: Callable[[int], None], on_read: OnRead) -> None:
+    """Copy a file, as a reflink if the file system supports that."""
+    with opened(str(source), flags=os.O_NOFOLLOW) as file:
+        if reflink(file, target):
+            return
+        require_space(os.fstat(file).st_size)
+        with target.open("wb") as output:
+            while data := os.read(file, _COPY_BATCH_BYTES):
+                on_read(output.write(data))
