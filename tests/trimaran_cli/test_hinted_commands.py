@@ -91,6 +91,8 @@ def test_the_parser_takes_every_hinted_command(tmp_path: Path, monkeypatch: pyte
             options["device"] = True
         if "tracker" in options:  # This is a flag, also where its value is computed.
             options["tracker"] = True
+        if "expect" in options:  # This is a number.
+            options["expect"] = 2
         lines.add(command_line(ast.literal_eval(call.args[0]), *map(value, call.args[1:]), **options))
     for line in lines:
         parsed(line)

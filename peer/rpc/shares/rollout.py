@@ -71,7 +71,7 @@ async def rollout(
             return report
     stale_note = " No tracker has been reachable since then." if is_stale else ""
     expected = f" Expected at least {expect}." if report.done < expect else ""
-    again = _again(report, wait=True, expect=expect or None)
+    again = _again(report, wait=True, expect=expect)
     raise UnfinishedError(
         f"Timed out. {report.sentence}{expected}{stale_note}",
         code="timeout",
@@ -130,6 +130,8 @@ def _details(report: r.Rollout) -> tuple[str, ...]:
     return (*lines, f"and {more} more") if more else tuple(lines)
 
 
-def _again(report: r.Rollout, **options: object) -> str:
+def _again(report: r.Rollout, *, wait: bool = False, expect: int = 0) -> str:
     version = f"{report.group}/{report.name}@{report.version}"
-    return command_line("rollout", version, key=report.key or None, **options)
+    if wait:
+        return command_line("rollout", version, key=report.key or None, wait=True, expect=expect or None)
+    return command_line("rollout", version, key=report.key or None)
