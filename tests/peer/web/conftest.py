@@ -15,7 +15,8 @@ from testkit.network.ports import free_ports
 @pytest.fixture(autouse=True)
 def own_page_port(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give each test its own port, so that a parallel test cannot take it while a daemon restarts."""
-    monkeypatch.setattr("peer.web.server.PORT_FIRST", free_ports(1)[0])
+    port = next(port for port in free_ports(2) if port != 10080)  # Chromium refuses to connect to that one.
+    monkeypatch.setattr("peer.web.server.PORT_FIRST", port)
     monkeypatch.setattr("peer.web.server.PORTS", 1)
 
 
